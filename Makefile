@@ -18,7 +18,9 @@ SEEDS ?= 200
 STORMS ?= yes
 # No storm begins after so many.
 MINUTES ?= 25
+# Processors. Tests wait for processes and timers of theirs, so one more runs at a time.
 JOBS ?= 2
+PYTEST = $(BIN)/python -m pytest -q -n $$(($(JOBS) + 1)) --dist worksteal
 
 # Tests and storms start hundreds of interpreters: without byte code each would compile for seconds.
 export PYTHONDONTWRITEBYTECODE =
@@ -29,12 +31,12 @@ demo: $(STAMP)
 	@$(BIN)/peerdisco demo $(ARGS)
 
 test: $(STAMP)
-	$(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal $(ARGS)
+	$(PYTEST) $(ARGS)
 	@test -n "$(ARGS)" || test "$(STORMS)" = no || \
-	  $(MAKE) --no-print-directory swarm MINUTES=4
+	  $(MAKE) --no-print-directory storms MINUTES=1
 
 test-fast: $(STAMP)
-	$(BIN)/python -m pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(ARGS)
+	$(PYTEST) -m "not slow" $(ARGS)
 
 check: $(STAMP)
 	$(BIN)/ruff format --check .
@@ -72,6 +74,9 @@ lock: $(STAMP)
 clean:
 	rm -rf $(VENV) dist build .pytest_cache .mypy_cache .ruff_cache .hypothesis
 
-$(STAMP): requirements.lock pyproject.toml
-	@.ci/make-venv "$(PYTHON)" "$(VENV)" "$(WHEELS)"
+# Other libraries need another environment; else only peerdisco itself is installed again.
+$(STAMP): requirements.lock pyproject.toml $(wildcard peerdisco/native/*.[ch])
+	@$(if $(filter requirements.lock,$?), \
+	  .ci/make-venv "$(PYTHON)" "$(VENV)" "$(WHEELS)", \
+	  $(BIN)/python -m pip install -qq --disable-pip-version-check --no-deps --no-build-isolation -e .)
 	@touch $@

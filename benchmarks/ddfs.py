@@ -128,12 +128,12 @@ def measure_put(
 ) -> tuple[str, Figures]:
     """Puts of new content; the id of the last blob."""
     size = source.stat().st_size
-    pids = [node.pid for node in nodes]
+    pids = [*(node.pid for node in nodes), os.getpid()]
     rates, costs, grown = [], [], 0.0
     for _ in range(repeat):
         make_new(source)
         before_blobs = max(0, min(node.blobs for node in cluster.layout().nodes))
-        with Growth([*pids, os.getpid()]) as growth:
+        with Growth(pids) as growth:
             cpu, began = cpu_s(pids), time.perf_counter()
             blob = cluster.put_blob(lambda: source.open("rb"), replicas=REPLICAS)
             seconds = time.perf_counter() - began
@@ -143,7 +143,7 @@ def measure_put(
         costs.append(cpu / (size / GIB) / REPLICAS)
         grown = max(grown, growth.mb)
     say(f"put {size / MIB:.0f} MiB: {listed(rates)} MB/s until two copies were synced, "
-        f"{listed(costs, 2)} CPU-s per GiB and replica; growth {grown:.0f} MiB")  # fmt: skip
+        f"{listed(costs, 2)} CPU-s per GiB and copy, in all; growth {grown:.0f} MiB")  # fmt: skip
     return blob.id, {
         "put_mb_s": statistics.median(rates),
         "put_cpu_s_per_gib": statistics.median(costs),

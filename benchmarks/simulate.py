@@ -19,30 +19,25 @@ import time
 
 from common_parts.reference import reference_s
 
-from peerdisco_gossip import MemberState
-from peerdisco_gossip.messages import Row
 from peerdisco_sim.campaign.campaign import Campaign, processors, run_campaign, swarm_jobs
 from peerdisco_sim.campaign.runner import Job, run_all
 from peerdisco_sim.campaign.swarm import draw_faults
-from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.planted import BUGS
 from peerdisco_sim.planted.search import SEEDS_MAX, search
-from peerdisco_sim.play.schedule import Schedule, WorkloadSpec
+from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.schedule import Schedule, WorkloadSpec
 from peerdisco_sim.scenarios import swim
 from peerdisco_sim.streams import stream
-from peerdisco_sim.world.cluster import Cluster
-from peerdisco_sim.world.sharing import share
 from peerdisco_sim.world.world import World
 
 NODES, DURATION_S, FAULTS_PER_S = 5, 60.0, 1.0
 SPEED_SEEDS = 10
-SWIM_NODES, SWIM_SETTLE_S, SWIM_S = 1000, 5.0, 30.0
-SWIM_LOSS = Conditions(0.0005, 0.003, loss=0.01)
+SWIM_NODES, SWIM_S = 1000, 30.0
 CAMPAIGN_SEEDS = 200
 
 
 def measure_speed(seeds: int) -> dict[str, object]:
-    """Five nodes, a job workload, all checkers, about one fault a second, one play at a time."""
+    """Five nodes, a job workload, all checkers, about one fault a second, one run at a time."""
     results = list(run_all(map(_speed_job, range(1, seeds + 1)), processes=1))
     for result in results:
         print("speed,", result.text(), flush=True)
@@ -68,18 +63,8 @@ def _speed_job(seed: int) -> Job:
 
 def measure_swim(seconds: float) -> dict[str, object]:
     """Real membership on a thousand nodes that know each other, 1 % loss, in its steady state."""
-    share()
     with World(1) as world:
-        cluster, views = Cluster(world, swim.member), swim.Views()
-        rows: list[Row] = []
-        for number in range(1, SWIM_NODES + 1):
-            name = f"n{number}"
-            sim = cluster.start(name, rows, views)
-            identity = swim.node_id(name)
-            rows.append(Row(identity, 1, 0, MemberState.ALIVE.value, sim.ip, swim.PORT))
-        world.run_for(0.5)
-        cluster.degrade(SWIM_LOSS)
-        world.run_for(SWIM_SETTLE_S)
+        swim.boot(Arena(world, Schedule(nodes=SWIM_NODES)))
         datagrams, began = world.network.traffic.datagrams_sent, time.process_time()
         world.run_for(seconds)
         cpu_s = time.process_time() - began
@@ -99,6 +84,7 @@ def measure_campaign(seeds: int) -> dict[str, object]:
         swarm_jobs(1, seeds),
         processes=processors(),
         repeat_share=0.02,
+        is_drawn=True,
         show=lambda result: print(result.text(), flush=True),
     )
     results = campaign.results

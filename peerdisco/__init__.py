@@ -36,18 +36,26 @@ if TYPE_CHECKING:
         NotFound,
         PeerdiscoError,
         Refused,
+        Stage,
         TimedOut,
         TokenNeeded,
         Unavailable,
+        as_completed,
         connect,
         result_iterator,
     )
+    from peerdisco.dataflow.columns.columns import Columns
     from peerdisco.dataflow.texts.csv_rows import csv_reader
+    from peerdisco.functions.commands import Command
 
 __version__ = "0.1.0"
 
 __all__ = [
     "Job",
+    "Stage",
+    "Command",
+    "Columns",
+    "as_completed",
     "result_iterator",
     "csv_reader",
     "DDFS",
@@ -68,13 +76,24 @@ __all__ = [
     "__version__",
 ]
 
+_HOMES = {
+    "Columns": "peerdisco.dataflow.columns.columns",
+    "csv_reader": "peerdisco.dataflow.texts.csv_rows",
+    "Command": "peerdisco.functions.commands",
+}
+
+
+def __dir__() -> list[str]:
+    return __all__
+
+
 if not TYPE_CHECKING:  # a type checker shall see a wrong name as wrong
 
     def __getattr__(name: str) -> object:
         """Import a public name when it is first asked for."""
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        home = "peerdisco.dataflow.texts.csv_rows" if name == "csv_reader" else "peerdisco.client"
+        home = _HOMES.get(name, "peerdisco.client")
         value: object = getattr(import_module(home), name)
         globals()[name] = value
         return value

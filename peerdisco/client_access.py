@@ -1,4 +1,4 @@
-"""Who may use a node's client port: tokens, and users of its machine.
+"""Access to a node's client port: tokens, and users of its machine.
 
 A token is an expiry that the cluster has signed, so every node takes it and none keeps a list.
 """
@@ -6,7 +6,7 @@ A token is an expiry that the cluster has signed, so every node takes it and non
 from __future__ import annotations
 
 import hmac
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -19,7 +19,7 @@ from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import CLIENT_PREFIX, BadToken, Token, check_grant, make_grant
 from peerdisco.status.facts import FACTS_KEY, facts_of, name_of
 from peerdisco_gossip import Member
-from peerdisco_webui import Access, OwnUser, Policy, anybody, by_token
+from peerdisco_webui import Access, OwnUser, Policy, any_client, by_token
 from peerdisco_webui.present import few
 
 PURPOSE = "api"
@@ -36,11 +36,20 @@ class ClientAccess:
         self._secret = secret
 
     def policy(self) -> Policy:
-        """Who may do what."""
+        """The access policy of the client port."""
         if not is_loopback(self._config.http_host):
             return by_token(self._verify)
         is_open = self._config.local_users is not LocalUsers.OWN
-        return Policy(self._verify, anybody if is_open else OwnUser(self._machine.from_own_user))
+        return Policy(self._verify, any_client if is_open else OwnUser(self._machine.from_own_user))
+
+    def public_policy(self) -> Policy:
+        """The access policy of a port on a trusted network."""
+        return Policy(self._verify, any_client)
+
+    @property
+    def wall_time(self) -> Callable[[], float]:
+        """Seconds since the epoch."""
+        return self._machine.wall_time
 
     def token(self, life_s: float) -> str:
         """A token that holds for so long."""
@@ -48,7 +57,7 @@ class ClientAccess:
         return make_grant(self._secret, PURPOSE, expires_at, self._machine.entropy(8))
 
     def client_string(self, address: Address) -> str:
-        """A value for PEERDISCO with a fresh token, or without one where everybody gets in."""
+        """A value for PEERDISCO with a fresh token, or without one where none is needed."""
         if not is_loopback(self._config.http_host):
             authority = fingerprint(authority_certificate(self._secret).public_bytes(Encoding.DER))
             return str(Token(CLIENT_PREFIX, authority, self.token(CLIENT_GRANT_LIFE_S), (address,)))
@@ -67,18 +76,18 @@ class ClientAccess:
         return Access.ADMIN
 
 
-async def local_users(disk: Disk, told: bool | None) -> LocalUsers:
-    """Who of this machine needs no token: as told, else as the data directory says.
+async def local_users(disk: Disk, setting: bool | None) -> LocalUsers:
+    """The users of this machine that need no token: from the setting, else the data directory.
 
-    Releases before this file let everybody in. What they made goes on so until somebody decides; to
-    be called before anything else is put into the directory.
+    Releases before this file admitted every user. Their data directories keep that until it is
+    configured. Call this before anything else is written to the directory.
     """
     if await disk.size(LOCAL_USERS_PATH) is None:
         was_used = await disk.size(KEY_PATH) is not None
         await _keep(disk, LocalUsers.STILL_ALL if was_used else LocalUsers.OWN)
-    if told is False:
+    if setting is False:
         await _keep(disk, LocalUsers.OWN)
-    if told:
+    if setting:
         return LocalUsers.ALL
     is_open = (await disk.read(LOCAL_USERS_PATH)).decode(errors="replace") == LocalUsers.STILL_ALL
     return LocalUsers.STILL_ALL if is_open else LocalUsers.OWN
@@ -89,18 +98,31 @@ async def _keep(disk: Disk, users: LocalUsers) -> None:
 
 
 def is_left_open(config: NodeConfig) -> bool:
-    """Whether a node lets every user of its machine in, and nobody has decided that."""
+    """Whether a node admits every user of its machine without being configured to."""
     return config.local_users is LocalUsers.STILL_ALL and is_loopback(config.http_host)
 
 
 def left_open(living: Sequence[Member]) -> tuple[str, ...]:
-    """In words, which nodes are, and what to do; nothing when none is."""
+    """A warning that names such nodes and says what to do; empty when there are none."""
     names = [name_of(one) for one in living if facts_of(one.metadata.get(FACTS_KEY)).left_open]
     if not names:
         return ()
-    told = (
+    warning = (
         "Every user of these machines can run code as the node's user, as before the upgrade: "
         f"{few(names)}. Restart the node with `--no-trust-local-users` to prevent this, or with "
         "`--trust-local-users` to keep it."
     )
-    return (told,)
+    return (warning,)
+
+
+def open_to_network(living: Sequence[Member]) -> tuple[str, ...]:
+    """A warning that names the nodes that answer Disco's programs anywhere; empty without any."""
+    facts = {name_of(one): facts_of(one.metadata.get(FACTS_KEY)) for one in living}
+    names = [name for name, fact in facts.items() if fact.trusts_network]
+    if not names:
+        return ()
+    warning = (
+        "Everyone on the network can run code on these nodes, since they answer Disco's programs "
+        f"without a token (--disco-clients trusted-network): {few(names)}."
+    )
+    return (warning,)

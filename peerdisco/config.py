@@ -1,4 +1,4 @@
-"""What a node is told before it starts: values only, nothing is read here."""
+"""The settings that a node starts with: values only, nothing is read here."""
 
 from __future__ import annotations
 
@@ -25,9 +25,18 @@ class LocalUsers(enum.StrEnum):
     OWN = "own"
     """The user that runs the node, and root."""
     ALL = "all"
-    """Every user of the machine, as somebody wants it."""
+    """Every user of the machine, by configuration."""
     STILL_ALL = "still all"
-    """The same, since an earlier release made the data, and nobody has said anything since."""
+    """The same, since an earlier release created the data and no setting has changed it."""
+
+
+class DiscoClients(enum.StrEnum):
+    """Which of Disco's programs are answered: they bring no token."""
+
+    LOCAL = "local"
+    """Those on this machine, as their users."""
+    TRUSTED_NETWORK = "trusted-network"
+    """All that reach this node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,15 +52,17 @@ class NodeConfig:
         http_host: Interface of the client port.
         http_port: Port for REST and the web UI.
         slots: Tasks that run at the same time.
+        policy: Which job gets free slots: `priority`, `fair` or `first-come`.
         stores: Whether the node offers its disk to DDFS.
-        zone: What fails together with this node; empty when it was not told.
+        zone: Failure domain; empty when none is configured.
         capacity: Share of the data relative to other nodes.
         seeds: Addresses of nodes to find the cluster through.
         local: Timings for a cluster on one machine instead of a network.
         task_memory_bytes: What one task may hold before it spills to disk.
         udp: Which library serves the UDP port.
-        local_users: Who needs no token while clients come by loopback.
-        local_token: What programs of the node's user find in a file of theirs; empty for none.
+        local_users: Users that need no token on loopback.
+        disco_clients: Whether Disco's programs on other machines are answered.
+        local_token: Stored in a file for programs of the node's user; empty for none.
     """
 
     name: str
@@ -62,6 +73,7 @@ class NodeConfig:
     http_host: str = LOOPBACK
     http_port: int = DEFAULT_HTTP_PORT
     slots: int = 1
+    policy: str = "priority"
     stores: bool = True
     zone: str = ""
     capacity: int = 1
@@ -70,6 +82,7 @@ class NodeConfig:
     task_memory_bytes: int = TASK_MEMORY_BYTES
     udp: UdpLibrary = UdpLibrary.AIOUDP
     local_users: LocalUsers = LocalUsers.OWN
+    disco_clients: DiscoClients = DiscoClients.LOCAL
     local_token: str = field(default="", repr=False)
 
     @property

@@ -1,15 +1,15 @@
 """Errors that end a command, each with its exit code.
 
-Whoever raises one says what happened, where, and what to do; nothing was changed unless the
-message says so. The codes: 1 error, 2 usage, 3 job failed, 4 no cluster reachable, 5 timeout,
-78 bad configuration (for systemd's RestartPreventExitStatus).
+A message says what happened, where, and what to do; nothing was changed unless it says so. The exit
+codes: 1 error, 2 usage, 3 job failed, 4 no cluster reachable, 5 timeout, 78 bad configuration (for
+systemd's RestartPreventExitStatus).
 """
 
 from __future__ import annotations
 
 
 class PeerdiscoError(Exception):
-    """Base of everything that a person is told about."""
+    """Base of all errors that users see."""
 
     exit_code = 1
 
@@ -24,7 +24,31 @@ class StoreFailed(PeerdiscoError):
     """The node stopped because its disk refused a write; what was acknowledged is safe."""
 
 
-class NoCluster(PeerdiscoError):
+class DataError(PeerdiscoError):
+    """Data could not be read. A task of Disco that raises it is tried again, on another node.
+
+    Attributes:
+        msg: What happened.
+        url: Where; empty when the message says it.
+        code: The status of the HTTP answer; None when there was none.
+    """
+
+    def __init__(self, msg: str = "", url: str = "", code: int | None = None) -> None:
+        super().__init__(msg, url, code)
+        self.msg, self.url, self.code = msg, url, code
+
+    def __str__(self) -> str:
+        """What happened, and where."""
+        code = "" if self.code is None else f" ({self.code})"
+        where = f"Unable to access resource ({self.url}): " if self.url else ""
+        return f"{where}{self.msg}{code}"
+
+
+class CommError(DataError):
+    """The cluster did not do what it was asked: it refused, or did not answer."""
+
+
+class NoCluster(CommError):
     """No peer answered at any known address."""
 
     exit_code = 4

@@ -14,21 +14,22 @@ from __future__ import annotations
 
 import _thread
 import io
-import os
 import re
 import struct
 import sys
-import sysconfig
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
 from functools import lru_cache, partial
 from operator import attrgetter
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import IO, Any, ClassVar, NamedTuple, cast
 
+import msgspec
+
 from peerdisco.codec import BadMessage, Message, decode, encode
-from peerdisco.messages import INPUTS_MAX, WIRE, JobSpec
+from peerdisco.foreign import DISCO_PACK
+from peerdisco.messages import INPUTS_MAX, WIRE, Grouping, JobSpec, Stage
+from peerdisco.program_modules import imported_modules, own_modules_by_value
 
 MAGIC = b"\x89PDJOB\n\x01"
 """Not text in any encoding; ends with the lowest wire version whose nodes understand the pack."""
@@ -53,8 +54,14 @@ PLAIN_HEADER_BYTES = 1 << 20
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 """The `major.minor` of this interpreter."""
 
-OURS = {f"peerdisco{part}" for part in ("", "_dht", "_election", "_gossip", "_sim", "_webui")}
-"""Packages that every node has."""
+STAGES = "stages"
+"""Under this name the functions of a pipeline travel, by the names of its stages."""
+
+READY = "peerdisco.functions"
+"""Nodes of the first release do not have these."""
+
+BYTES = "bytes"
+"""As a job's encoding: lines of files stay bytes."""
 
 HINTED = "hinted"
 """Under this name classes travel that only type hints mention."""
@@ -105,11 +112,13 @@ class Payload(Message, frozen=True, array_like=True):
         functions: A pickled mapping from names to functions and settings.
         params: The pickled parameters, apart, since every task gets its own copy.
         modules: The program's own modules, of which the pickles may hold parts.
+        disco_pack: One of Disco's job packs, whose worker does without functions.
     """
 
     functions: bytes
     params: bytes
     modules: tuple[str, ...] = ()
+    disco_pack: bytes = b""
 
 
 class Pack(NamedTuple):
@@ -120,7 +129,16 @@ class Pack(NamedTuple):
     payload_offset: int
 
 
-def build(spec: JobSpec, functions: Mapping[str, object]) -> bytes:
+def classic_stages(*, maps: bool, reduces: bool, partitions: int) -> tuple[Stage, ...]:
+    """The stages of a job of a map and a reduce, or of one of them."""
+    stages = [Stage("map", Grouping.SPLIT)] if maps else []
+    if reduces:
+        many = maps and partitions > 1
+        stages.append(Stage("reduce", Grouping.GROUP_LABEL if many else Grouping.GROUP_ALL))
+    return tuple(stages)
+
+
+def build(spec: JobSpec, functions: Mapping[str, Any]) -> bytes:
     """Pack a job.
 
     `functions` maps Disco's names (`map`, `reduce`, `combiner`, `partition`, `map_reader`,
@@ -130,17 +148,25 @@ def build(spec: JobSpec, functions: Mapping[str, object]) -> bytes:
     import cloudpickle
 
     check_owner(spec)
-    header = encode(Header(spec, cloudpickle.__version__))
-    with _own_modules_by_value():
-        code = {name: value for name, value in functions.items() if name != "params"}
+    with own_modules_by_value():
+        apart = ("params", DISCO_PACK)
+        code = {name: value for name, value in functions.items() if name not in apart}
         pickled = _pickle_all(code), _pickle("params", functions.get("params"))
         own = sorted(cloudpickle.list_registry_pickle_by_value())
-        payload = Payload(*pickled, tuple(name for name in own if _is_named(name, pickled)))
+        named = tuple(name for name in own if _is_named(name, pickled))
+        payload = Payload(*pickled, named, functions.get(DISCO_PACK, b""))
+    if _is_named(READY, pickled):
+        spec = msgspec.structs.replace(spec, wire=max(2, spec.wire))
+    header = encode(Header(spec, cloudpickle.__version__))
     return _HEAD.pack(MAGIC[:-1] + bytes([spec.wire]), len(header)) + header + encode(payload)
 
 
 def _is_named(module: str, pickles: tuple[bytes, ...]) -> bool:
-    return any(module.encode() in pickled for pickled in pickles)
+    """Whether a module is named in pickles, other than as a part of a longer word."""
+    name = module.encode()
+    # A text begins after its length, which may look like a letter.
+    whole = re.compile(rb"(?:\x8c.|X.{4}|[^\w.])" + re.escape(name) + rb"(?!\w)", re.DOTALL)
+    return any(name in pickled and whole.search(pickled) for pickled in pickles)
 
 
 def parse(data: bytes, *, python: str | None = PYTHON) -> Pack:
@@ -177,6 +203,11 @@ def parse(data: bytes, *, python: str | None = PYTHON) -> Pack:
     return Pack(header.spec, header.cloudpickle, offset)
 
 
+def header_end(data: bytes) -> int:
+    """Where the header of a pack ends, given its beginning."""
+    return _HEAD.size + (_HEAD.unpack_from(data)[1] if len(data) >= _HEAD.size else 0)
+
+
 def check_owner(spec: JobSpec) -> None:
     """Raises BadPack for an owner that could not be shown in a line; for new jobs only."""
     if len(spec.owner) > OWNER_CHARACTERS_MAX or not spec.owner.isprintable():
@@ -184,6 +215,12 @@ def check_owner(spec: JobSpec) -> None:
             f"invalid job owner {spec.owner[:60]!r}: use at most {OWNER_CHARACTERS_MAX} "
             "printable characters"
         )
+
+
+def repacked(data: bytes, pack: Pack, spec: JobSpec) -> bytes:
+    """The functions and parameters of a pack for another job."""
+    header = encode(Header(spec, pack.cloudpickle))
+    return _HEAD.pack(data[: len(MAGIC)], len(header)) + header + data[pack.payload_offset :]
 
 
 async def read_spec(pack: bytes) -> JobSpec:
@@ -236,7 +273,7 @@ class _Limited:
         return True
 
     def seekable(self) -> bool:
-        """No: then nobody reads ahead, and each item counts."""
+        """No: then nothing is read ahead, and each item counts."""
         return False
 
 
@@ -264,17 +301,62 @@ def _pickle_all(functions: Mapping[str, object]) -> bytes:
         seen: list[object] = []
         code = _dumps(dict(functions), seen)
     except Exception:
-        for name, function in functions.items():
+        for name, function in _named_functions(functions):
             _pickle(name, function)
         raise  # Each pickles by itself, and not together: as odd as it is rare.
     hinted: list[object] = []
-    while missing := [kind for kind in _hinted(seen) if kind not in seen and kind not in hinted]:
+    required: Any = functions.get("required_modules", ())
+    while missing := [
+        one
+        for one in (*_hinted(seen), *map(_WholeModule, imported_modules(seen, required)))
+        if one not in seen and one not in hinted
+    ]:
         hinted += missing
         try:
-            code = _dumps({**functions, HINTED: hinted}, seen)
+            # Modules come first, for `surroundings` need them when they are unpickled.
+            code = _dumps({HINTED: hinted, **functions}, seen)
         except Exception:
             break  # what only a hint names may stay behind
     return code
+
+
+class _WholeModule:
+    """A module of the program with all in it that can travel."""
+
+    def __init__(self, module: ModuleType) -> None:
+        self._module = module
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _WholeModule) and self._module is other._module
+
+    def __hash__(self) -> int:
+        return hash(self._module)
+
+    def __reduce__(self) -> tuple[Any, tuple[str, dict[str, Any]]]:
+        from cloudpickle.cloudpickle import dynamic_subimport
+
+        variables = {
+            name: value
+            for name, value in vars(self._module).items()
+            if not (name.startswith("__") or isinstance(value, ModuleType)) and _travels(value)
+        }
+        return dynamic_subimport, (self._module.__name__, variables)
+
+
+def _travels(value: object) -> bool:
+    try:
+        return bool(_dumps(value))
+    except Exception:
+        return False
+
+
+def _named_functions(functions: Mapping[str, object], prefix: str = "") -> Iterator[Any]:
+    """The functions of a job, also those of a pipeline's stages, with their names for people."""
+    for name, value in functions.items():
+        if isinstance(value, Mapping):
+            yield from _named_functions(value, "" if name == STAGES else f"{prefix}{name}.")
+        else:
+            yield prefix + name, value
 
 
 def _hinted(definitions: Iterable[object]) -> Iterator[object]:
@@ -402,54 +484,3 @@ def _contents(cell: CellType) -> object:
         return cell.cell_contents
     except ValueError:
         return None  # not assigned yet
-
-
-@contextmanager
-def _own_modules_by_value() -> Iterator[None]:
-    """While it lasts, cloudpickle sends the user's own modules along, as nodes lack them."""
-    import cloudpickle
-
-    registered: list[ModuleType] = []
-    before = cloudpickle.list_registry_pickle_by_value()
-    try:
-        libraries = _library_directories()
-        for name, module in sorted(sys.modules.items()):
-            if name in before or not isinstance(module, ModuleType):
-                continue
-            if _is_own(name, module, libraries):
-                cloudpickle.register_pickle_by_value(module)
-                registered.append(module)
-        yield
-    finally:
-        for module in registered:
-            cloudpickle.unregister_pickle_by_value(module)
-
-
-def _is_own(name: str, module: ModuleType, libraries: list[str]) -> bool:
-    """Whether a module is the user's own: neither the library's, nor installed, nor ours."""
-    top = name.partition(".")[0]
-    if name == "__main__" or top in OURS or getattr(module, "__name__", "") != name:
-        return False
-    file = getattr(module, "__file__", None)
-    # A package without __init__.py has folders only.
-    places = [file] if isinstance(file, str) else list(getattr(module, "__path__", ()))
-    return bool(places) and not any(_is_installed(place, libraries) for place in places)
-
-
-def _is_installed(path: str, libraries: list[str]) -> bool:
-    if _is_within(path, libraries):
-        return True  # nearly all modules end here, without a look at the disk
-    place = os.path.realpath(path)
-    named = {"site-packages", "dist-packages"} & set(place.split(os.sep))
-    return bool(named) or _is_within(place, libraries)
-
-
-def _is_within(path: str, directories: list[str]) -> bool:
-    return any(path.startswith(directory) for directory in directories)
-
-
-def _library_directories() -> list[str]:
-    """Where Python keeps its own and installed modules, as it says and as the disk says."""
-    paths = [sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")]
-    everywhere = dict.fromkeys([*paths, *map(os.path.realpath, paths)])
-    return [path.rstrip(os.sep) + os.sep for path in everywhere]

@@ -3,7 +3,7 @@
 Real machines answer with the defaults. The simulator answers with values drawn per seed, so that
 small batches, short caches and impatient timeouts meet the same disasters as the settings that
 people run. Which settings may be turned, and how far, is the simulator's business
-(`peerdisco_sim.play.knobs`); here each number of a configuration gets its name:
+(`peerdisco_sim.run.knobs`); here each number of a configuration gets its name:
 `raft.append_bytes_max`.
 """
 

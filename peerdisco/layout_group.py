@@ -1,10 +1,9 @@
-"""Who counts for storage: the Raft group that orders the layout, and how nodes hear of it.
+"""The Raft group that orders the storage layout, and how nodes learn of a new layout.
 
-The first node of a cluster founds the group alone. Its leader, wherever it is, looks once in a
-while at the members and proposes what `peerdisco_dht.plan` says is due: nodes that have lived long
-enough hold data, nodes that were silent too long are dropped, and the group itself grows to three
-voters. Everybody else learns of a new layout from gossip (its epoch only) and fetches it from
-whoever tells of it.
+The first node of a cluster founds the group alone. Its leader regularly checks the members and
+proposes what `peerdisco_dht.plan` returns: nodes that were alive long enough store data, nodes that
+did not respond for too long are removed, and the group itself grows to three voters. The other
+nodes learn the epoch of a new layout from gossip, and fetch it from a node that announces it.
 """
 
 from __future__ import annotations
@@ -43,37 +42,37 @@ logger = logging.getLogger(__name__)
 
 GROUP = "layout"
 DAMAGED = b"damaged"
-"""What a node answers that cannot keep the log, as its own cannot be read."""
+"""The response of a node that cannot keep the log, since its own is corrupt."""
 CALL_TIMEOUT_S = 5.0
 PROPOSE_TIMEOUT_S = 10.0
 UPKEEP_INTERVAL_S = 0.5
 LEADERLESS_S = 10.0
-"""After so long without a leader, whom the layout does not name as a voter asks if it is one."""
+"""After so long without a leader, a node that is no voter in the layout asks if it is one."""
 LIVING = (MemberState.ALIVE, MemberState.SUSPECT)
-TELLERS_SHARE = 32
-"""One of so many nodes tells the epoch of the newest layout. Did all of them, a change of it would
-be as many rumours as there are nodes."""
+ANNOUNCERS_SHARE = 32
+"""One of so many nodes announces the epoch of the newest layout: if all did, each change would cost
+as many gossip updates as there are nodes."""
 
 
 class Join(Message, frozen=True, array_like=True):
     """Keep the log of the layout's group too.
 
     Attributes:
-        era: Of the group; see `peerdisco_election.recovery`.
-        floor: Index and term of a committed entry. The node may have left the group before, and
-            have forgotten what it had: it votes for nobody who lacks that entry.
+        recoveries: Recovery generation of the group; see `peerdisco_election.recovery`.
+        floor: Index and term of a committed entry. The node may have left the group before and lost
+            its log: it votes for no candidate that lacks this entry.
     """
 
-    era: int = 0
+    recoveries: int = 0
     floor: tuple[int, int] = (0, 0)
 
 
 class Verdict(Message, frozen=True, array_like=True):
-    """What became of a change that somebody asked for.
+    """The outcome of a requested change.
 
     Attributes:
-        refused: Why not; empty when it is committed.
-        leads: Whether the node that answers leads the group, so that this is the last word.
+        refused: Why it was refused; empty when it is committed.
+        leads: Whether the responding node leads the group, so that this is final.
     """
 
     refused: str = ""
@@ -107,7 +106,7 @@ class LayoutGroup:
         self._heard = asyncio.Event()
         self._leaderless_since: float | None = None
         self._unfit: dict[str, float] = {}
-        """Nodes that live and cannot keep the log, and until when they are not asked again."""
+        """Living nodes that cannot keep the log, and until when they are not asked again."""
         peers.serve("layout/form", self._on_form)
         peers.serve("layout/is-out", self._on_is_out)
         peers.serve("layout/get", self._on_get)
@@ -123,13 +122,13 @@ class LayoutGroup:
         await self._propose(group, SetVoters((self._me.id,)))
 
     def reopen(self) -> bool:
-        """Go on with the group found in the store; False when this node has no part in it."""
+        """Continue with the group found in the store; False when this node is not in it."""
         if GROUP not in self._groups.names():
             return False
         try:
             self._groups.open(GROUP, self._machine)
         except CorruptLog as error:
-            # This node can do all else without it. It is kept, so that nothing is founded anew.
+            # The node works without it. The log stays, so that no second group is founded.
             logger.warning("layout_log_damaged error=%s", error)
         return True
 
@@ -146,9 +145,9 @@ class LayoutGroup:
             await self._heard.wait()
 
     async def change(self, command: LayoutCommand) -> str:
-        """Have a command committed by whoever leads; why it was refused, or empty.
+        """Have the leader commit a command; why it was refused, or empty.
 
-        Raises OSError when nobody who leads can be reached, or does not know whether it happened.
+        Raises OSError when no leader can be reached, or when the outcome is unknown.
         """
         reasons: list[str] = []
         for voter in dict.fromkeys([self._me.id, *self._storage.layout.voters]):
@@ -187,7 +186,7 @@ class LayoutGroup:
         logger.info("layout_asked epoch=%d command=%s", change.layout.epoch, command)
         return encode(Verdict(refused=change.refused))
 
-    # -- hearing of layouts
+    # -- learning of layouts
 
     def _on_member(self, change: MemberChanged) -> None:
         if change.member.state is not change.previous:
@@ -196,10 +195,10 @@ class LayoutGroup:
             self._heard.set()
 
     async def _follow(self) -> None:
-        """Fetch the newest layout that somebody tells of, from whoever can be reached.
+        """Fetch the newest layout that is announced, from any node that can be reached.
 
-        Who tells of it has it; of the others most do too. Each node begins at another one, lest
-        all ask the first.
+        Nodes that announce it have it; most others have it too. Each node starts with a different
+        one, so that they do not all ask the first.
         """
         while True:
             await self._heard.wait()
@@ -233,13 +232,13 @@ class LayoutGroup:
         self._heard.set()
 
     def _announce(self, layout: Layout) -> None:
-        """Tell everybody which layout is the newest, unless enough of the living do."""
-        tellers = len(self._tellers(layout.epoch))
-        if tellers * TELLERS_SHARE < len(self._membership.alive()):
+        """Announce the newest layout, unless enough living nodes do."""
+        announcers = len(self._announcers(layout.epoch))
+        if announcers * ANNOUNCERS_SHARE < len(self._membership.alive()):
             self._membership.set_metadata(LAYOUT_KEY, b"%d" % layout.epoch)
 
-    def _tellers(self, epoch: int) -> list[Member]:
-        """The living who tell of this layout or a newer one."""
+    def _announcers(self, epoch: int) -> list[Member]:
+        """Living nodes that announce this layout or a newer one."""
         return [
             member
             for member in self._membership.members()
@@ -255,25 +254,27 @@ class LayoutGroup:
         return encode(self._storage.layout)
 
     async def _on_form(self, _: str, body: bytes) -> bytes:
-        """Keep the log too; who votes is learnt from the leader."""
+        """Keep the log too; the leader sends the voters."""
         self._leaderless_since = None
         group = self._groups.get(GROUP)
         try:
             join = decode(body, Join)
         except BadMessage:  # a node of an earlier version sends digits
             join = Join()
-        if group is not None and (group.superseded or group.era < join.era):
-            # The group was recovered by force without this node, which begins anew.
+        if group is not None and (group.superseded or group.recoveries < join.recoveries):
+            # The group was recovered by force without this node, which starts with an empty log.
             self._machine = LayoutMachine(self._storage.adopt)
         try:
-            await self._groups.create(GROUP, [], self._machine, era=join.era, floor=join.floor)
+            await self._groups.create(
+                GROUP, [], self._machine, recoveries=join.recoveries, floor=join.floor
+            )
         except CorruptLog:
-            # A voter that began anew would have forgotten its votes.
+            # A voter with an empty log would have forgotten its votes.
             return DAMAGED
         return b""
 
     async def _on_is_out(self, peer: str, _: bytes) -> bytes:
-        """Only who leads can say so, and not while the peer may be on its way back in."""
+        """Only the leader can say so, and not while the peer may be rejoining."""
         group = self._groups.get(GROUP)
         if group is None or not group.is_leader or group.is_changing:
             return b""
@@ -283,7 +284,7 @@ class LayoutGroup:
 
     async def _lead(self) -> None:
         loop = asyncio.get_running_loop()
-        patient_until = loop.time() + LEADERLESS_S  # it would have heard of a newer layout by then
+        patient_until = loop.time() + LEADERLESS_S  # it has learnt of a newer layout by then
         while True:
             await asyncio.sleep(UPKEEP_INTERVAL_S)
             try:
@@ -297,7 +298,7 @@ class LayoutGroup:
             leads = group is not None and group.is_leader
             if not (leads or self._is_news):
                 continue
-            # Who does not lead looks too: it may lead soon, and must know who was gone how long.
+            # Followers watch too: they may lead soon, and must know how long nodes were away.
             if self._is_news:
                 self._is_news = False
                 self._announce(self._storage.layout)
@@ -312,10 +313,10 @@ class LayoutGroup:
                 logger.info("layout_upkeep_delayed error=%s", error)
 
     async def _leave_when_out(self) -> None:
-        """Forget a group that went on without this node while it was cut off.
+        """Leave a group that removed this node while it was partitioned.
 
-        It never heard so, and would stand for election for ever. That the layout does not name it
-        as a voter is not enough: it may be one again, and needed, before the layout says so.
+        Otherwise it would campaign for ever. That the layout does not name it as a voter is not
+        enough: it may be one again, and needed, before the layout says so.
         """
         group, now = self._groups.get(GROUP), asyncio.get_running_loop().time()
         voters = self._storage.layout.voters
@@ -328,22 +329,23 @@ class LayoutGroup:
         is_out = await self._is_out(voters)
         if is_out and self._leaderless_since == since and self._is_forsaken(group):
             logger.info("layout_left voters=%s", ",".join(voters))
-            # First: while the old log is erased this node may be invited back, to a new one.
+            # First, since this node may be invited to a new log while the old one is deleted.
             self._machine = LayoutMachine(self._storage.adopt)
             await self._groups.dissolve(GROUP)
         self._leaderless_since = None
 
     def _is_forsaken(self, group: Group) -> bool:
-        """Whether nobody leads the group, or others decide about the layout without all of it."""
+        """Whether the group has no leader, or the layout has moved on without it."""
         if self._me.id in self._storage.layout.voters:
             return False
         return group.leader is None or 0 < self._machine.layout.epoch < self._storage.layout.epoch
 
     async def found_again(self, confirmed: bool) -> Recovery:
-        """Begin the log anew on this node, from the layout that it knows; or only say so.
+        """Start a new log on this node from the layout that it has; without `confirmed`, only plan.
 
-        For when no log is left: the voters are lost for good, or theirs are damaged. Every era
-        began with other voters, which is a change of the layout: so this one is later than all.
+        For when no log is left: the voters are lost for good, or their logs are corrupt. Every
+        recovery generation began with other voters, which is a change of the layout: so the epoch
+        is higher than all of them.
         """
         epoch, voters = self._storage.layout.epoch, self._storage.layout.voters
         lost = tuple(voter for voter in voters if voter != self._me.id)
@@ -353,7 +355,7 @@ class LayoutGroup:
             self._machine = LayoutMachine(self._storage.adopt)
             await self._groups.dissolve(GROUP)
             await self._groups.create(
-                GROUP, [self._me.id], self._machine, campaign=True, era=recovery.era
+                GROUP, [self._me.id], self._machine, campaign=True, recoveries=recovery.number
             )
         return recovery
 
@@ -371,7 +373,7 @@ class LayoutGroup:
                 if await self._peers.call(voter, "layout/is-out", b"", timeout=CALL_TIMEOUT_S):
                     return True
             except OSError as error:
-                logger.debug("layout_unasked voter=%s error=%s", voter, error)
+                logger.debug("layout_not_confirmed voter=%s error=%s", voter, error)
         return False
 
     async def _keep_up(self, group: Group, members: Sequence[MemberView]) -> None:
@@ -396,9 +398,9 @@ class LayoutGroup:
             await self._propose(group, SetVoters(tuple(sorted(group.voters))))
 
     async def _within_reach(self, nodes: Sequence[StorageNode], now: float) -> AddNodes | None:
-        """Add those that take calls, whichever; the others wait as long again.
+        """Add the nodes that accept calls; the others wait as long again.
 
-        That a node lives does not prove it: a firewall lets the answers to its own datagrams in.
+        A living node may not: a firewall lets the responses to its own datagrams in.
         """
 
         async def takes_calls(node: StorageNode) -> bool:
@@ -416,7 +418,7 @@ class LayoutGroup:
         return AddNodes(reached) if reached else None
 
     def _electable(self, members: Sequence[MemberView], now: float) -> list[MemberView]:
-        """Without those that an operator sent away: they may be switched off at any time."""
+        """Without nodes that an operator removed: they may be switched off at any time."""
         gone = {node.id for node in self._machine.layout.nodes if node.state is NodeState.GONE}
         return [
             replace(member, alive=member.alive and self._unfit.get(member.node.id, now) <= now)
@@ -425,12 +427,12 @@ class LayoutGroup:
         ]
 
     async def _change_voters(self, group: Group, voters: Sequence[str]) -> None:
-        """Let the newcomers keep the log, then let them vote."""
+        """Let new voters keep the log first, then let them vote."""
         for voter in voters:
             if voter not in group.voters:
                 try:
                     await self._invite(group, voter)
-                except OSError:  # somebody else may be able to
+                except OSError:  # another node may be able to
                     again = asyncio.get_running_loop().time() + self._upkeep.join_after_s
                     self._unfit[voter] = max(again, self._unfit.get(voter, again))
                     raise
@@ -438,10 +440,10 @@ class LayoutGroup:
         logger.info("layout_voters voters=%s", ",".join(voters))
 
     async def _complete(self, group: Group, members: Sequence[MemberView]) -> None:
-        """Invite living voters again that lack what is committed.
+        """Invite living voters again that lack committed entries.
 
-        One may have left, since it had been replaced before, just when it was to vote again; and
-        the log of another may be damaged, which it says when it is asked.
+        One may have left, since it had been replaced before, just when it became a voter again. The
+        log of another may be corrupt, which its response says.
         """
         core = group.status().core
         living = [member.node.id for member in members if member.alive]
@@ -453,8 +455,8 @@ class LayoutGroup:
                     logger.info("layout_not_invited voter=%s error=%s", voter, error)
 
     async def _invite(self, group: Group, node: str) -> None:
-        """Let a node keep the log too; one that does so already loses nothing."""
-        join = encode(Join(group.era, group.known_commit))
+        """Let a node keep the log too; does nothing on a node that has it."""
+        join = encode(Join(group.recoveries, group.known_commit))
         if await self._peers.call(node, "layout/form", join, timeout=CALL_TIMEOUT_S) == DAMAGED:
             self._unfit[node] = math.inf
             raise ConnectionRefusedError(f"the layout's log on {node} is corrupt")
@@ -469,7 +471,7 @@ class LayoutGroup:
             logger.info("layout_changed epoch=%d by=%s nodes=%d", change.layout.epoch, kind, nodes)
 
     def _views(self, now: float) -> list[MemberView]:
-        """The members and the layout's nodes, and how long each was alive or dead in our eyes."""
+        """Members and nodes of the layout, and how long each was alive or dead for this node."""
         views = []
         before, self._since = self._since, {}
         for member in self._membership.members():
@@ -483,7 +485,7 @@ class LayoutGroup:
             views.append(MemberView(node, alive, known[1], stores=facts.stores))
         for node in self._storage.layout.nodes:
             if node.id not in self._since:
-                # Not met since this node's own start, or forgotten: silent for as long as we know.
+                # Not seen since this node started, or forgotten.
                 known = before.get(node.id)
                 if known is None or known[0]:
                     known = (False, now)

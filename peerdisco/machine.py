@@ -28,9 +28,9 @@ class Space:
     """How full the file system under a data directory is.
 
     Attributes:
-        free_bytes: What data may still take. What the metadata's reserve lacks is not free.
+        free_bytes: Space left for data, without the reserve for metadata.
         total_bytes: What there is.
-        where: The data directory, for people.
+        where: The data directory, for messages.
     """
 
     free_bytes: int
@@ -73,26 +73,29 @@ class Disk(Protocol):
             cached: It is likely to be read soon, and had better stay in memory.
         """
 
+    async def sync(self, path: str) -> None:
+        """Make the bytes of an existing file survive a power cut; for its name see `rename`."""
+
     async def rename(self, source: str, target: str) -> None:
         """Rename durably: the directories are synced before this returns."""
 
     async def remove(self, path: str) -> None:
-        """Delete a file; a missing one is no error."""
+        """Delete a file, if it exists."""
 
     async def remove_tree(self, path: str) -> None:
-        """Delete a directory and all it holds; a missing one is no error."""
+        """Delete a directory and its contents, if it exists."""
 
     async def size(self, path: str) -> int | None:
-        """Length in bytes, or None when there is no such file."""
+        """Length in bytes, or None if the file does not exist."""
 
     async def list(self, directory: str) -> list[str]:
-        """Sorted names in a directory; empty when there is no such directory."""
+        """Sorted names in a directory; empty if it does not exist."""
 
     async def space(self) -> Space:
         """How full the file system is.
 
-        Commits and small files go on when it is full, for as long as the metadata's reserve lasts
-        (`peerdisco/room.py`).
+        Commits and small files still work when it is full, as long as the metadata's reserve
+        lasts (`peerdisco/room.py`).
         """
 
 
@@ -100,7 +103,7 @@ class Store(Protocol):
     """A durable ordered map from bytes to bytes with atomic batches.
 
     Reads see committed batches only. The first commit or read that the disk fails poisons the
-    store: it and all later commits raise OSError, because then nobody knows what the disk holds.
+    store: it and all later commits raise OSError, because the state of the disk is unknown.
     """
 
     @property
@@ -173,7 +176,7 @@ class Processes(Protocol):
 
 
 class TransportSecurity(Protocol):
-    """How peers prove to each other who they are on TCP.
+    """How peers authenticate each other on TCP.
 
     Real nodes use mutual TLS. The simulator uses authenticated plaintext, since OpenSSL's
     randomness cannot be replayed.
@@ -191,8 +194,8 @@ class TransportSecurity(Protocol):
     def request_headers(self, server: str) -> Mapping[str, str]:
         """Headers that a caller adds so that `identify` can name it.
 
-        `server` is the host name of the node that is meant, as TLS compares it. Who is not meant
-        refuses: another node may have taken over the address of one that is gone.
+        `server` is the host name of the intended node, as TLS compares it. Other nodes refuse the
+        request: one may have taken over the address of a node that is gone.
         """
 
     def identify(self, headers: Mapping[str, str], connection: ssl.SSLObject | None) -> str | None:
@@ -200,10 +203,10 @@ class TransportSecurity(Protocol):
 
 
 class Knob(Protocol):
-    """Answers what a setting shall be on this machine."""
+    """Returns the value of a setting on this machine."""
 
     def __call__(self, name: str, default: T) -> T:
-        """The value of the setting called `name`: the default, unless somebody chose another."""
+        """The value of the setting `name`: the default, unless it was changed."""
 
 
 def as_shipped(name: str, default: T) -> T:

@@ -18,7 +18,7 @@ INPUTS_MAX = 100_000
 """Of one job, tags expanded."""
 
 WIRE = 2
-"""The highest wire version of this release, which speaks all since 1: `coordination/wires.py`."""
+"""The highest wire version of this release, which supports all since 1; see `wire_versions.py`."""
 
 
 class Grouping(enum.StrEnum):
@@ -32,10 +32,39 @@ class Grouping(enum.StrEnum):
 
 
 class Stage(Message, frozen=True, array_like=True):
-    """One step of a job's pipeline."""
+    """One step of a job's pipeline.
+
+    Attributes:
+        name: No other stage of the job has it.
+        grouping: How the outputs of the stage before become its tasks.
+        concurrent: Whether its tasks may begin while the stage before runs.
+    """
 
     name: str
     grouping: Grouping
+    concurrent: bool = False
+
+
+class RunOptions(Message, frozen=True, array_like=True):
+    """How a job's failures are treated, and what it gets of the cluster.
+
+    None stands for the cluster's default until the job is accepted.
+
+    Attributes:
+        retries: How often a failed task is tried again.
+        timeout_s: An attempt that takes longer is ended and counts as failed; 0 for no limit.
+        memory_bytes: What the process of a task may take; 0 for no limit.
+        max_failed_inputs: The share of the inputs whose tasks may fail for good.
+        max_cores: How many of its tasks may run at the same time; 0 for no limit.
+        priority: Jobs of a higher one get free slots first, where the nodes' policy says so.
+    """
+
+    retries: int | None = None
+    timeout_s: float | None = None
+    memory_bytes: int | None = None
+    max_failed_inputs: float | None = None
+    max_cores: int = 0
+    priority: int = 0
 
 
 class JobSpec(Message, frozen=True, array_like=True):
@@ -48,12 +77,17 @@ class JobSpec(Message, frozen=True, array_like=True):
         inputs: For each input, the URLs of its replicas; `tag://` stands for all blobs of a tag.
         partitions: How many labels the first stage may write; 0 means unpartitioned.
         python: The `major.minor` that pickled the functions; only such workers may run it.
-        attempts_max: How often one task may fail by itself before the job fails.
+        attempts_max: How often one task may fail by itself before a job of wire 1 fails.
         submitted_at: Wall time at the client, for people.
         temporary_tag: A tag that the client pushed its own files to, deleted with the job.
         save_results: Whether the results also get the tag `disco:results:<name>`.
         origins: For each input what people call it, such as a file and where in it; or nothing.
         wire: The lowest wire version whose nodes understand all that was asked for.
+        temporary: Whether the results stay on the nodes that made them, until the job is purged.
+        keep_s: How long the outputs of finished stages stay if the job dies.
+        labels: Of the inputs, for a first stage that groups them; none means 0 for all.
+        options: See RunOptions.
+        worker: The program in another language that runs the tasks, for people.
     """
 
     name: str
@@ -68,6 +102,11 @@ class JobSpec(Message, frozen=True, array_like=True):
     save_results: bool = False
     origins: tuple[str, ...] = ()
     wire: int = 1
+    temporary: bool = False
+    keep_s: float = 0.0
+    labels: tuple[int, ...] = ()
+    options: RunOptions = RunOptions()
+    worker: str = ""
 
 
 class Input(Message, frozen=True, array_like=True):
@@ -105,6 +144,9 @@ class Assignment(Message, frozen=True, array_like=True):
         partitions: As in the JobSpec.
         final: Whether outputs go to DDFS (last stage) or stay on the node as segments.
         wire: The job's wire version, which also says how keys are partitioned.
+        timeout_s: As in the job's RunOptions.
+        memory_bytes: Likewise.
+        missing: Tasks of the stage before that still run: their outputs follow as `MoreInputs`.
     """
 
     job: str
@@ -118,6 +160,23 @@ class Assignment(Message, frozen=True, array_like=True):
     partitions: int
     final: bool
     wire: int = 1
+    timeout_s: float = 0.0
+    memory_bytes: int = 0
+    missing: tuple[int, ...] = ()
+
+
+class MoreInputs(Message, frozen=True, array_like=True):
+    """Inputs of an attempt that began before all of them were there.
+
+    Attributes:
+        inputs: Those that it did not have yet.
+        missing: As in the Assignment, from now on.
+        gives_way: The attempt must end, since tasks that it waits for need its slot.
+    """
+
+    inputs: tuple[Input, ...]
+    missing: tuple[int, ...] = ()
+    gives_way: bool = False
 
 
 class Output(Message, frozen=True, array_like=True):
@@ -128,12 +187,14 @@ class Output(Message, frozen=True, array_like=True):
         url: `segment://node/path` of an intermediate, `blob:b3-...` of a result.
         size: Bytes on disk.
         records: Number of records.
+        by_url: Whether a worker in another language named it by a URL, not as a local file.
     """
 
     label: int
     url: str
     size: int
     records: int
+    by_url: bool = False
 
 
 class ErrorKind(enum.StrEnum):
@@ -159,6 +220,8 @@ class TaskError(Message, frozen=True, array_like=True):
         task: Number of the task, likewise; -1 when no task is to blame.
         origin: What people call the input.
         out_of_memory: Whether the attempt ended because memory ran out.
+        exception: The exception of the user's code as data, see `peerdisco/worker/exceptions.py`.
+        may_pass: Whether the user's code met a failure that may be over soon, as of a server.
     """
 
     kind: ErrorKind
@@ -171,6 +234,22 @@ class TaskError(Message, frozen=True, array_like=True):
     task: int = -1
     origin: str = ""
     out_of_memory: bool = False
+    exception: bytes = b""
+    may_pass: bool = False
+
+
+class SideResults(Message, frozen=True, array_like=True):
+    """What a task keeps beside its records: bytes under keys, in one record stream.
+
+    Attributes:
+        url: As of an Output of the last stage.
+        size: Bytes on disk.
+        keys: In the order of the stream.
+    """
+
+    url: str
+    size: int
+    keys: tuple[str, ...]
 
 
 class Finished(Message, frozen=True, array_like=True, tag="finished"):
@@ -182,7 +261,9 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
         records_out: Records written.
         cpu_s: CPU seconds of the worker.
         log: The last lines that the user's code printed.
-        warnings: What the user should know of the input or the node; equal ones are told once.
+        warnings: Warnings about the input or the node; equal ones are reported once.
+        side_results: What its functions `put`.
+        bytes_in: Size of what it read, as stored.
     """
 
     outputs: tuple[Output, ...]
@@ -191,6 +272,8 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     cpu_s: float = 0.0
     log: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    side_results: SideResults | None = None
+    bytes_in: int = 0
 
 
 class Failed(Message, frozen=True, array_like=True, tag="failed"):
@@ -218,6 +301,11 @@ class InputsLost(Message, frozen=True, array_like=True, tag="inputs_lost"):
     producers: tuple[int, ...]
     unreached: tuple[int, ...] = ()
 
+
+MADE_AGAIN = InputsLost((), (-1,))
+"""An input is an output of another job, which makes it again."""
+GAVE_WAY = InputsLost((), (-2,))
+"""The attempt waited for inputs, and something else needed its slot."""
 
 Outcome = Finished | Failed | InputsLost
 """How an attempt ended."""

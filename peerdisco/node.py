@@ -1,8 +1,8 @@
-"""What a node is made of, read from top to bottom: the composition root.
+"""The composition root: reads from top to bottom as the list of a node's components.
 
-`run_node` is the whole daemon but for its process: the same coroutine runs under `daemon.py` on a
-real machine and in the simulator on a simulated one. Every room gets here what it needs from the
-others, and nothing else knows them all.
+`run_node` is the whole daemon except for its process: the same coroutine runs under `daemon.py` on
+a real machine and in the simulator on a simulated one. Only this module knows all components; it
+passes each one what it needs from the others.
 """
 
 from __future__ import annotations
@@ -10,32 +10,34 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from peerdisco import __version__
 from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.api import Api
+from peerdisco.api.client_ports import client_ports
 from peerdisco.api.cluster import ClusterApi
+from peerdisco.api.disco.jobs import DiscoJobs
 from peerdisco.api.jobs import JobsApi
+from peerdisco.api.nodes import NodesApi
+from peerdisco.api.outputs import OutputsApi
 from peerdisco.api.raft import RaftApi
+from peerdisco.api.rerun import RerunApi
 from peerdisco.api.storage import StorageApi
+from peerdisco.api.submissions import Submissions
+from peerdisco.api.tasks import TasksApi
 from peerdisco.client_access import ClientAccess, is_left_open
 from peerdisco.codec import encode
-from peerdisco.config import NodeConfig, UdpLibrary
-from peerdisco.coordination import (
-    Coordination,
-    CoordinationConfig,
-    Failures,
-    Ports,
-    owner_of,
-)
-from peerdisco.errors import ConfigurationError, PeerdiscoError, StoreFailed
+from peerdisco.config import DiscoClients, NodeConfig, UdpLibrary
+from peerdisco.coordination import Coordination, CoordinationConfig, Failures, Policy, Ports
+from peerdisco.coordination.job_records import owner_of
+from peerdisco.errors import PeerdiscoError, StoreFailed
 from peerdisco.execution import ExecutionConfig, Runner
 from peerdisco.jobpack import PYTHON, read_spec
 from peerdisco.joining.address_watch import give_way, watch
 from peerdisco.joining.clocks import Clock
-from peerdisco.joining.entrance import Colleagues, Entrance, keep_roster
+from peerdisco.joining.entrance import ClusterMembers, Entrance, keep_roster
 from peerdisco.joining.identity import Identity, load_identity
 from peerdisco.joining.joining import GRANT_LIFE_S, join_routes, join_token
 from peerdisco.joining.reachability import Reachability
@@ -45,7 +47,8 @@ from peerdisco.layout_group import LayoutGroup
 from peerdisco.machine import Machine, Store
 from peerdisco.peers import Peers
 from peerdisco.status.facts import FACTS_KEY, NodeFacts, name_of
-from peerdisco.status.load import tell_load
+from peerdisco.status.load import Loads
+from peerdisco.status.pauses import Pauses
 from peerdisco_dht import PlannerConfig, Site, Storage, StorageConfig, StorageError, StorageNode
 from peerdisco_election import (
     CorruptLog,
@@ -67,13 +70,13 @@ from peerdisco_gossip import (
     open_aioudp_port,
     open_asyncio_port,
 )
-from peerdisco_webui import Logins, make_app, serving
+from peerdisco_webui import Logins
 
 logger = logging.getLogger(__name__)
 
 EXCHANGE = "gossip/exchange"
 BACK_BY_S = 600.0
-"""A stopping node means to be back within this time; its data is not rebuilt meanwhile."""
+"""A stopping node announces that it returns within this time; until then its data stays."""
 
 STOP_GRACE_S = 2.0
 STORE_CHECK_INTERVAL_S = 1.0
@@ -89,10 +92,10 @@ async def run_node(
     *,
     observe: Callable[[Node], None] = lambda _: None,
 ) -> None:
-    """Be a node until cancelled.
+    """Run a node until cancelled.
 
     `on_ready` is called once the node is a member, has a layout and serves clients; `observe`
-    before, when it is wired and nothing of it runs yet. Raises ConfigurationError or JoinFailed
+    before, when it is wired but not running. Raises ConfigurationError or JoinFailed
     when it cannot become a node, StoreFailed when its disk refuses a write, and OSError when the
     peer port is taken.
     """
@@ -108,10 +111,10 @@ async def run_node(
             observe(node)
             await node.run(on_ready)
         except ExceptionGroup as group:
-            if (told := _first(group) or _store_failed(config.name, (log, index))) is None:
+            if (cause := _first(group) or _store_failed(config.name, (log, index))) is None:
                 raise
             logger.debug("node_failed", exc_info=group)
-            raise told from None
+            raise cause from None
         finally:
             await datagrams.aclose()
     finally:
@@ -173,19 +176,25 @@ class Node:
         )
         self.entrance = Entrance(machine.disk, self.membership, self.reachability)
 
+        self.pauses = Pauses(me, machine.disk, self.peers, self.membership, machine.wall_time)
         self._clock = Clock(me, self.peers, self.membership, machine.wall_time)
         self.runner = self._make_runner()
-        coordination = self._tuned("coordination", CoordinationConfig())
+        coordination = self._tuned("coordination", CoordinationConfig(policy=Policy(config.policy)))
         self._wire = coordination.wire
         self.coordination = Coordination(self._coordination_ports(), coordination)
+        self.runner.side_result = self.coordination.outputs.side_result
+        self.runner.more_inputs = self.coordination.agent.more_inputs
+        if is_loopback(config.http_host):
+            self.runner.client = format_address(self.http_address)
         anew = {LAYOUT_GROUP: self.layout_group.found_again}
         alive, damaged = self.membership.alive, partial(is_damaged, log)
         self._raft = Inspector(self.groups, self.peers, alive, damaged, anew)
+        self.loads = Loads(me, self.membership, datagrams, self.runner, self.storage, self._raft)
         self.api = self._make_api()
 
-    def _tuned(self, room: str, config: C) -> C:
-        """A room's settings as the machine wants them."""
-        return tuned(self._machine.knob, room, config)
+    def _tuned(self, component: str, config: C) -> C:
+        """The configuration of a component, with the settings of this machine."""
+        return tuned(self._machine.knob, component, config)
 
     def _make_membership(self, datagrams: Datagrams) -> Membership:
         return Membership(
@@ -210,12 +219,10 @@ class Node:
             entropy=self._machine.entropy,
             config=self._tuned("storage", StorageConfig()),
             wall_time=self._machine.wall_time,
+            token_key=self.identity.secret.tag_token_key,
         )
         return Storage(
-            site,
-            datagrams=datagrams,
-            owner_of=owner_of,
-            busy=lambda: bool(self.runner.running()),
+            site, datagrams=datagrams, owner_of=owner_of, busy=lambda: bool(self.runner.running())
         )
 
     def _make_runner(self) -> Runner:
@@ -235,12 +242,13 @@ class Node:
         return Ports(
             me=self.identity.node_id,
             rpc=self.peers,
-            members=Colleagues(self.membership, lambda: self.storage.layout),
+            members=ClusterMembers(self.membership, lambda: self.storage.layout),
             groups=self.groups,
             registers=self.storage.registers,
             blobs=self.storage.blobs,
             tags=self.storage.tags,
             execution=self.runner,
+            pauses=self.pauses,
             failures=Failures((RaftError, OSError), (StorageError, OSError), CorruptLog),
             wall_time=self._machine.wall_time,
             rng=self._machine.rng("coordination"),
@@ -251,7 +259,7 @@ class Node:
         return ClusterApi(
             self.identity,
             self.config,
-            self.membership,
+            self.loads,
             lambda: self.storage.layout,
             self,
             lambda: tuple(map(self._name_of, self.storage.awaited())),
@@ -259,21 +267,33 @@ class Node:
         )
 
     def _make_api(self) -> Api:
+        machine, jobs = self._machine, self.coordination
+        submissions = Submissions(machine.wall_time, machine.entropy)
+        views = JobsApi(jobs.jobs, self._name_of, submissions.pack)
+        outputs = OutputsApi(jobs.outputs, self.runner.read_segment)
+        cluster = self._make_cluster_api()
         return Api(
             self.storage,
-            self._make_cluster_api(),
-            JobsApi(self.coordination.jobs, self._name_of),
+            (cluster, NodesApi(cluster, self.pauses)),
+            (
+                views,
+                TasksApi(jobs.details, self._name_of),
+                outputs,
+                RerunApi(self.storage, jobs, submissions.unique_name),
+                DiscoJobs(jobs.jobs, views, jobs.outputs, self.storage, submissions, outputs.send),
+            ),
             StorageApi(self.storage, self.layout_group, self.membership.alive, self._name_of),
             RaftApi(self._raft, self._name_of),
-            self._machine.wall_time,
+            machine.wall_time,
             self._access.policy().verify,
         )
 
     async def run(self, on_ready: Callable[[Node], None]) -> None:
-        """Start everything in the order in which it depends on each other, and keep it running."""
+        """Start all components in the order of their dependencies, and keep them running."""
         routes = join_routes(self.identity.secret, self._machine.wall_time)
         me = self.identity.node_id
         await self._tell_facts()
+        await self.pauses.load()
         async with (
             self.peers.listening(self.config.listen_host, self.config.peer_port, routes),
             asyncio.TaskGroup() as tasks,
@@ -285,7 +305,8 @@ class Node:
                     self.groups.run(),
                     self.storage.run(),
                     self.layout_group.run(),
-                    tell_load(self.membership, self.runner, self.storage, self._raft),
+                    self.loads.run(),
+                    self.pauses.run(),
                     watch(me, self.membership, self._machine.own_host, self._on_moved),
                     give_way(self.membership),
                     self._watch_stores(),
@@ -320,55 +341,35 @@ class Node:
             )
         )
 
-    @contextlib.asynccontextmanager
-    async def _clients(self) -> AsyncIterator[None]:
+    def _clients(self) -> contextlib.AbstractAsyncContextManager[None]:
         """Serve REST and pages within."""
-        host = self.config.http_host
-        private = is_loopback(host)
-        app = make_app(
-            self.api,
-            self.api.routes(),
-            services=[self.api.blobs.uploads.serve],
-            wall_time=self._machine.wall_time,
-            hosts=self._hosts,
-            authorize=self._access.policy(),
-            logins=Logins(
-                lambda: self.web_address,
-                self._access.token,
-                self._machine.entropy,
-                asyncio.get_running_loop().time,
-            ),
+        logins = Logins(
+            lambda: self.web_address,
+            self._access.token,
+            self._machine.entropy,
+            asyncio.get_running_loop().time,
         )
+        private = is_loopback(self.config.http_host)
         context = None if private else self._security.browser_context(self._hosts)
-        async with contextlib.AsyncExitStack() as stack:
-            server = serving(app, host, self.config.http_port, context=context)
-            try:
-                await stack.enter_async_context(server)
-            except OSError as error:
-                where = format_address((host, self.config.http_port))
-                raise ConfigurationError(
-                    f"cannot listen on {where} for clients: {error.strerror or error}. Choose "
-                    "another address with --http HOST:PORT."
-                ) from error
-            yield
+        return client_ports(self.api, self.config, self._hosts, self._access, logins, context)
 
     async def _say_goodbye(self) -> None:
-        """Tell the others that this node stops and means to be back."""
+        """Announce that this node stops and will return."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STOP_GRACE_S):
                 await self.membership.stopping(BACK_BY_S)
 
-    # -- what others are told
+    # -- what others can ask for
 
     @property
     def web_address(self) -> str:
-        """Where a browser finds this node."""
+        """The URL of this node for browsers."""
         scheme = "http" if is_loopback(self.config.http_host) else "https"
         return f"{scheme}://{format_address(self.http_address)}/"
 
     @property
     def http_address(self) -> Address:
-        """Where clients find this node."""
+        """The address of this node for clients."""
         host = self.config.http_host
         if host in ("0.0.0.0", "::"):  # noqa: S104 - a comparison
             host = self._address[0]
@@ -376,15 +377,11 @@ class Node:
 
     @property
     def _address(self) -> Address:
-        """Where other nodes reach this one now."""
+        """The current address of this node for other nodes."""
         return self._address_of(self.identity.node_id) or self.config.advertise
 
-    def alive(self) -> list[str]:
-        """Ids of the members that are alive or only suspected, this node included."""
-        return self.membership.alive()
-
     def join_command(self) -> str:
-        """What to type on another machine, with a fresh grant."""
+        """The command that joins another machine, with a new token."""
         addresses = (self._address, *self._other_addresses())
         expires_at = self._machine.wall_time() + GRANT_LIFE_S
         token = join_token(
@@ -410,34 +407,35 @@ class Node:
             total_bytes=space.total_bytes,
             wire=(1, self._wire),
             left_open=is_left_open(self.config),
+            trusts_network=self.config.disco_clients is DiscoClients.TRUSTED_NETWORK,
         )
         self.membership.set_metadata(FACTS_KEY, encode(facts))
 
     async def _on_moved(self) -> None:
-        """Clients may call this node by its new address too, which all are told."""
+        """Accept the new address in requests, and announce it."""
         if self._address[0] not in self._hosts:
             self._hosts.append(self._address[0])
         await self._tell_facts()
 
     async def _watch_stores(self) -> None:
-        """End the node once a store has failed: it could promise nothing any more."""
+        """Stop the node once a store has failed: it can no longer guarantee durability."""
         while True:
             await asyncio.sleep(STORE_CHECK_INTERVAL_S)
             if failed := _store_failed(self.config.name, self._stores):
                 raise failed
 
-    # -- how the rooms hear of each other
+    # -- events between components
 
     def _on_member(self, change: MemberChanged) -> None:
-        """Membership's doubts are evidence for elections."""
+        """Tell elections which members are suspected."""
         member = change.member
         if member.id == self.identity.node_id or member.state is change.previous:
             return
-        self.groups.evidence(member.id, suspected=member.state is not MemberState.ALIVE)
+        self.groups.failure_hint(member.id, suspected=member.state is not MemberState.ALIVE)
         logger.info("member name=%s id=%s state=%s", name_of(member), member.id, member.state.name)
 
     async def _exchange(self, address: Address, request: bytes, *, timeout: float) -> bytes:
-        """Compare views, over the stream of all calls to who is known to be there."""
+        """Compare member lists, over the existing connection to a known node."""
         resident = self.membership.resident(address)
         if resident is not None:
             return await self.peers.call(resident, EXCHANGE, request, timeout=timeout)
@@ -447,9 +445,9 @@ class Node:
         self.groups.receive(peer, frame)
 
     def _on_link_lost(self, peer: str) -> None:
-        """A refused connection is evidence, for elections at once and for membership."""
+        """A refused connection is a failure hint, for elections and for gossip."""
         self.groups.link_lost(peer)
-        self.membership.evidence(peer, "its TCP port refuses connections")
+        self.membership.suspect(peer, "its TCP port refuses connections")
 
     def _address_of(self, node: str) -> Address | None:
         return self.membership.address_of(node)
@@ -468,7 +466,7 @@ class Node:
 
 
 def _first(group: ExceptionGroup[Exception]) -> PeerdiscoError | None:
-    """The error that a person should be told, out of the group that its cancellations made."""
+    """The error for the operator, out of a group with the cancellations that it caused."""
     for error in group.exceptions:
         found = _first(error) if isinstance(error, ExceptionGroup) else error
         if isinstance(found, PeerdiscoError):
@@ -477,12 +475,10 @@ def _first(group: ExceptionGroup[Exception]) -> PeerdiscoError | None:
 
 
 def _store_failed(node: str, stores: Iterable[Store]) -> StoreFailed | None:
-    """What a person should be told once a store has failed, whoever met it first."""
-    for store in stores:
-        if store.failure is not None:
-            return StoreFailed(
-                f"node {node} stopped because its disk failed a write ({store.failure}). "
-                "Acknowledged data is safe. Free space or replace the disk, then restart the "
-                "node."
-            )
+    """The error for the operator once a store has failed, whichever component noticed it."""
+    for failure in filter(None, (store.failure for store in stores)):
+        return StoreFailed(
+            f"node {node} stopped because its disk failed a write ({failure}). Acknowledged data "
+            "is safe. Free space or replace the disk, then restart the node."
+        )
     return None

@@ -1,4 +1,4 @@
-"""Folders for the data of jobs and tags, which is nobody's business but the cluster's.
+"""Folders for the data of jobs and tags, which only the node may read.
 
 The mode of the folder keeps others out, so that files in it may have the mode that they come with.
 """

@@ -1,9 +1,9 @@
-"""What of a disk is left to a node's metadata.
+"""Disk space that stays free for a node's metadata.
 
 A file of data that does not fit fails by itself, while a store that cannot write ends its node. So
-blobs, spools and segments leave a *margin* of the disk free. Strangers' files do not ask: against
-them the node holds a *reserve*, blocks of its own that it gives up step by step while commits find
-no other room (`host/reserve.py`).
+blobs, spools and segments leave a *margin* of the disk free. Other programs do not, so the node
+holds a *reserve*, a file that it shrinks step by step when commits find no other space
+(`host/reserve.py`).
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def margin_of(total_bytes: int) -> int:
 
 
 def reserve_of(total_bytes: int) -> int:
-    """What a node holds of it against everybody else."""
+    """What a node reserves of a file system of that size."""
     return min(RESERVE_BYTES_MAX, total_bytes // RESERVE_PART)
 
 
@@ -41,7 +41,7 @@ def check_room(descriptor: int, size_bytes: int) -> None:
     system = os.fstatvfs(descriptor)
     total = system.f_blocks * system.f_frsize
     if not total:
-        return  # a file system that does not tell
+        return  # a file system that does not report sizes
     free = system.f_bavail * system.f_frsize
     if free - size_bytes < margin_of(total):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

@@ -1,7 +1,7 @@
-"""Text of others on its way to a terminal or a log.
+"""Untrusted text on its way to a terminal or a log.
 
-Jobs print what they like, and owners, nodes and messages are named by whoever made them. What would
-steer the terminal of a reader, or look like a line of its own, is spelt out by its number.
+Output of jobs and names of owners, nodes and tags may contain anything. Characters that would
+control a terminal, or look like a new line, are replaced by their escape sequences.
 """
 
 from __future__ import annotations

@@ -91,12 +91,12 @@ def ilen(iterable: Iterable[Any]) -> int:
 def argument_count(function: Callable[..., Any]) -> int:
     """How many positional arguments a call may pass: bound ones do not count.
 
-    Raises TypeError for functions of C that do not say.
+    Raises TypeError for functions of C that do not say, and for a `partial` with wrong arguments.
     """
     try:
         parameters = inspect.signature(function).parameters.values()
     except ValueError as error:
-        raise TypeError(f"cannot read the signature of {function!r}") from error
+        raise TypeError(f"cannot call {function!r}: {error}") from error
     positional = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
     return sum(parameter.kind in positional for parameter in parameters)
 

@@ -1,9 +1,9 @@
-"""URLs of inputs on the web: how they are sent, and by way of which proxy.
+"""URLs of inputs on the web: how they are written, and through which proxy they are fetched.
 
 The proxy is that of the environment, of a node or of a program. The variables mean what they mean
 to Python's `urllib`: `http_proxy`, `https_proxy` and `no_proxy`, in small letters before capitals.
 Beyond that, `all_proxy` stands in for the first two, and `no_proxy` may name networks. `.netrc` is
-not read: jobs would log in with the passwords of who runs the node.
+not read: jobs would log in with the passwords of the user that runs the node.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ SCHEMES = ("http", "https")
 """Of the proxies that can be used."""
 
 _WRITTEN_OUT = re.compile("[!-~]+")
-"""A URL that can be sent as it is. It may be signed, so that nobody may write it differently."""
+"""A URL that can be sent as it is. It may be signed, so it must not be rewritten."""
 
 
 def parsed(url: str) -> URL:
@@ -43,7 +43,7 @@ def proxy_for(url: URL) -> URL | None:
 
 
 def by_way_of(proxy: URL | None) -> str:
-    """What an error adds when there was a proxy, whose password is nobody's business."""
+    """What an error adds when there was a proxy, without its password."""
     return f" via the proxy {shown(proxy)}" if proxy else ""
 
 

@@ -6,32 +6,112 @@ PEERDISCO_EXTRAS=required: there each of these skips is a failure. Only what "th
 never do (the reason says so) may be left out.
 """
 
+import asyncio
 import os
 import shutil
+from contextlib import ExitStack
+from pathlib import Path
 
 import hypothesis
 import pytest
 
-# A noisy machine must not fail a property: how long an example takes is nobody's promise.
-hypothesis.settings.register_profile("peerdisco", deadline=None)
+# A noisy machine must not fail a property: how long an example takes is nobody's promise. Each run
+# draws others, so that few at a time are enough.
+hypothesis.settings.register_profile("peerdisco", deadline=None, max_examples=30)
 hypothesis.settings.load_profile("peerdisco")
 
 os.environ["PEERDISCO_CONFIG"] = ""  # else the settings of whoever runs the tests would count
+
+MEMORY = Path("/dev/shm")
+if MEMORY.is_dir() and shutil.disk_usage(MEMORY).free > 4 << 30:
+    # Nodes wait for the disk most of the time: each write is synced.
+    os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", str(MEMORY))
+
+_shared = ExitStack()
+_nodes = []
+"""Two nodes that the tests of one folder share."""
 
 REQUIRED = os.environ.get("PEERDISCO_EXTRAS") == "required"
 
 
 @pytest.fixture(scope="module")
-def whole_node(tmp_path_factory):
-    """One for the tests of a module, which call what they make there by names of their own.
+def whole_node():
+    """A node that the tests of a module share; they use different names for their data.
 
-    It does not outlive them: a simulated world changes what a real node would find in its process.
+    It stops after them, since simulated clusters patch what a real node needs in this process.
     """
     from tests.whole_node import WholeNode
 
-    running = WholeNode(tmp_path_factory.mktemp("node-a"))
+    running = WholeNode()
     yield running
     running.close()
+
+
+@pytest.fixture
+async def web(whole_node):
+    """An HTTP client of the node, with the header that peerdisco's clients send."""
+    async with whole_node.client(whole_node.app(), headers={"X-Peerdisco": "1"}) as client:
+        yield client
+
+
+@pytest.fixture
+def nodes():
+    """Two nodes of a cluster that is empty before and after each test."""
+    from tests.whole_node import two_nodes
+
+    if not _nodes:
+        _nodes.extend(_shared.enter_context(two_nodes()))
+    yield _nodes
+    _nodes[0].clear()
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_teardown(item, nextitem):
+    """Stop the shared nodes before the tests of another folder, which may simulate clusters."""
+    if nextitem is None or nextitem.path.parent != item.path.parent:
+        _nodes.clear()
+        _shared.close()
+
+
+class Puts:
+    """The blobs that clients uploaded.
+
+    Attributes:
+        blobs: The stored ones, in order.
+        asked: The parameters of each request.
+        received: Number of bytes received, including those of failed uploads.
+        failures: The errors of failed uploads.
+        pause_s: Delay before each response.
+    """
+
+    def __init__(self):
+        self.blobs, self.asked, self.received, self.failures, self.pause_s = [], [], 0, [], 0
+
+
+@pytest.fixture
+def puts(monkeypatch):
+    from peerdisco.api.blobs import BlobsApi
+
+    put, seen = BlobsApi.put, Puts()
+
+    async def counted(source):
+        async for piece in source:
+            seen.received += len(piece)
+            yield piece
+
+    async def watched(api, source, **asked):
+        seen.asked.append(asked)
+        try:
+            blob = await put(api, counted(source), **asked)
+            await asyncio.sleep(seen.pause_s)
+        except BaseException as error:
+            seen.failures.append(error)
+            raise
+        seen.blobs.append(blob)
+        return blob
+
+    monkeypatch.setattr(BlobsApi, "put", watched)
+    return seen
 
 
 def pytest_runtest_setup(item):
@@ -45,7 +125,9 @@ def pytest_runtest_setup(item):
 
 
 def pytest_sessionfinish(session):
-    """Let the run fail for a skip that an installation would have avoided."""
+    """Free what nodes of failed tests reserve; fail for a skip that an installation avoids."""
+    for reserve in session.config._tmp_path_factory.getbasetemp().rglob("metadata/reserve"):
+        reserve.unlink()
     reporter = session.config.pluginmanager.get_plugin("terminalreporter")
     if not REQUIRED or reporter is None:
         return

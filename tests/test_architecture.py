@@ -89,13 +89,18 @@ OUTSIDE_THE_SIMULATOR = (
     "peerdisco/cli/**/*.py",
     "peerdisco/client/**/*.py",
     "peerdisco/demo/**/*.py",
+    "peerdisco/disco/**/*.py",
     "peerdisco/host/**/*.py",
+    "peerdisco/native/build.py",
     "peerdisco/worker/__main__.py",
     "peerdisco/worker/process/*.py",
 )
 """What talks to the real machine or lives in other processes than the node: what people call, the
 daemon before and around `run_node`, the host, the worker's own processes. Nothing that runs in the
 simulator may import any of it, so it may do what it must."""
+
+DECODING = ("peerdisco/dataflow/**/*.py", "peerdisco/functions/*.py", "peerdisco/worker/**/*.py")
+"""What reads users' records runs in clients and workers. A daemon may at most convert texts."""
 
 BANNED = {
     "time.time": "take Machine.wall_time",
@@ -251,6 +256,17 @@ def reaching_outside(module):
                 for glob in OUTSIDE_THE_SIMULATOR
             ):
                 yield node.lineno, f"{name} never runs in the simulator"
+
+
+def records_decoded_in_the_daemon(module):
+    """Records are pickles: a small one can take all of a node's memory, or seconds of its loop."""
+    if not _in_simulator(module) or module.package != "peerdisco" or module.matches(DECODING):
+        return
+    for line, name in _imported(module):
+        if name.startswith("peerdisco.dataflow") and not name.startswith(
+            "peerdisco.dataflow.texts"
+        ):
+            yield line, f"{name} is for workers and clients"
 
 
 def impurities(module):
@@ -474,6 +490,7 @@ RULES: tuple[Callable[[Module], Offences], ...] = (
     wrong_imports,
     impurities,
     reaching_outside,
+    records_decoded_in_the_daemon,
     banned_names,
     shared_state,
     orders_of_sets,
@@ -533,7 +550,7 @@ def _imported_at_runtime(module):
             yield from (f"{node.module}.{alias.name}" for alias in node.names)
 
 
-@pytest.mark.parametrize("glob", PURE + OUTSIDE_THE_SIMULATOR)
+@pytest.mark.parametrize("glob", PURE + OUTSIDE_THE_SIMULATOR + DECODING)
 def test_every_glob_names_something(glob, modules):
     assert any(module.matches((glob,)) for module in modules)
 
@@ -570,6 +587,7 @@ async def wait(tasks):
         (reaching_outside, "from peerdisco.host.disk import HostDisk"),
         (reaching_outside, "from peerdisco.process import daemon"),
         (reaching_outside, "import peerdisco.client.job"),
+        (records_decoded_in_the_daemon, "from peerdisco.dataflow import read_records"),
         (shared_state, "seen: dict[str, int] = {}"),
         (shared_state, "def f():\n    global x\n    x = 1"),
         (orders_of_sets, "for x in {1, 2}: pass"),
@@ -599,6 +617,7 @@ def test_an_offence_is_found(rule, source):
         (banned_names, "import random\nrandom.Random('seed')"),
         (banned_names, "async def f(disk): await disk.open('x')"),
         (reaching_outside, "from peerdisco.machine import Machine"),
+        (records_decoded_in_the_daemon, "from peerdisco.dataflow.texts.lines import LinesWriter"),
         (shared_state, "NAMES = {'a': 1}"),
         (orders_of_sets, "def f(a: set[str]):\n    return sorted(a)"),
         (orders_of_sets, "def f(a: set[str]):\n    return sorted(x.id for x in a)"),

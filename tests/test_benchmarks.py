@@ -22,6 +22,11 @@ PATIENCE_S = 280
             ("put_mb_s", "get_mb_s", "get_tls_mb_s", "append_hot_per_s", "append_many_per_s"),
         ),
         ("record_loop", "--megabytes 1 --rounds 1", ()),
+        (
+            "jobs",
+            "--only wordcount,sort --peers= --size 0.001 --rounds 1",
+            ("wordcount_x_loop", "sort_x_loop"),
+        ),
     ],
 )
 def test_a_benchmark_measures(name, options, measured):

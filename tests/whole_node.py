@@ -1,4 +1,4 @@
-"""A whole node in this process, for the tests of whatever talks REST to one."""
+"""A whole node in this process, for tests of the REST API, the pages, the client and commands."""
 
 from __future__ import annotations
 
@@ -8,14 +8,19 @@ import os
 import threading
 import time
 from concurrent.futures import Future
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import MappingProxyType
 from typing import Any, TypeVar
+from unittest.mock import patch
 
 import aiohttp
+import msgspec
 from aiohttp import web
 
+from peerdisco.api.cluster import ClusterApi
 from peerdisco.config import LocalUsers, NodeConfig
 from peerdisco.host.machine import host_machine
 from peerdisco.host.ports import free_ports
@@ -28,33 +33,28 @@ T = TypeVar("T")
 
 HOST = "127.0.0.1"
 START_TIMEOUT_S = 60.0
+TEMPROOT = "PYTEST_DEBUG_TEMPROOT"
+"""Names the directory for temporary files; see `conftest.py`."""
 
 
 class WholeNode:
     """The product's node on the real machine, in a thread of this process.
 
     Args:
-        directory: For its data.
-        name: For people.
-        beside: A node of the cluster that it joins; without, it begins one.
-        settings: Numbers that are to be others than shipped.
+        name: Display name.
+        beside: A node of the cluster to join; None creates a cluster.
+        settings: As of `--set`.
 
     Attributes:
-        node: Its parts; to be used on its loop, by `do`.
-        address: Where clients reach it.
+        node: Its parts; use them on its loop, through `do`.
+        address: The address for clients.
     """
 
     node: Node
     _thread: _LoopThread
     _task: Any
 
-    def __init__(
-        self,
-        directory,
-        name="node-a",
-        beside=None,
-        settings=MappingProxyType({}),
-    ):
+    def __init__(self, name="node-a", beside=None, settings=MappingProxyType({})):
         peer_port, http_port = free_ports(HOST, 2)
         self.address = f"{HOST}:{http_port}"
         self._config = NodeConfig(
@@ -70,7 +70,6 @@ class WholeNode:
         )
         self._secret = beside.node.identity.secret if beside else None
         self._settings = {"layout.join_after_s": 0.0, **settings}
-        self._directory = directory
         self._thread = beside._thread if beside else _LoopThread()
         self._owns_thread = beside is None
         ready: Future[Node] = Future()
@@ -79,7 +78,7 @@ class WholeNode:
         self.node = ready.result(START_TIMEOUT_S)
 
     def do(self, function, *arguments, **more):
-        """Call something on the node's loop, and await it if it is a coroutine."""
+        """Call a function on the node's loop, and await its result if necessary."""
 
         async def call():
             result = function(*arguments, **more)
@@ -90,7 +89,7 @@ class WholeNode:
     def app(self, answers=MappingProxyType({}), **settings):
         """The node's application with other settings.
 
-        `answers` are those of a cluster in a state that no test can bring about, by their routes.
+        `answers` replaces responses by route, for states of a cluster that a test cannot cause.
         """
 
         def answering(route):
@@ -112,9 +111,9 @@ class WholeNode:
         return made
 
     @contextmanager
-    def serving(self, app):
-        """Another listener of the node; yields its address."""
-        listener = serving(app, HOST, 0)
+    def serving(self, app, port=0, **settings):
+        """Open another listener of the node; yields its address."""
+        listener = serving(app, HOST, port, **settings)
         host, port = self.do(listener.__aenter__)
         try:
             yield f"{host}:{port}"
@@ -123,13 +122,28 @@ class WholeNode:
 
     @asynccontextmanager
     async def client(self, app, **settings):
-        """A client of such a listener."""
+        """An HTTP client of such a listener."""
         with self.serving(app) as address:
             async with aiohttp.ClientSession(f"http://{address}", **settings) as client:
                 yield client
 
+    def clear(self):
+        """Delete all jobs and tags of the cluster for good, also tags with tokens."""
+        with patch("peerdisco_dht.tags.head.may_write", return_value=True):
+            self.do(self._clear)
+
+    async def _clear(self):
+        jobs, tags = self.node.coordination.jobs, self.node.storage.tags
+        async with asyncio.TaskGroup() as group:
+            for job in (await jobs.list()).jobs:
+                group.create_task(jobs.purge(job.name))
+        async with asyncio.TaskGroup() as group:
+            for deleted in (False, True):
+                for name in (await tags.list(deleted=deleted)).names:
+                    group.create_task(tags.delete(name, now=True))
+
     def close(self):
-        """Stop the node; the one that began the cluster goes last."""
+        """Stop the node. The one that created the cluster must be the last."""
         self._thread.loop.call_soon_threadsafe(self._task.cancel)
         self._running.result()
         if self._owns_thread:
@@ -140,17 +154,21 @@ class WholeNode:
             return self._settings.get(name, default)
 
         self._task = asyncio.current_task()
-        with host_machine(self._directory, knob) as machine, suppress(asyncio.CancelledError):
+        with (
+            TemporaryDirectory(prefix="peerdisco-", dir=os.environ.get(TEMPROOT)) as directory,
+            host_machine(Path(directory), knob) as machine,
+            suppress(asyncio.CancelledError),
+        ):
             if self._secret is not None:
                 await save_secret(machine.disk, self._secret)
             await run_node(machine, self._config, ready)
 
 
 @contextmanager
-def two_nodes(directory, settings=MappingProxyType({})):
-    """A cluster of node-a and node-b, each of which holds everything."""
-    first = WholeNode(directory / "a", settings=settings)
-    second = WholeNode(directory / "b", "node-b", first, settings)
+def two_nodes(settings=MappingProxyType({})):
+    """A cluster of node-a and node-b, both with replicas of everything."""
+    first = WholeNode(settings=settings)
+    second = WholeNode("node-b", first, settings)
     while len(first.node.storage.layout.nodes) < 2 or first.node.storage.layout.previous:
         time.sleep(0.02)
     try:
@@ -160,9 +178,41 @@ def two_nodes(directory, settings=MappingProxyType({})):
         first.close()
 
 
+class Listeners:
+    """Addresses of nodes that they announce to clients; a test can close one as if a node died."""
+
+    def __init__(self, monkeypatch, nodes, port=0):
+        self._open = [ExitStack() for _ in nodes]
+        self.addresses = [
+            stack.enter_context(node.serving(node.app(), port))
+            for stack, node in zip(self._open, nodes, strict=True)
+        ]
+        members, ids = ClusterApi.members, [node.node.identity.node_id for node in nodes]
+        places = dict(zip(ids, self.addresses, strict=True))
+
+        def moved(api):
+            return [
+                msgspec.structs.replace(member, http=places.get(member.id, member.http))
+                for member in members(api)
+            ]
+
+        monkeypatch.setattr(ClusterApi, "members", moved)
+
+    def stop(self, index):
+        """Close one; returns when its port is closed."""
+        self._open[index].close()
+
+    def close(self):
+        """Close all."""
+        for stack in self._open:
+            stack.close()
+
+
 class _LoopThread:
-    """A thread with a loop. Nodes beside each other share it, as msgspec wants to see a type first
-    in one thread alone."""
+    """A thread with an event loop.
+
+    Nodes of one cluster share it: msgspec must not see a type for the first time in two threads.
+    """
 
     def __init__(self):
         self.loop = asyncio.new_event_loop()

@@ -45,6 +45,11 @@ class Background:
             finally:
                 self._group = None
 
+    @property
+    def is_running(self) -> bool:
+        """Whether work can be started."""
+        return self._group is not None
+
     def start(self, work: Coroutine[object, object, None]) -> asyncio.Task[None]:
         """Run `work` in the background.
 

@@ -1,4 +1,4 @@
-"""Settings of the storage: limits and patience. Times are seconds, sizes are bytes."""
+"""Settings of the storage: limits and timeouts. Times are seconds, sizes are bytes."""
 
 from __future__ import annotations
 
@@ -10,34 +10,34 @@ class StorageConfig:
     """Settings with defaults that fit a LAN.
 
     Attributes:
-        call_timeout_s: Patience with one small call.
-        transfer_timeout_s: Patience with a transfer that makes no progress.
-        operation_timeout_s: Patience with one register operation, all retries included.
-        hedge_s: After this long without an answer a second holder is asked too.
+        call_timeout_s: Timeout of one small call.
+        transfer_timeout_s: Timeout of a transfer without progress.
+        operation_timeout_s: Timeout of one register operation, all retries included.
+        hedge_s: After this long without an answer a second node is asked too.
         transfers_max: Streams that one node receives from others, writes for clients, and sends for
             puts, at a time.
         repair_interval_s: How often a node checks that its blobs have all their copies; one with
-            millions of them does so more seldom.
+            millions of them does so less often.
         repair_concurrency: Copies that one node sends at a time for repair.
-        repair_bytes_per_s: What one node sends for repair, and what it receives, while nobody
-            puts or reads blobs through it and no task runs there.
-        repair_busy_bytes_per_s: The same while somebody does. A blob that has only one copy left
-            is sent without regard for others.
-        retry_s: Pause before repair or handover tries again what failed.
+        repair_bytes_per_s: Limit of what one node sends for repair, and of what it receives, while
+            no client puts or reads blobs through it and no task runs there.
+        repair_busy_bytes_per_s: The same limit otherwise. A blob that has only one copy left is
+            sent without it.
+        retry_s: Pause before repair or handover retries what failed.
         scrub_period_s: Time between the beginnings of two scrubs, which read every copy again.
-        scrub_bytes_per_s: What one node reads for that.
-        low_share: A node with less free space than this share of its file system takes no new
+        scrub_bytes_per_s: Limit of what one node reads for that.
+        low_share: A node with less free space than this share of its file system accepts no new
             copies of blobs, unless it has `low_bytes`.
         low_bytes: See `low_share`; the smaller of both counts.
-        read_only_share: With less than this, nobody can put blobs through the node either.
+        read_only_share: With less than this, clients cannot put blobs through the node either.
         read_only_bytes: See `read_only_share`; the smaller of both counts.
-        lease_s: How long the garbage collection leaves a blob alone that was put or pinned.
-        trash_s: How long a condemned blob stays readable; an hour at most on a node that is low on
-            space.
-        quarantine_s: How long at least a deleted tag can be brought back; 0 for not at all.
+        lease_s: How long the garbage collection keeps a blob after it was put or pinned.
+        trash_s: How long a blob stays readable after it was marked for deletion; an hour at most on
+            a node that is low on space.
+        quarantine_s: How long at least a deleted tag can be restored; 0 for not at all.
         collection_interval_s: Time between the beginnings of two garbage collections; an hour at
             most while a node is low on space.
-        mark_timeout_s: Patience with a node that reads the registers of some partitions.
+        mark_timeout_s: Timeout of a node that reads the registers of some partitions.
     """
 
     call_timeout_s: float = 2.0

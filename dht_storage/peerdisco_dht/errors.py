@@ -1,7 +1,7 @@
-"""What can go wrong for somebody who uses the storage, and what each error left unchanged.
+"""The errors of the storage, and what each of them left unchanged.
 
 Errors between machines are plain OSErrors and stay inside this package; a user of `Storage` sees
-only the errors below. See `storage.py` for who raises them.
+only the errors below.
 """
 
 from __future__ import annotations
@@ -53,9 +53,9 @@ class Unavailable(StorageError):
 
 
 class Forgotten(StorageError):
-    """A retry came so late that nobody knows whether its first try took effect.
+    """A retry came too late to know whether its first attempt took effect.
 
-    It was not applied now: doubling an operation would be worse than refusing it.
+    It was not applied now: applying an operation twice would be worse than refusing it.
     """
 
 

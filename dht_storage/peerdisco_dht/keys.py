@@ -25,7 +25,7 @@ def key_of_name(name: str) -> bytes:
 
 
 def partition_of_key(key: bytes) -> int:
-    """The partition that a key lies in: its first 12 bits."""
+    """The partition of a key: its first 12 bits."""
     return key[0] << 4 | key[1] >> 4
 
 

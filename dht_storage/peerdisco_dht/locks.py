@@ -1,4 +1,4 @@
-"""One lock for each key, kept only while somebody holds or awaits it."""
+"""One lock for each key, kept only while it is held or awaited."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class KeyedLocks:
         self._locks: dict[str, tuple[asyncio.Lock, int]] = {}
 
     async def settle(self) -> None:
-        """Return when everybody who holds or awaits a lock now has had it."""
+        """Return when all current holders and waiters have released their locks."""
         for key in list(self._locks):
             if key in self._locks:
                 async with self.hold(key):

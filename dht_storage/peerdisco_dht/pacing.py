@@ -1,8 +1,8 @@
-"""How fast background work may go: bytes per second, fewer of them while somebody waits.
+"""Rate limits of background work, which are lower while there is foreground work.
 
 Repair and scrub take their bytes from a `Throttle` before they move them. While clients put or read
-blobs through this node, or tasks run on it, the throttle gives the busy rate; a moment after the
-last of them it gives the full one, so that an idle node rebuilds as fast as it can.
+blobs through this node, or tasks run on it, the busy rate applies; a moment after the last of them
+the full one, so that an idle node rebuilds as fast as it can.
 
 `Pace` is pure; `Traffic` and `Throttle` know the loop's clock.
 """
@@ -10,33 +10,46 @@ last of them it gives the full one, so that an idle node rebuilds as fast as it 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import contextmanager
+from typing import TypeVar
 
+T = TypeVar("T")
+
+STEP = 1000
+"""Items that a loop may handle before other tasks have their turn."""
 QUIET_S = 1.0
 """So long after its last operation the foreground counts as busy."""
 WAIT_S_MAX = 5.0
-"""Nobody waits longer for the next piece: a transfer that stands still is taken for dead."""
+"""The longest wait for the next piece: a transfer without progress would time out."""
+
+
+async def in_steps(items: Iterable[T]) -> AsyncIterator[T]:
+    """The same items, with a turn for other tasks after every STEP: millions take seconds."""
+    for number, item in enumerate(items, 1):
+        yield item
+        if number % STEP == 0:
+            await asyncio.sleep(0)
 
 
 class Pace:
-    """A line at which everybody waits his turn; its rate may differ from piece to piece."""
+    """A queue whose rate may differ from piece to piece."""
 
     def __init__(self) -> None:
         self._free_at = 0.0
 
     def reserve(self, size: int, rate: int, now: float) -> float:
-        """Seconds to wait before moving so many bytes, at `rate` bytes per second."""
+        """Seconds to wait before moving this many bytes, at `rate` bytes per second."""
         wait_s = min(WAIT_S_MAX, max(0.0, self._free_at - now))
         self._free_at = now + wait_s + size / rate
         return wait_s
 
 
 class Traffic:
-    """Knows whether somebody in the foreground uses this node.
+    """Knows whether there is foreground work on this node.
 
     Args:
-        also: Whether others than users of blobs do.
+        also: Whether there is foreground work other than for blobs.
     """
 
     def __init__(self, also: Callable[[], bool] = lambda: False) -> None:
@@ -60,12 +73,12 @@ class Traffic:
 
 
 class Throttle:
-    """The bytes of one kind of background work on this node.
+    """Limits one kind of background work on this node.
 
     Args:
-        traffic: Tells when to yield.
-        bytes_per_s: The limit while nobody else uses the node.
-        busy_bytes_per_s: The limit while somebody does.
+        traffic: When to yield.
+        bytes_per_s: The limit without foreground work.
+        busy_bytes_per_s: The limit with it.
     """
 
     def __init__(self, traffic: Traffic, bytes_per_s: int, busy_bytes_per_s: int) -> None:
@@ -75,7 +88,7 @@ class Throttle:
         self._pace = Pace()
 
     async def take(self, size: int, *, hurry: bool = False) -> None:
-        """Return when so many bytes may move; those in a hurry do not yield to anybody."""
+        """Return when this many bytes may move; those in a hurry do not yield."""
         now = asyncio.get_running_loop().time()
         rate = self._busy if self._traffic.busy(now) and not hurry else self._full
         wait_s = self._pace.reserve(size, rate, now)

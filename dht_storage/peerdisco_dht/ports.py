@@ -1,7 +1,6 @@
-"""What this package needs from outside, named as Protocols: the machine, the peers, the members.
+"""What this package needs from outside, as Protocols: the machine, the peers, the members.
 
-The composition root hands in the real ones, the simulator and the tests hand in theirs. Nothing
-here has behaviour; `storage.py` shows who receives what.
+The composition root passes in the real ones, the simulator and the tests theirs.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ class Rpc(Protocol):
     """Calls between authenticated peers; `timeout` is seconds without progress.
 
     Every failure is an OSError: ConnectionError when the call was not delivered, TimeoutError or
-    ConnectionResetError when nobody knows whether it ran.
+    ConnectionResetError when it may have run.
     """
 
     async def call(self, peer: NodeId, method: str, body: bytes, *, timeout: float) -> bytes:
@@ -59,7 +58,7 @@ class Rpc(Protocol):
 
 
 class Members(Protocol):
-    """Who seems to be alive now. A hint: it routes, and never decides a quorum."""
+    """The nodes that seem to be alive. A hint: it routes, and never decides a quorum."""
 
     def alive(self) -> list[NodeId]:
         """Sorted ids of the nodes that answer or are only suspected, oneself included."""
@@ -69,7 +68,7 @@ class Members(Protocol):
 
 
 class Datagrams(Protocol):
-    """Sealed datagrams; the sender's id is authenticated."""
+    """Encrypted datagrams; the sender's id is authenticated."""
 
     @property
     def local_address(self) -> Address:
@@ -108,7 +107,7 @@ class Space(Protocol):
 
     @property
     def where(self) -> str:
-        """The directory, for people."""
+        """The directory, for messages."""
 
 
 class Disk(Protocol):
@@ -122,6 +121,9 @@ class Disk(Protocol):
 
         One that is `lasting` will be synced; one that is not `cached` need not stay in memory.
         """
+
+    async def sync(self, path: str) -> None:
+        """Make the bytes of an existing file survive a power cut."""
 
     async def rename(self, source: str, target: str) -> None:
         """Rename durably: the directories are synced before this returns."""

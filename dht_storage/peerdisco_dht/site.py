@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import logging
 import random
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import count
 
+from peerdisco.codec import BadMessage
 from peerdisco_dht.background import Background
+from peerdisco_dht.calls import A, Method, Q, pack, unpack
 from peerdisco_dht.config import StorageConfig
 from peerdisco_dht.layout.cache import LayoutCache
 from peerdisco_dht.layout.epochs import EpochRpc
 from peerdisco_dht.ports import Disk, Members, NodeId, Rpc, Store
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -25,11 +30,13 @@ class Site:
         index: Store of the local blobs.
         disk: Files.
         rpc: Calls to and from peers; methods are registered under "dht/".
-        members: Who seems to be alive.
+        members: The nodes that seem to be alive.
         rng: Random stream of this package, for pauses; never for names.
         entropy: Unpredictable bytes, for names that must be unique.
-        config: Limits and patience.
-        wall_time: The calendar: stamped on tags for people, and for the leases of blobs.
+        config: Limits and timeouts.
+        wall_time: The wall clock, for the times of tags and the leases of blobs.
+        token_key: The cluster's key for tokens of tags, of 32 bytes; without it they can be
+            checked, but not read back.
     """
 
     me: NodeId
@@ -42,6 +49,7 @@ class Site:
     entropy: Callable[[int], bytes]
     config: StorageConfig = field(default_factory=StorageConfig)
     wall_time: Callable[[], float] = lambda: 0.0
+    token_key: bytes = b""
 
     @cached_property
     def background(self) -> Background:
@@ -63,6 +71,27 @@ class Site:
         beginning, numbers = self.entropy(10).hex(), count(1)
         return lambda: f"{beginning}-{next(numbers)}"
 
+    async def call(
+        self, peer: NodeId, method: Method[Q, A], request: Q, *, timeout_s: float | None = None
+    ) -> A:
+        """A peer's answer; raises OSError or BadMessage."""
+        timeout_s = self.config.call_timeout_s if timeout_s is None else timeout_s
+        data = await self.rpc.call(peer, method.name, pack(request), timeout=timeout_s)
+        return unpack(data, method.answer)
+
+    def serve(self, method: Method[Q, A], handler: Callable[[NodeId, Q], Awaitable[A]]) -> None:
+        """Answer a method. The answer to a malformed request is malformed too."""
+
+        async def guarded(peer: NodeId, data: bytes) -> bytes:
+            try:
+                request = unpack(data, method.request)
+            except BadMessage as error:
+                logger.warning(f"event=bad_request {peer=} method={method.name} {error=}")
+                return b""
+            return pack(await handler(peer, request))
+
+        self.rpc.serve(method.name, guarded)
+
     def unique(self) -> str:
-        """A name that nobody ever used, of letters, digits and a hyphen."""
+        """A name that was never used before, of letters, digits and a hyphen."""
         return self._names()

@@ -1,8 +1,8 @@
-"""The storage of one node: what it is made of, and how the pieces know each other.
+"""The storage of one node: its parts, and how they are connected.
 
 Read this first. A node's storage offers `blobs`, `tags` and `registers` to the node's other parts
-and the same services to its peers. All of it follows one layout, which the composition root
-adopts from the Raft group "layout" (or from gossip); nothing here elects or counts anybody.
+and the same services to its peers. All of it follows one layout, which the composition root adopts
+from the Raft group "layout" (or from gossip); there are no elections here.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from peerdisco_dht.blobs.sending import Sender
 from peerdisco_dht.blobs.service import BlobService
 from peerdisco_dht.blobs.verification import Verification
 from peerdisco_dht.capacity.quotas import Quotas
-from peerdisco_dht.capacity.space import MembersWithRoom, Room
+from peerdisco_dht.capacity.space import DiskSpace, WritableMembers
 from peerdisco_dht.capacity.usage import Usage
 from peerdisco_dht.collection.collector import Collector
 from peerdisco_dht.collection.marker import Marker, References
@@ -47,7 +47,7 @@ from peerdisco_dht.registers.registers import PREFIX as PLAIN_PREFIX
 from peerdisco_dht.registers.registers import Registers
 from peerdisco_dht.registers.router import Router
 from peerdisco_dht.registers.rows import AcceptorRows
-from peerdisco_dht.registers.service import RegisterService
+from peerdisco_dht.registers.service import serve_registers
 from peerdisco_dht.registers.value import Kind
 from peerdisco_dht.repair.repair import Repair
 from peerdisco_dht.repair.requests import ReplicaRequests
@@ -68,9 +68,9 @@ class Storage:
     Args:
         site: The node, its machine and its peers.
         datagrams: For Kademlia; None for a node without it.
-        owner_of: The owner that a plain register keeps alive, by key and value, if it does: the
-            garbage collection leaves alone what a living owner has put.
-        busy: Whether the node works for somebody else, so that repair must yield.
+        owner_of: The owner that a plain register keeps alive, by key and value, if any: the garbage
+            collection keeps what a living owner has put.
+        busy: Whether the node has other foreground work, so that repair must yield.
     """
 
     def __init__(
@@ -86,9 +86,9 @@ class Storage:
         self._owner_of = owner_of
         router = self._make_registers(site)
         self._blob_store = BlobStore(site, leases := Leases(site.wall_time, config.lease_s))
-        traffic, room, replica_sets = (
+        traffic, disk_space, replica_sets = (
             Traffic(busy),
-            Room(site.disk, config),
+            DiskSpace(site.disk, config),
             ReplicaSets(site.layouts),
         )
         throttle = partial(_throttle, traffic, config)
@@ -97,15 +97,15 @@ class Storage:
             Sender(site, self._blob_store),
         )
         BlobService(
-            site, self._blob_store, verifier, replica_sets, room.refusal, traffic, throttle()
+            site, self._blob_store, verifier, replica_sets, disk_space.refusal, traffic, throttle()
         )
         self._repair = Repair(site, self._blob_store, sender, throttle(), replica_sets)
-        with_room = MembersWithRoom(site.me, site.members, room)
-        putter = Putter(site, self._blob_store, sender, with_room, self._repair.want)
-        pinner = Pinner(site, self._blob_store, verifier)
+        with_room = WritableMembers(site.me, site.members, disk_space)
+        putter = Putter(site, self._blob_store, sender, with_room, self._repair.check_soon)
+        pinner = Pinner(site, self._blob_store, verifier, self._repair.check_soon)
         self.registers = Registers(router)
         self.blobs = Blobs(
-            site, self._blob_store, verifier, putter, pinner, traffic, room.check_put
+            site, self._blob_store, verifier, putter, pinner, traffic, disk_space.check_put
         )
         segments = _Segments(self.blobs)
         self._compactor = Compactor(router, site.background, segments)
@@ -113,10 +113,12 @@ class Storage:
         self.usage = Usage(site, self.tags)
         self.quotas = Quotas(self.registers, self.usage, site.background)
         self._requests = ReplicaRequests(
-            site, self._blob_store, replica_sets, self.tags.named, self._repair.want
+            site, self._blob_store, replica_sets, self.tags.named, self._repair.check_soon
         )
-        Participant(site, self._blob_store, leases, replica_sets, self._repair, room)
-        self.health = Health(site, self._blob_store, room, self._repair, traffic, replica_sets)
+        Participant(site, self._blob_store, leases, replica_sets, self._repair, disk_space)
+        self.health = Health(
+            site, self._blob_store, disk_space, self._repair, traffic, replica_sets
+        )
         self._quarantine = Quarantine(router, site.wall_time, config.quarantine_s)
         Marker(site, router, self._references)
         self.collector = Collector(site, self.registers, self.health.is_low)
@@ -131,7 +133,7 @@ class Storage:
         self._rows = AcceptorRows(site.log, site.layouts)
         acceptors = Acceptors(site, self._rows)
         proposer = Proposer(site, acceptors, self._rows, self._kind_of, self._observe)
-        RegisterService(self._rows, proposer, site.epochs, site.config)
+        serve_registers(site, self._rows, proposer)
         self._handover = Handover(site, proposer)
         return Router(site, proposer, acceptors)
 
@@ -165,9 +167,9 @@ class Storage:
         """Be called with every layout that is adopted from now on, from whatever source."""
         self._layouts.subscribe(listener)
 
-    def home(self, key: bytes) -> tuple[NodeId, ...]:
-        """The home set of a 160-bit key, first choice first; empty without a layout."""
-        return self._layouts.home_of_key(key)
+    def replica_set(self, key: bytes) -> tuple[NodeId, ...]:
+        """The replica set of a 160-bit key, first choice first; empty without a layout."""
+        return self._layouts.replica_set_of_key(key)
 
     async def put(
         self,
@@ -209,8 +211,8 @@ class Storage:
         return movement(self.layout, command, (await self.health.inventory()).sizes())
 
     def shares(self) -> dict[NodeId, int]:
-        """How many partitions each node is a home of."""
-        return shares_of([self._layouts.home(partition) for partition in range(PARTITIONS)])
+        """How many partitions each node stores."""
+        return shares_of([self._layouts.replica_set(partition) for partition in range(PARTITIONS)])
 
     async def handed_over(self, since: int | None = None) -> bool:
         """Whether all registers are handed over to the present placement.

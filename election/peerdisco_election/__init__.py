@@ -1,8 +1,8 @@
 """Raft for many small groups in one process.
 
-`Groups` is what a node runs, `Group` what the users of one group hold, `Core` the pure protocol
-below. Not here: what a group replicates (a `StateMachine`), how frames travel (`Links`,
-`Datagrams`), and who is a member of a cluster. Start reading with the README beside this package.
+A node runs `Groups`; the users of one group have a `Group`; `Core` is the pure protocol below. The
+caller provides what a group replicates (a `StateMachine`) and how frames are sent (`Links`,
+`Datagrams`). Start reading with the README beside this package.
 """
 
 from peerdisco_election.config import RaftConfig

@@ -1,9 +1,9 @@
-"""The candidate, and the pre-candidate that only asks whether it would win.
+"""The candidate, and the pre-candidate, which only asks whether it would win.
 
-A pre-candidate changes nothing anywhere. A candidate's requests leave when its own vote is
-durable: after a crash a node must not find votes for a log or a term that it no longer has.
-Requests are repeated to voters that do not answer, less and less often: whoever is cut off from a
-majority would keep itself and all who hear it busy for nothing. Next: `leader.py`.
+A pre-candidate changes no state. A candidate's requests are sent when its own vote is durable:
+after a crash a node must not get votes for a log or a term that it no longer has. Requests to
+voters that do not respond are repeated with backoff, since a candidate may be cut off from a
+majority. Next: `leader.py`.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from peerdisco_election.status import Cause, Role
 if TYPE_CHECKING:
     from peerdisco_election.core import Core
 
-HURRIED = (Cause.EVIDENCE, Cause.DISOWNED)
-"""Causes that leave no doubt that there is no leader to wait for."""
+HURRIED = (Cause.FAILURE_HINT, Cause.DISOWNED)
+"""Causes that show that there is no leader to wait for."""
 
 PATIENCE_DOUBLINGS_MAX = 4
-"""So that slow disks get half a minute, and a network that heals is not waited out for longer."""
+"""So slow disks get up to half a minute, and an election after a partition waits no longer."""
 
 
 class Candidate:
@@ -55,11 +55,11 @@ class Candidate:
         self._give_up_at = now + self._patience()
         self._pause = core.config.resend_interval
         if cause in HURRIED:
-            # Voters will have evidence of their own in a moment, and protect the leader till then.
+            # Voters protect the leader until they have a failure hint themselves, which is soon.
             self._pause = min(self._pause, core.config.evidence_delay_max / 4)
         self._pause = min(self._pause * 2.0 ** min(attempt, 10), core.config.election_timeout)
         self._ask_again_at = now + self._pause
-        # Then nobody else can have learned of a vote that a crash undoes: one commit is saved.
+        # Then no other member can know of a vote that is lost in a crash, and one commit is saved.
         self._first_and_alone = core.is_alone and core.log.last == 0 and core.term <= 1
         self.name = Role.PRE_CANDIDATE if pre else Role.CANDIDATE
 
@@ -69,13 +69,14 @@ class Candidate:
         return min(self._give_up_at, self._ask_again_at)
 
     def open(self, now: float) -> None:
-        """Vote for oneself and ask the others."""
+        """Vote for this node and ask the others, unless they know already."""
         core = self._core
         if self._pre or self._first_and_alone:
             self._votes[core.me] = True
         else:
             self._own_vote = core.next_persist
-        self._ask()
+        if self._cause is not Cause.CREATED_FOR:
+            self._ask()
         self._count(now)
 
     def tick(self, now: float) -> None:

@@ -1,4 +1,4 @@
-"""Every limit and interval of the room, in one frozen value.
+"""All limits and intervals of Raft, in one frozen value.
 
 Times are seconds, sizes are bytes. The defaults suit machines on one network; tests and the
 simulator shrink them. Nothing here may differ between the members of a group in a way that
@@ -15,14 +15,16 @@ class RaftConfig:
     """How patient, how eager and how big.
 
     Attributes:
-        election_timeout: A leader that is silent for this long is doubted; elections are spread
+        election_timeout: A leader that is silent for this long is suspected; elections are spread
             over one to two of it (paper, section 5.2).
         heartbeat_interval: Between the heartbeats of a pair of nodes, and between reminders to a
             follower that has not caught up.
-        evidence_delay_min: Shortest wait between evidence against a leader and an election.
-        evidence_delay_max: Longest such wait; also how long evidence outweighs a late heartbeat.
+        evidence_delay_min: Shortest wait between a failure hint about the leader and an election.
+        evidence_delay_max: Longest such wait; also how long a hint outweighs a late heartbeat.
         resend_interval: Until a candidate repeats its requests to voters that did not answer; each
             further wait is twice as long, up to an election timeout.
+        first_entry_delay: How long the first leader of a new group waits for a command before it
+            writes an empty entry instead; 0 for not at all.
         notice_delay: How long news of a commit waits for entries to travel with; 0 for not at all.
         append_bytes_max: Of entries in one Append; a single larger entry travels alone.
         append_entries_max: Entries in one Append.
@@ -35,7 +37,7 @@ class RaftConfig:
         apply_bytes_max: Entries handed to the state machine in one step.
         snapshot_entries: A snapshot is taken after this many applied entries, once they are also
             as many bytes as the last snapshot.
-        trailing_entries: Entries kept before a snapshot, for followers slightly behind.
+        trailing_entries: Entries kept before a snapshot, for followers that lag slightly.
         snapshot_chunk_bytes: One piece of a snapshot on the wire.
         snapshot_bytes_max: A larger snapshot is neither taken nor accepted.
         frame_bytes_max: A frame is closed when it has grown to about this size.
@@ -49,7 +51,8 @@ class RaftConfig:
     evidence_delay_min: float = 0.01
     evidence_delay_max: float = 0.1
     resend_interval: float = 0.1
-    notice_delay: float = 0.005
+    first_entry_delay: float = 0.05
+    notice_delay: float = 0.05
     append_bytes_max: int = 1 << 20
     append_entries_max: int = 4096
     inflight_appends_max: int = 64

@@ -57,13 +57,13 @@ class Core:
 
     Attributes:
         me: This node.
-        salt: Differs from group to group: which voter stands first when the leader is gone.
+        salt: Differs between groups, and so does the voter that starts the first election.
         term: The latest term seen.
-        vote: Whom it voted for in that term.
-        leader: Who leads that term, as far as known.
+        vote: The candidate that it voted for in that term.
+        leader: The leader of that term, as far as known.
         log: Its entries.
         configuration: The latest committed one; a change takes effect when it is committed.
-        snapshot: The latest one, for followers too far behind.
+        snapshot: The latest one, for followers that lag too far.
         role: The object of the present role.
         refused: Messages that no correct peer would have sent, dropped.
         election: The latest one that this node stood in.
@@ -112,14 +112,14 @@ class Core:
         return self.role.deadline
 
     def start(self, now: float) -> list[Effect]:
-        """Bring the state machine to where this node knows that it may be. Call it once."""
+        """Apply everything that is known to be committed. Call it once."""
         if self.snapshot is not None:
             self._effects.append(Restore(self.snapshot))
         self.commit_to(self._recovered_commit, now)
         return self.finish(now)
 
     def tick(self, now: float) -> list[Effect]:
-        """Time has passed. Harmless when nothing is due."""
+        """Run what is due; does nothing when called too early."""
         self.role.tick(now)
         return self.finish(now)
 
@@ -135,7 +135,7 @@ class Core:
         return self.finish(now)
 
     def campaign(self, now: float, cause: Cause = Cause.ASKED) -> list[Effect]:
-        """Stand for election now. Ignored by a leader and by who may not stand."""
+        """Start an election now. Ignored by a leader and by members that may not start one."""
         self.stand(cause, now)
         return self.finish(now)
 
@@ -150,7 +150,7 @@ class Core:
     def change(
         self, voters: Sequence[str], now: float, learners: Sequence[str] = ()
     ) -> list[Effect]:
-        """Replace the members by joint consensus, and leave it without being asked (section 6).
+        """Replace the members by joint consensus, which ends automatically (section 6).
 
         Raises NotLeader, or Dropped while another change is under way.
         """
@@ -181,23 +181,23 @@ class Core:
         return self.finish(now)
 
     def writing(self, now: float) -> None:
-        """All persists so far begin to be written now: the disk owes an answer from here on."""
+        """All persists so far are being written now: the time for a slow disk starts here."""
         for writing in self._writing:
             writing.since = max(writing.since, now)
 
     def stalled(self, seconds: float) -> None:
-        """This node itself did nothing for so long: that is not the disk's fault."""
+        """This node itself was stalled for so long, which does not count for a slow disk."""
         for writing in self._writing:
             writing.since += seconds
 
     def suspect(self, now: float, cause: Cause, *, soon: bool) -> list[Effect]:
-        """Protect the leader no longer and arm an election, `soon` if there is evidence."""
+        """Stop protecting the leader and schedule an election, `soon` after a failure hint."""
         if isinstance(self.role, Follower):
             self.role.suspect(now, cause, soon=soon)
         return self.finish(now)
 
     def trust(self, now: float) -> list[Effect]:
-        """The leader was heard after all: withdraw the doubt."""
+        """The leader is alive after all: trust it again."""
         if isinstance(self.role, Follower) and self.leader is not None:
             self.role.relieve(now)
         return self.finish(now)
@@ -239,7 +239,7 @@ class Core:
         return self.finish(now)
 
     def status(self) -> CoreStatus:
-        """What an operator wants to know."""
+        """The status of this member, for operators."""
         return CoreStatus(
             me=self.me,
             role=self.role.name,
@@ -271,9 +271,9 @@ class Core:
 
     @property
     def may_stand(self) -> bool:
-        """Whether this node may stand for election: only who would vote for itself.
+        """Whether this node may stand for election: only if it would vote for itself.
 
-        Who joins again believes, until it has the log, in members of long ago: perhaps in itself.
+        Until it has the log, a member that joins again may still take itself for the only voter.
         """
         return self.is_voter and self.log.reaches_floor
 
@@ -330,7 +330,7 @@ class Core:
             self.become_candidate(cause, now, transfer=transfer, attempt=attempt)
 
     def become_follower(self, term: int, leader: str | None, now: float) -> Follower:
-        """Follow; in a new term the vote is free again. Invariant: terms never decrease."""
+        """Become a follower; in a new term the vote is reset. Invariant: terms never decrease."""
         assert term >= self.term
         self._leave_role()
         if term > self.term:
@@ -350,7 +350,7 @@ class Core:
     def become_candidate(
         self, cause: Cause, now: float, *, transfer: bool = False, attempt: int = 0
     ) -> None:
-        """Stand in a new term. Invariant: the vote of that term is one's own."""
+        """Become a candidate in a new term. Invariant: this node votes for itself."""
         self._leave_role()
         self.term += 1
         self.vote = self.me
@@ -361,7 +361,7 @@ class Core:
         candidate.open(now)
 
     def become_leader(self, now: float) -> None:
-        """Lead. Invariant: a quorum voted for this node in this term."""
+        """Become the leader. Invariant: a quorum voted for this node in this term."""
         self._leave_role()
         self.leader = self.me
         self.role = leader = Leader(self, now)
@@ -387,7 +387,7 @@ class Core:
 
     @property
     def known_commit(self) -> tuple[int, int]:
-        """The commit index and the term of that entry, for who may not know it."""
+        """The commit index and the term of that entry, for members that may not know it."""
         return self.log.committed, self.log.term(self.log.committed) or 0
 
     def learn_commit(self, index: int, term: int, now: float) -> None:
@@ -399,7 +399,7 @@ class Core:
     def write(self, entries: Sequence[Entry]) -> None:
         """Add entries to the log, replacing what is there from the first one's index on.
 
-        Writes in flight vouch no longer for what is replaced, however late they complete.
+        Writes in flight no longer count for what is replaced, however late they complete.
         """
         for writing in self._writing:
             writing.last = min(writing.last, entries[0].index - 1)
@@ -463,7 +463,7 @@ class Core:
             self.role.voted(now, pre=request.pre)
 
     def adopt(self, configuration: Configuration, now: float) -> None:
-        """These are the members from now on."""
+        """Put a configuration in force."""
         self.configuration = configuration
         self.role.reconfigured(now)
 

@@ -1,8 +1,8 @@
-"""What a core asks its driver to do, in the order of the list.
+"""The actions that a core requests from its driver, in order.
 
-`Persist` does not block the core. A `Send` that depends on it names its number in `after` and
-leaves when the driver has reported `persisted(number)`; everything else is done at once. Later
-persists imply earlier ones: the driver writes them in order.
+`Persist` does not block the core. A `Send` that depends on it has its number in `after`, and is
+sent when the driver has reported `persisted(number)`; all other effects are performed at once. The
+driver writes persists in order, so that a later one implies the earlier ones.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class Persist:
     """Make this durable, atomically, after all earlier ones.
 
     Attributes:
-        number: Counts from 1 in the life of a core.
+        number: Counts from 1 for each core.
         hard_state: To be written every time.
         erase: First and last index of entries to delete, before `entries` are written.
         entries: To be written under their index.
@@ -43,7 +43,7 @@ class Send:
 
     Attributes:
         to: The peer.
-        message: What to say.
+        message: The message.
         after: Number of the persist that must be durable before; 0 for at once.
     """
 
@@ -54,7 +54,7 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Proposed:
-    """The first `count` of the offered commands now stand in the log, from `index` on."""
+    """The first `count` of the proposed commands are in the log now, from `index` on."""
 
     index: int
     term: int
@@ -85,24 +85,24 @@ class ReadReady:
 
 @dataclass(frozen=True, slots=True)
 class ReadFailed:
-    """The leadership ended: reads up to `token` must be tried elsewhere."""
+    """The leadership ended: reads up to `token` must be retried on another node."""
 
     token: int
 
 
 @dataclass(frozen=True, slots=True)
 class Changed:
-    """A quorum of the new members has written that they are: the old ones may go."""
+    """A quorum of the new members has persisted the change: the old members may leave."""
 
     configuration: Configuration
 
 
 @dataclass(frozen=True, slots=True)
 class LeaderChanged:
-    """This node's view of who leads has changed.
+    """The leader has changed, as far as this node knows.
 
     Attributes:
-        leader: None while nobody is known to.
+        leader: None while none is known.
         term: The term of that view.
         group: The group's name, filled in by the driver.
     """
@@ -115,4 +115,4 @@ class LeaderChanged:
 Effect = (
     Persist | Send | Proposed | Apply | Restore | ReadReady | ReadFailed | Changed | LeaderChanged
 )
-"""Anything that a core may ask for."""
+"""Any action that a core may request."""

@@ -1,4 +1,4 @@
-"""How a proposal, a read or a recovery can fail, and what each failure left unchanged."""
+"""The errors of proposals, reads and recoveries, and what each of them left unchanged."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ class NotLeader(RaftError):
     """This node does not lead the group. Nothing was proposed.
 
     Attributes:
-        leader: Who does, as far as this node knows.
+        leader: The leader, as far as this node knows.
     """
 
     def __init__(self, leader: str | None) -> None:
@@ -23,7 +23,7 @@ class Dropped(RaftError):
     """The proposal will never be committed: repeating it is safe.
 
     Attributes:
-        reason: Why, for people.
+        reason: Why, as a message for users.
     """
 
     def __init__(self, reason: str) -> None:
@@ -32,10 +32,10 @@ class Dropped(RaftError):
 
 
 class Unknown(RaftError):
-    """The proposal was sent and nobody can say whether it is or will be committed.
+    """The proposal was sent, and it is unknown whether it is or will be committed.
 
     Attributes:
-        reason: Why, for people.
+        reason: Why, as a message for users.
     """
 
     def __init__(self, reason: str) -> None:
@@ -44,7 +44,7 @@ class Unknown(RaftError):
 
 
 class CorruptLog(RaftError):
-    """What the store holds of a group is damaged. Nothing was changed and nothing is trusted.
+    """The stored data of a group is damaged. Nothing was changed.
 
     Attributes:
         group: Name of the group.

@@ -1,4 +1,4 @@
-"""The follower: takes what the leader sends, and waits until there is reason to stand.
+"""The follower: accepts the leader's messages, and starts an election when the leader is gone.
 
 Under a driver that watches the leader's node (`Core.watched`) a follower that knows a leader has
 no timer at all; `suspect` gives it one and ends the protection of the leader. Next: `candidate.py`.
@@ -41,7 +41,7 @@ class Incoming:
 
 
 class Follower:
-    """A passive member. Holds the election timer and the doubts about the leader."""
+    """A passive member. Holds the election timer and the suspicion of the leader."""
 
     name = Role.FOLLOWER
 
@@ -54,10 +54,10 @@ class Follower:
         self.deadline: float | None = None
 
     def rest(self, now: float) -> None:
-        """Set the usual timer.
+        """Set the usual election timer.
 
-        None for who may not stand, or trusts a leader whom the driver watches; no wait for one who
-        has nobody to wait for.
+        There is none if this node may not start an election, or trusts a leader that the driver
+        monitors. The only member of a group starts one at once.
         """
         core = self._core
         trusts = core.leader is not None and self._suspicion is None
@@ -69,23 +69,22 @@ class Follower:
             self.deadline = now + core.election_timeout()
 
     def heard(self, now: float) -> None:
-        """The leader has spoken.
+        """A message of the leader arrived.
 
-        Shortly after evidence that it is gone this proves nothing: its last messages may have
-        been on their way.
+        Shortly after a failure hint this proves nothing: it may have been sent before the failure.
         """
         self._heard_at = now
         hold = self._core.config.evidence_delay_max
-        if self._suspicion is not Cause.EVIDENCE or now >= self._suspected_at + hold:
+        if self._suspicion is not Cause.FAILURE_HINT or now >= self._suspected_at + hold:
             self.relieve(now)
 
     def relieve(self, now: float) -> None:
-        """No doubt is left."""
+        """Trust the leader again."""
         self._suspicion = None
         self.rest(now)
 
     def suspect(self, now: float, cause: Cause, *, soon: bool) -> None:
-        """Protect the leader no longer, and arm an election after a short or a long random wait."""
+        """Stop protecting the leader, and schedule an election after a short or a long wait."""
         core, config = self._core, self._core.config
         self._suspicion = cause
         self._suspected_at = now
@@ -94,15 +93,15 @@ class Follower:
         if soon:
             wait = self._turn_to_stand(config.evidence_delay_min, config.evidence_delay_max)
         else:
-            # Heartbeats that are missing are so for one timeout already: this is on top of it.
+            # Heartbeats have been missing for one timeout already; this wait is added to it.
             wait = self._turn_to_stand(0.0, SPREAD * config.election_timeout)
         self.deadline = min(self.deadline or now + wait, now + wait)
 
     def _turn_to_stand(self, first: float, last: float) -> float:
-        """How long to leave it to others, when all have evidence at about the same time.
+        """How long to wait, when all voters get a failure hint at about the same time.
 
-        Each voter has a slot of its own, the same in the eyes of all, so that they do not split
-        the vote; which one is first differs from group to group and from term to term.
+        Each voter has its own time slot, so that they do not split the vote. The order of the slots
+        differs between groups and terms.
         """
         core = self._core
         others = [one for one in quorum.electorate(core.configuration) if one != core.leader]
@@ -110,7 +109,7 @@ class Follower:
         return first + (last - first) / len(others) * (place + core.rng.random() / 4)
 
     def voted(self, now: float, *, pre: bool) -> None:
-        """A vote was granted: give that candidate time, so as not to split the vote."""
+        """A vote was granted: give that candidate time, in order not to split the vote."""
         if self.deadline is None:
             return
         config = self._core.config
@@ -121,14 +120,14 @@ class Follower:
             self.deadline = now + self._core.election_timeout()
 
     def protects_leader(self, now: float) -> bool:
-        """Whether a candidate is ignored because the leader seems well (section 6)."""
+        """Whether candidates are ignored because the leader seems to be alive (section 6)."""
         core = self._core
         if core.leader is None or self._suspicion is not None or not core.config.check_quorum:
             return False
         return core.watched or now - self._heard_at < core.config.election_timeout
 
     def tick(self, now: float) -> None:
-        """Stand when the time has come."""
+        """Start an election when its time has come."""
         if self.deadline is not None and now >= self.deadline:
             self.deadline = None
             self._core.stand(self._suspicion or Cause.TIMEOUT, now)
@@ -137,12 +136,12 @@ class Follower:
         """Nothing waits here: answers are released by their numbers."""
 
     def reconfigured(self, now: float) -> None:
-        """Having a vote decides whether there is a timer."""
+        """Update the timer, which only voters have."""
         if self._suspicion is None:
             self.rest(now)
 
     def settle(self, now: float) -> None:
-        """Who has got the whole log with this input may stand from now on, and needs a timer."""
+        """Set a timer if this input completed the log, so that this node may start an election."""
         if self.deadline is None:
             self.rest(now)
 
@@ -166,7 +165,7 @@ class Follower:
             case TimeoutNow():
                 core.stand(Cause.TRANSFER, now, transfer=True)
             case _:
-                # Answers to a role that this member no longer has.
+                # Responses for a role that this member no longer has.
                 pass
 
     def _append(self, sender: str, message: Append, now: float) -> None:

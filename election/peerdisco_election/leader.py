@@ -55,15 +55,21 @@ class Leader:
         )
         self._left_joint = False
         self._settling = False
+        self._open_at: float | None = None
         self._remind_at: float | None = None
         self._tell_at: float | None = None
         self._check_at = now + core.config.election_timeout
 
     def open(self, now: float) -> None:
-        """Start with an empty entry: it commits what predecessors left (sections 5.4.2 and 8)."""
+        """Start with an empty entry: it commits what predecessors left (sections 5.4.2 and 8).
+
+        A group's first leader has none, so it waits a moment for a command instead.
+        """
         self._meet_members(now)
-        self._append([(EntryKind.EMPTY, b"")])
-        self._broadcast()
+        if self._core.log.last == 0 and self._core.config.first_entry_delay:
+            self._open_at = now + self._core.config.first_entry_delay
+        else:
+            self._append_empty()
 
     def close(self) -> None:
         """The leadership has ended: reads cannot be confirmed any more."""
@@ -71,7 +77,7 @@ class Leader:
             self._core.emit(ReadFailed(self._reads.last))
 
     def match(self) -> dict[str, int]:
-        """What each member, oneself included, is known to hold durably."""
+        """What each member, this one included, is known to hold durably."""
         matched = {peer: progress.match for peer, progress in self._progress.items()}
         return {self._core.me: self._core.log.stable, **matched}
 
@@ -124,6 +130,8 @@ class Leader:
         core = self._core
         if core.log.term(core.log.committed) != core.term:
             self._reads.postpone(token)
+            if self._open_at is not None:
+                self._append_empty()
             return
         self._reads.add(token, core.log.committed)
         self._ask_quorum()
@@ -136,6 +144,8 @@ class Leader:
         if self._disk_deadline is not None and now >= self._disk_deadline:
             core.become_follower(core.term, None, now)
             return
+        if self._open_at is not None and now >= self._open_at:
+            self._append_empty()
         if self._tell_at is not None and now >= self._tell_at:
             self._tell_at = None
             self._broadcast(tell=True)
@@ -152,7 +162,7 @@ class Leader:
     @property
     def deadline(self) -> float | None:
         """The nearest of the leader's timers."""
-        times = [self._tell_at, self._remind_at, self._disk_deadline]
+        times = [self._open_at, self._tell_at, self._remind_at, self._disk_deadline]
         if self._transferee is not None:
             times.append(self._transfer_until)
         if not self._core.watched:
@@ -201,11 +211,10 @@ class Leader:
         if core.configuration.outgoing and self._change_index <= core.log.committed:
             self._propose_configuration(leave_joint(core.configuration), quiet=True)
         if self._left_joint:
-            # Who has this entry has written that the change is committed: see the README.
+            # A member with this entry has written that the change is committed: see the README.
             self._left_joint, self._settling = False, True
             self._change_index = core.log.last + 1
-            self._append([(EntryKind.EMPTY, b"")])
-            self._broadcast()
+            self._append_empty()
         if self._settling and self._change_index <= core.log.committed:
             self._settling = False
             core.emit(Changed(core.configuration))
@@ -309,7 +318,7 @@ class Leader:
     def _send(self, peer: str, *, force: bool = False, tell: bool = False) -> bool:
         """Send the next Append; whether something left.
 
-        Without entries it leaves only to `tell` a commit index that is news, or when forced.
+        Without entries it leaves only to `tell` a new commit index, or when forced.
         """
         core, log, progress = self._core, self._core.log, self._progress.get(peer)
         if progress is None or not progress.active or not progress.may_send():
@@ -337,7 +346,7 @@ class Leader:
         """Send the next piece of the snapshot that the follower is given (section 7)."""
         core = self._core
         if progress.snapshot is None:
-            assert core.snapshot is not None, "the log is cut only behind a snapshot"
+            assert core.snapshot is not None, "the log is cut only after a snapshot"
             progress.become_snapshot(core.snapshot)
         snapshot = progress.snapshot
         assert snapshot is not None
@@ -359,9 +368,9 @@ class Leader:
         core = self._core
         for peer, progress in self._progress.items():
             if not core.watched or (progress.active and (self._reads or self._lags(progress))):
-                self._beat(peer, progress)
+                self._send_heartbeat(peer, progress)
 
-    def _beat(self, peer: str, progress: Progress) -> None:
+    def _send_heartbeat(self, peer: str, progress: Progress) -> None:
         # A commit index beyond match might name an entry that the follower has differently.
         commit = min(progress.match, self._core.log.committed)
         self._core.send(peer, Heartbeat(self._core.term, commit, self._reads.latest))
@@ -377,7 +386,7 @@ class Leader:
 
     @property
     def _disk_deadline(self) -> float | None:
-        """When to let somebody else lead whose disk is quicker, if there is one."""
+        """When to let a member with a quicker disk lead, if there is one."""
         core = self._core
         if core.writing_since is None or core.is_alone or not core.config.check_quorum:
             return None
@@ -393,8 +402,12 @@ class Leader:
         self._append(items)
         self._broadcast()
 
+    def _append_empty(self) -> None:
+        self._append([(EntryKind.EMPTY, b"")])
+        self._broadcast()
+
     def _append(self, items: Sequence[tuple[EntryKind, bytes]]) -> None:
-        core = self._core
+        core, self._open_at = self._core, None
         first = core.log.last + 1
         core.write([Entry(first + at, core.term, *item) for at, item in enumerate(items)])
         self._uncommitted += sum(len(data) for _, data in items)
@@ -425,7 +438,7 @@ class Leader:
     def _ask_quorum(self) -> None:
         for peer in quorum.electorate(self._core.configuration):
             if peer in self._progress:
-                self._beat(peer, self._progress[peer])
+                self._send_heartbeat(peer, self._progress[peer])
         self._confirm_reads()
 
     def _confirm_reads(self) -> None:
@@ -468,7 +481,7 @@ class Leader:
         return True
 
     def _retire(self, now: float) -> None:
-        """Step down after removing oneself (section 6), naming the best successor."""
+        """Step down after removing this node (section 6), naming the best successor."""
         core = self._core
         voters = [peer for peer in core.configuration.voters if self._progress[peer].active]
         if voters:

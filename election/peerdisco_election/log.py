@@ -32,7 +32,7 @@ class Recovered:
         entries: Consecutive.
         snapshot: The latest, if any; its index is not beyond the last entry.
         configuration: In force after the snapshot, or before entry 1.
-        era: How often the group was recovered by force.
+        recoveries: How often the group was recovered by force.
         floor: Index and term of an entry that was committed when this node joined.
         recovery: The latest by force that this member was kept in.
     """
@@ -42,7 +42,7 @@ class Recovered:
     start: tuple[int, int] = (0, 0)
     entries: tuple[Entry, ...] = ()
     snapshot: Snapshot | None = None
-    era: int = 0
+    recoveries: int = 0
     floor: tuple[int, int] = (0, 0)
     recovery: Recovery | None = None
 
@@ -102,15 +102,15 @@ class Log:
 
     @property
     def reaches_floor(self) -> bool:
-        """Whether all is here that was committed when we joined."""
+        """Whether the log has everything that was committed when this node joined."""
         index, term = self.floor
         return (self.last_term, self.last) >= (term, index)
 
     def up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Whether a log with this end is at least as complete as ours (section 5.4.1).
+        """Whether a log with this end is at least as complete as this one (section 5.4.1).
 
-        Until ours has reached it, that means: as complete as what was committed when we joined. A
-        node that had a part in the group before, and forgot it, must not help to undo that.
+        It must also have everything that was committed when this node joined: a node that was a
+        member before, and deleted its log, must not help to undo that.
         """
         index, term = self.floor
         return (last_term, last_index) >= max((term, index), (self.last_term, self.last))

@@ -1,4 +1,4 @@
-"""Configurations as values: how one becomes the next, and what a peer may send (section 6).
+"""Configurations: transitions between them, and checks of what peers send (section 6).
 
 Pure functions. When a configuration takes effect is decided in `core.py`: when it is committed.
 """
@@ -53,7 +53,7 @@ def configuration_of(entry: Entry) -> Configuration:
 
 
 def well_formed(message: GroupMessage) -> bool:
-    """Whether a message obeys what its types cannot say; no correct peer sends any other."""
+    """Whether a message obeys the rules that types cannot express, as all of correct peers do."""
     if not isinstance(message, Append):
         return True
     term = message.previous_term

@@ -1,10 +1,10 @@
-"""What Raft says between nodes and writes to disk.
+"""The messages of Raft between nodes, and its records on disk.
 
-Every value is a frozen Struct carried as CBOR arrays: append fields with a default, never reorder
-them. `encode` and `decode` are the only way in and out, and the only error is `BadMessage`.
+Every value is a frozen Struct, encoded as a CBOR array: append fields with a default, and never
+reorder them. `encode` and `decode` are the only way in and out, and the only error is `BadMessage`.
 
-Messages name neither their sender, whom the link has authenticated, nor their group, which the
-`Envelope` carries. The rules that give them meaning are in `core.py` and the three roles.
+Messages include neither their sender, which the link has authenticated, nor their group, which is
+in the `Envelope`. The protocol is in `core.py` and the three roles.
 """
 
 from __future__ import annotations
@@ -23,23 +23,23 @@ Count = Annotated[int, msgspec.Meta(ge=0, lt=2**62)]
 
 
 class EntryKind(enum.IntEnum):
-    """What an entry of the log is for."""
+    """The kind of a log entry."""
 
     COMMAND = 0
     """Input of the state machine."""
     EMPTY = 1
-    """A new leader's first entry (paper, section 8): commits what its predecessors left."""
+    """A new leader's first entry (paper, section 8), which commits those of its predecessors."""
     CONFIGURATION = 2
     """An encoded `Configuration`."""
 
 
 class Entry(Message, frozen=True, array_like=True):
-    """One place of the log.
+    """One entry of the log.
 
     Attributes:
         index: Its position, from 1.
-        term: Of the leader that created it; index and term together name it for ever.
-        kind: What it is for.
+        term: Of the leader that created it; index and term together identify it.
+        kind: What `data` is.
         data: The command, the encoded configuration, or nothing.
     """
 
@@ -50,12 +50,12 @@ class Entry(Message, frozen=True, array_like=True):
 
 
 class Configuration(Message, frozen=True, array_like=True):
-    """Who belongs to a group (paper, section 6).
+    """The members of a group (paper, section 6).
 
     Attributes:
-        voters: Who votes and counts. Sorted and distinct.
+        voters: Members that vote and count. Sorted and distinct.
         outgoing: While joint, the voters that are being replaced; else empty.
-        learners: Who receives the log but never counts.
+        learners: Members that receive the log but never count.
     """
 
     voters: tuple[str, ...]
@@ -64,13 +64,13 @@ class Configuration(Message, frozen=True, array_like=True):
 
 
 class HardState(Message, frozen=True, array_like=True):
-    """What a node must not forget.
+    """The state that a member must persist before it responds.
 
     Attributes:
         term: The latest term it has seen.
-        vote: Whom it voted for in that term.
-        commit: Known to be committed when this was written. It always travels to disk together
-            with the entries of the same message: see "Membership" in the README for why.
+        vote: The candidate that it voted for in that term.
+        commit: The commit index when this was written. It is always written together with the
+            entries of the same message: see "Membership" in the README for why.
     """
 
     term: Count = 0
@@ -95,33 +95,33 @@ class Snapshot(Message, frozen=True, array_like=True):
 
 
 class Descriptor(Message, frozen=True, array_like=True):
-    """A group as it was when this node joined it.
+    """The state of a group when this node joined it.
 
     Attributes:
         name: The group's.
         configuration: Before entry 1.
-        era: How often the group was recovered by force; see `recovery.py`.
+        recoveries: How often the group was force-recovered; see `recovery.py`.
         floor: Index and term of an entry that was committed already; zeros for a new group.
     """
 
     name: str
     configuration: Configuration
-    era: Count = 0
+    recoveries: Count = 0
     floor: tuple[Count, Count] = (0, 0)
 
 
 class Recovery(Message, frozen=True, array_like=True):
-    """A recovery by force, for the record.
+    """The record of a forced recovery.
 
     Attributes:
-        era: That it began.
+        number: Counts the forced recoveries of the group.
         index: The last entry that was kept.
         term: That entry's term.
-        committed: Up to here entries were known to be committed before.
-        lost: The members that were given up.
+        committed: The commit index before.
+        lost: The members that were removed.
     """
 
-    era: Count
+    number: Count
     index: Count
     term: Count
     committed: Count
@@ -132,11 +132,11 @@ class VoteRequest(Message, frozen=True, array_like=True, tag="vote?"):
     """A candidate asks for a vote (section 5.2), or whether it would get one (pre-vote, 9.6).
 
     Attributes:
-        term: The term that the candidate stands for; when `pre`, the one it would stand for.
+        term: The term of the election; for a pre-vote, of the one that would follow.
         last_index: Index of its last entry.
         last_term: Term of its last entry.
-        pre: Nothing is promised by the answer.
-        transfer: The leader wishes it, so voters do not protect the leader.
+        pre: Whether this is a pre-vote, which binds no voter.
+        transfer: Whether the leader asked for the election, so that voters do not protect it.
         commit: The candidate's commit index.
         commit_term: The term of that entry; 0 when it is folded away.
     """
@@ -151,10 +151,10 @@ class VoteRequest(Message, frozen=True, array_like=True, tag="vote?"):
 
 
 class VoteReply(Message, frozen=True, array_like=True, tag="vote"):
-    """The answer; a granted pre-vote repeats the requested term, all else has the voter's own.
+    """The response. A granted pre-vote has the requested term, any other the voter's own.
 
-    Like the request it tells a commit index: two members that see different configurations could
-    otherwise refuse each other for ever, the removed one for its longer log.
+    Like the request it has a commit index: otherwise, two members with different configurations
+    could refuse each other forever, such as a removed member with a longer log.
     """
 
     term: Count
@@ -172,7 +172,7 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
         previous_index: The entry before the first of `entries`.
         previous_term: Its term.
         commit: The leader's commit index.
-        entries: Consecutive; may be empty, to probe or to tell `commit`.
+        entries: Consecutive; may be empty, to probe or to send `commit`.
     """
 
     term: Count
@@ -203,11 +203,11 @@ class AppendReply(Message, frozen=True, array_like=True, tag="appended"):
 
 
 class Heartbeat(Message, frozen=True, array_like=True, tag="beat"):
-    """The leader asserts itself in one group.
+    """The leader's heartbeat in one group.
 
     Attributes:
         term: The leader's.
-        commit: What the follower is known to have of the commit index.
+        commit: The commit index, as far as the follower is known to have the entries.
         context: The latest read that waits for a quorum (section 8); 0 for none.
     """
 
@@ -225,7 +225,7 @@ class HeartbeatReply(Message, frozen=True, array_like=True, tag="beaten"):
 
 
 class SnapshotChunk(Message, frozen=True, array_like=True, tag="chunk"):
-    """A piece of the leader's snapshot for a follower that is too far behind (section 7).
+    """A piece of the leader's snapshot for a follower that lags too far (section 7).
 
     Attributes:
         term: The leader's.
@@ -271,23 +271,23 @@ GroupMessage = (
     | SnapshotReply
     | TimeoutNow
 )
-"""What the members of one group say to each other."""
+"""A message between members of one group."""
 
 
 class Envelope(Message, frozen=True, array_like=True, tag="to"):
-    """A message of one group, in the sender's era of it."""
+    """A message of one group, with the sender's recovery generation of it."""
 
     group: str
     message: GroupMessage
-    era: Count = 0
+    recoveries: Count = 0
 
 
-class Beat(Message, frozen=True, array_like=True, tag="pair?"):
-    """One node tells another that it is alive and, in digest, what it leads towards it.
+class NodeHeartbeat(Message, frozen=True, array_like=True, tag="pair?"):
+    """The heartbeat between two nodes, with a digest of the groups that the sender leads.
 
     Attributes:
         generation: Counts the sender's starts.
-        number: Repeated in the answer.
+        number: Repeated in the response.
         digest: Of all (group, term) that the sender leads with the receiver as a member.
     """
 
@@ -296,35 +296,35 @@ class Beat(Message, frozen=True, array_like=True, tag="pair?"):
     digest: Count
 
 
-class BeatReply(Message, frozen=True, array_like=True, tag="pair"):
-    """Answers a `Beat`; unless `agreed`, the sender is asked for its `Leading`."""
+class NodeHeartbeatReply(Message, frozen=True, array_like=True, tag="pair"):
+    """Responds to a `NodeHeartbeat`; unless `agreed`, the sender should send its `Leading`."""
 
     number: Count
     agreed: bool
 
 
 class Leading(Message, frozen=True, array_like=True, tag="leads"):
-    """Everything that the sender leads with the receiver as a member: the full exchange.
+    """The full list of groups that the sender leads with the receiver as a member.
 
-    `groups` are names and terms, `eras` names and eras of those whose era is not 0.
+    `groups` are names and terms; `recoveries` lists those that were ever force-recovered.
     """
 
     generation: Count
     groups: tuple[tuple[str, Count], ...]
-    eras: tuple[tuple[str, Count], ...] = ()
+    recoveries: tuple[tuple[str, Count], ...] = ()
 
 
-PairMessage = Beat | BeatReply
-"""What two nodes say to each other on behalf of all groups."""
+PairMessage = NodeHeartbeat | NodeHeartbeatReply
+"""A message between two nodes for all their groups."""
 
 
-class Pulse(Message, frozen=True, array_like=True):
+class Datagram(Message, frozen=True, array_like=True):
     """A datagram."""
 
     part: PairMessage
 
 
 class Frame(Message, frozen=True, array_like=True):
-    """All that one node has to say to another in one turn of its loop."""
+    """All messages from one node to another in one turn of its loop."""
 
-    parts: tuple[Envelope | Beat | BeatReply | Leading, ...]
+    parts: tuple[Envelope | NodeHeartbeat | NodeHeartbeatReply | Leading, ...]

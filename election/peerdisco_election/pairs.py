@@ -1,15 +1,15 @@
-"""Who is alive, by node and for all groups at once: the node-pair heartbeat as a pure core.
+"""Heartbeats between pairs of nodes, for all groups at once, as a pure core.
 
-A node that leads any group with a peer as a member sends that peer one `Beat` an interval, with a
-digest of all it leads towards it. The peer compares the digest with what it follows and answers.
-Disagreement makes the leader's node send the full list, `Leading`, on the ordered link; whatever
-was lost, the two views meet again. Two silences matter, each of one election timeout:
+A node that leads any group with a peer as a member sends that peer one `NodeHeartbeat` per
+interval, with a digest of all groups that it leads there. The peer compares the digest with the
+groups in which it follows, and responds. If they differ, the leader's node sends the full list,
+`Leading`, on the ordered link. Two timeouts matter, each of one election timeout:
 
-- no *beat* from a node that this one follows: its groups are suspected (other messages from that
-  node say nothing about what it leads);
-- *nothing at all* from a node that this one leads towards: it counts no more for the quorum.
+- no *heartbeat* from a node that this one follows: the leaders of its groups are suspected (other
+  messages from that node do not show that it still leads them);
+- *no message at all* from a follower's node: it no longer counts for the quorum.
 
-Knows no groups; `groups.py` tells it who leads and follows.
+`groups.py` reports leaders and followers to it.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 
 from peerdisco_election.config import RaftConfig
-from peerdisco_election.messages import Beat, BeatReply
+from peerdisco_election.messages import NodeHeartbeat, NodeHeartbeatReply
 
 
 def digest(groups: Iterable[tuple[str, int]]) -> int:
-    """A short name for a set of (group, term), whatever its order."""
+    """A hash of a set of (group, term), independent of the order."""
     total = 0
     for group, term in groups:
         total ^= _hash(group, term)
@@ -38,39 +38,39 @@ def _hash(group: str, term: int) -> int:
 
 @dataclass(slots=True)
 class Side:
-    """Groups that one of a pair leads towards the other, with a digest that is kept up to date."""
+    """Groups that one node of a pair leads with the other as a member, and their digest."""
 
     groups: dict[str, int] = field(default_factory=dict)
     digest: int = 0
 
     def add(self, group: str, hashed: int) -> None:
-        """The group belongs here now."""
+        """Add a group."""
         self.groups[group] = hashed
         self.digest ^= hashed
 
     def remove(self, group: str) -> None:
-        """It does not any more."""
+        """Remove a group."""
         self.digest ^= self.groups.pop(group)
 
 
 @dataclass(slots=True)
 class Pair:
-    """What this node knows of the life of one other.
+    """The liveness of one other node.
 
     Attributes:
-        heard_at: When anything was last received from it.
-        beat_at: When its last agreeing beat, or its last leadership, was seen.
-        doubted_at: When evidence against it last came; None when it was withdrawn.
-        generation: Of its latest beat.
-        led: What this node leads towards it: beats are due while there is any.
-        followed: What it leads towards this node: its beats are expected while there is any.
-        silent: It was reported as not heard.
-        missed_at: When its beats were last reported as missing; None when they are not.
-        unanswered: It has not answered the latest beat.
+        heard_at: When its last message arrived.
+        heartbeat_at: When its last heartbeat with an equal digest arrived, or it became a leader.
+        doubted_at: When the last failure hint came; None when it was withdrawn.
+        generation: Of its latest heartbeat.
+        led: Groups that this node leads: it sends heartbeats while there are any.
+        followed: Groups that the other node leads: its heartbeats are expected while there are any.
+        silent: Whether it was reported as silent.
+        missed_at: When its heartbeats were last reported as missing; None when they are not.
+        unanswered: Whether it has not responded to the latest heartbeat.
     """
 
     heard_at: float
-    beat_at: float
+    heartbeat_at: float
     doubted_at: float | None = None
     generation: int = 0
     led: Side = field(default_factory=Side)
@@ -81,13 +81,13 @@ class Pair:
 
     @property
     def missing_since(self) -> float:
-        """The last agreeing beat, or the last report that there is none."""
-        return self.beat_at if self.missed_at is None else self.missed_at
+        """The time of the last heartbeat, or of the last report that they are missing."""
+        return self.heartbeat_at if self.missed_at is None else self.missed_at
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """What this node does in one group.
+    """The role of this node in one group.
 
     Attributes:
         term: The group's.
@@ -102,15 +102,15 @@ class View:
 
 @dataclass(frozen=True, slots=True)
 class Due:
-    """What `tick` found.
+    """The result of `tick`.
 
     Attributes:
-        beats: Peers that are to be sent a beat, and whether it should go over the link too.
-        silent: Peers that have not been heard for an election timeout.
-        missing: Peers whose beats have been missing for an election timeout.
+        heartbeats: Peers that need a heartbeat, and whether to send it over the link, too.
+        silent: Peers without any message for an election timeout.
+        missing: Peers without a heartbeat for an election timeout.
     """
 
-    beats: tuple[tuple[str, bool], ...] = ()
+    heartbeats: tuple[tuple[str, bool], ...] = ()
     silent: tuple[str, ...] = ()
     missing: tuple[str, ...] = ()
 
@@ -124,12 +124,12 @@ class Pairs:
         self._pairs: dict[str, Pair] = {}
         self._views: dict[str, View] = {}
         self._number = 0
-        self._beat_at: float | None = None
+        self._heartbeat_at: float | None = None
 
     def see(self, group: str, view: View | None, now: float) -> list[str]:
-        """This node's part in a group has changed; None when the group is gone.
+        """Update this node's role in a group; None when the group was removed.
 
-        Returns the peers that it leads now and that were reported as silent before.
+        Returns the silent ones among the peers that it leads now.
         """
         old = self._views.get(group)
         if old == view:
@@ -147,9 +147,9 @@ class Pairs:
             if pair is not None and not (pair.led.groups or pair.followed.groups):
                 del self._pairs[peer]
         if not any(pair.led.groups for pair in self._pairs.values()):
-            self._beat_at = None
-        elif self._beat_at is None:
-            self._beat_at = now
+            self._heartbeat_at = None
+        elif self._heartbeat_at is None:
+            self._heartbeat_at = now
         return [peer for peer in (view.led if view else ()) if self._pairs[peer].silent]
 
     def led_with(self, peer: str) -> list[str]:
@@ -178,14 +178,14 @@ class Pairs:
         if view.followed is not None:
             pair = self._pairs.setdefault(view.followed, Pair(now, now))
             if not pair.followed.groups:
-                pair.beat_at, pair.missed_at = now, None
+                pair.heartbeat_at, pair.missed_at = now, None
             pair.followed.add(group, hashed)
 
     @property
     def deadline(self) -> float | None:
         """When `tick` is due."""
         patience = self._config.election_timeout
-        times = [] if self._beat_at is None else [self._beat_at]
+        times = [] if self._heartbeat_at is None else [self._heartbeat_at]
         for pair in self._pairs.values():
             if pair.led.groups and not pair.silent:
                 times.append(pair.heard_at + patience)
@@ -194,7 +194,7 @@ class Pairs:
         return min(times, default=None)
 
     def tick(self, now: float) -> Due:
-        """Time has passed: whom to send a beat, and who has become silent."""
+        """Which peers need a heartbeat now, and which have become silent."""
         patience = self._config.election_timeout
         silent, missing = [], []
         for peer, pair in self._pairs.items():
@@ -202,31 +202,31 @@ class Pairs:
                 pair.silent = True
                 silent.append(peer)
             if pair.followed.groups and now >= pair.missing_since + patience:
-                # Again and again: a group may have been reassured by a last message of its own.
+                # Reported repeatedly: a late message may have ended a group's suspicion.
                 pair.missed_at = now
                 missing.append(peer)
-        return Due(self._due_beats(now), tuple(silent), tuple(missing))
+        return Due(self._due_heartbeats(now), tuple(silent), tuple(missing))
 
     def stalled(self, seconds: float) -> None:
-        """This node itself did nothing for so long: what it did not hear proves nothing."""
+        """This node itself was stalled for so long, which is not counted as silence of others."""
         for pair in self._pairs.values():
             pair.heard_at += seconds
-            pair.beat_at += seconds
+            pair.heartbeat_at += seconds
 
-    def beat(self, peer: str) -> Beat:
-        """The beat for a peer."""
+    def heartbeat(self, peer: str) -> NodeHeartbeat:
+        """The heartbeat for a peer."""
         pair = self._pairs[peer]
-        return Beat(self._generation, self._number, pair.led.digest)
+        return NodeHeartbeat(self._generation, self._number, pair.led.digest)
 
-    def answered(self, peer: str, reply: BeatReply) -> bool:
-        """A beat was answered: whether the two agree."""
+    def answered(self, peer: str, reply: NodeHeartbeatReply) -> bool:
+        """A heartbeat was answered; whether the two nodes agree."""
         pair = self._pairs.get(peer)
         if pair is not None and reply.number == self._number:
             pair.unanswered = False
         return reply.agreed
 
     def heard(self, peer: str, now: float) -> bool:
-        """Something was received from the peer. True when it had been reported as silent."""
+        """A message of the peer arrived. True when it had been reported as silent."""
         pair = self._pairs.get(peer)
         if pair is None:
             return False
@@ -234,21 +234,26 @@ class Pairs:
         was_silent, pair.silent = pair.silent, False
         return was_silent
 
-    def beaten(self, peer: str, beat: Beat, now: float) -> tuple[BeatReply, bool]:
-        """A beat was received: the answer, and whether doubts about the peer are withdrawn.
+    def heartbeat_received(
+        self, peer: str, heartbeat: NodeHeartbeat, now: float
+    ) -> tuple[NodeHeartbeatReply, bool]:
+        """A heartbeat arrived: the response, and whether the peer is trusted again.
 
-        Only agreement proves anything: a peer that leads less than is believed must not be
-        trusted, however lively it is.
+        Only an equal digest counts: a peer that no longer leads some of the groups must not be
+        trusted, even though it is alive.
         """
         pair = self._pairs.get(peer)
         if pair is None:
-            return BeatReply(beat.number, beat.digest == 0), False
-        agreed = beat.digest == pair.followed.digest and pair.generation in (0, beat.generation)
-        pair.generation = beat.generation
-        return BeatReply(beat.number, agreed), agreed and self._withdraw(pair, now)
+            return NodeHeartbeatReply(heartbeat.number, heartbeat.digest == 0), False
+        agreed = heartbeat.digest == pair.followed.digest and pair.generation in (
+            0,
+            heartbeat.generation,
+        )
+        pair.generation = heartbeat.generation
+        return NodeHeartbeatReply(heartbeat.number, agreed), agreed and self._withdraw(pair, now)
 
     def listed(self, peer: str, generation: int, now: float) -> bool:
-        """The full exchange was received: whether doubts about the peer are withdrawn."""
+        """The full list arrived: whether the peer is trusted again."""
         pair = self._pairs.get(peer)
         if pair is None:
             return False
@@ -256,36 +261,35 @@ class Pairs:
         return self._withdraw(pair, now)
 
     def doubt(self, peer: str, now: float) -> None:
-        """There is evidence that the peer is gone."""
+        """There is a failure hint about the peer."""
         pair = self._pairs.get(peer)
         if pair is not None:
             pair.doubted_at = now
 
     def trust(self, peer: str, now: float) -> None:
-        """The evidence has been withdrawn: wait for its beats once more."""
+        """The failure hint was withdrawn: wait for heartbeats again."""
         pair = self._pairs.get(peer)
         if pair is not None:
-            pair.beat_at, pair.missed_at, pair.doubted_at = now, None, None
+            pair.heartbeat_at, pair.missed_at, pair.doubted_at = now, None, None
 
     def _withdraw(self, pair: Pair, now: float) -> bool:
-        # A dead node's last beat may still be on its way: shortly after evidence it proves nothing.
+        # A heartbeat shortly after a failure hint may have been sent before the node died.
         hold = self._config.evidence_delay_max
         if pair.doubted_at is not None and now < pair.doubted_at + hold:
             return False
         withdrawn = pair.missed_at is not None or pair.doubted_at is not None
-        pair.beat_at, pair.missed_at, pair.doubted_at = now, None, None
+        pair.heartbeat_at, pair.missed_at, pair.doubted_at = now, None, None
         return withdrawn
 
-    def _due_beats(self, now: float) -> tuple[tuple[str, bool], ...]:
-        if self._beat_at is None or now < self._beat_at:
+    def _due_heartbeats(self, now: float) -> tuple[tuple[str, bool], ...]:
+        if self._heartbeat_at is None or now < self._heartbeat_at:
             return ()
-        self._beat_at = now + self._config.heartbeat_interval
+        self._heartbeat_at = now + self._config.heartbeat_interval
         self._number += 1
-        beats = []
+        due = []
         for peer, pair in self._pairs.items():
             if pair.led.groups:
-                # After an unanswered one the link has to do, whatever else is heard of the peer:
-                # lost datagrams must cost nothing.
-                beats.append((peer, pair.unanswered))
+                # After an unanswered one, the link is used as well, in case datagrams are lost.
+                due.append((peer, pair.unanswered))
                 pair.unanswered = True
-        return tuple(beats)
+        return tuple(due)

@@ -1,7 +1,7 @@
 """What a leader knows of one follower's log, and how fast it may send to it.
 
-Invariant: 0 <= match < next. A small value type: it decides nothing and sends nothing; `leader.py`
-does. The three phases are those of the best-known implementation.
+Invariant: 0 <= match < next. Decisions and sending are in `leader.py`. The three phases are those
+of etcd/raft.
 """
 
 from __future__ import annotations
@@ -15,27 +15,27 @@ from peerdisco_election.messages import Snapshot
 
 
 class Phase(enum.Enum):
-    """How a follower is being sent to."""
+    """How the leader sends to a follower."""
 
     PROBE = "probe"
-    """Where the logs agree is not known: one Append at a time."""
+    """It is unknown where the logs agree: one Append at a time."""
     REPLICATE = "replicate"
     """It is known: Appends stream ahead of their acknowledgements."""
     SNAPSHOT = "snapshot"
-    """The entries it needs are gone: pieces of a snapshot, one at a time."""
+    """The entries that it needs are compacted: pieces of a snapshot, one at a time."""
 
 
 @dataclass(slots=True)
 class Progress:
-    """One follower in the eyes of its leader.
+    """One follower, as its leader sees it.
 
     Attributes:
         next: The next entry to send.
-        heard_at: When it last said anything.
+        heard_at: When its last message arrived.
         match: The last entry known to be durable there and equal to ours.
-        phase: How it is being sent to.
-        paused: An unanswered probe or piece is out.
-        active: It was heard within an election timeout.
+        phase: How the leader sends to it.
+        paused: A probe or piece is not answered yet.
+        active: Whether a message arrived within an election timeout.
         commit: Its commit index, as last reported.
         confirmed: The latest read context that it acknowledged.
         told: The commit index in the latest Append, as far as the follower could use it.
@@ -60,7 +60,7 @@ class Progress:
     inflight_bytes: int = 0
 
     def may_send(self) -> bool:
-        """Whether anything may leave now without an answer to what is out."""
+        """Whether anything may be sent before earlier messages are answered."""
         return self.phase is Phase.REPLICATE or not self.paused
 
     def has_window(self, config: RaftConfig) -> bool:
@@ -101,7 +101,7 @@ class Progress:
         if self.phase is Phase.SNAPSHOT or self.next - 1 != rejected:
             return False
         if 0 < rejected == self.match:
-            # It has lost what it once had: its disk lied, or its data are an old copy.
+            # It has lost entries: its disk did not sync them, or its data are an old copy.
             self.match = min(hint, rejected - 1)
         self.next = max(min(rejected, hint + 1), self.match + 1)
         self.paused = False

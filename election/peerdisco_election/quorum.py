@@ -13,7 +13,7 @@ from peerdisco_election.messages import Configuration
 
 
 class Vote(enum.Enum):
-    """How a ballot stands."""
+    """The state of an election."""
 
     WON = "won"
     LOST = "lost"
@@ -43,7 +43,7 @@ def electorate(configuration: Configuration) -> tuple[str, ...]:
 
 
 def agreed(configuration: Configuration, values: Mapping[str, int]) -> int:
-    """The greatest value that a quorum has reached; who is missing has reached 0."""
+    """The greatest value that a quorum has reached; missing members have reached 0."""
     reached = []
     for voters in halves(configuration):
         ordered = sorted((values.get(voter, 0) for voter in voters), reverse=True)
@@ -52,7 +52,7 @@ def agreed(configuration: Configuration, values: Mapping[str, int]) -> int:
 
 
 def tally(configuration: Configuration, votes: Mapping[str, bool]) -> Vote:
-    """How the ballot stands when these have answered."""
+    """The state of an election after these votes."""
     results = [_tally_half(voters, votes) for voters in halves(configuration)]
     if Vote.LOST in results:
         return Vote.LOST

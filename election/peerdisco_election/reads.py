@@ -3,7 +3,7 @@
 A leader may not trust its own state: a newer leader may have committed more. Each read notes the
 commit index, then a heartbeat round that carries its token must be answered by a quorum. Tokens
 grow, so that one answer confirms all reads before it. No leases: elections here are started by
-evidence, and evidence would break a lease.
+failure hints, which would break a lease.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Reads:
 
     @property
     def last(self) -> int:
-        """The latest token of all that wait, also of those that wait for a first commit."""
+        """The latest token of all waiting reads, including those that wait for a first commit."""
         return self._early[-1] if self._early else self.latest
 
     def postpone(self, token: int) -> None:
@@ -36,14 +36,14 @@ class Reads:
         self._early.append(token)
 
     def begin(self, commit: int) -> bool:
-        """That has happened: postponed reads may start their round. Whether there are any."""
+        """Such an entry is committed: start the round of postponed reads. Whether there are any."""
         begun = [(token, commit) for token in self._early]
         self._waiting.extend(begun)
         self._early.clear()
         return bool(begun)
 
     def add(self, token: int, commit: int) -> None:
-        """A read that begins its round now."""
+        """Add a read whose round starts now."""
         assert token > self.latest, "tokens grow"
         self._waiting.append((token, commit))
 

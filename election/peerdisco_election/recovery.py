@@ -1,12 +1,13 @@
-"""Recovery by force: one member of a group that lost its majority for good becomes the whole group.
+"""Forced recovery: one member of a group that lost its majority for good becomes the whole group.
 
-Raft cannot do this, and rightly so: what only the lost members held is gone, and a lost majority
-that comes back after all would go on as if nothing had happened. Hence it happens only when a
-person asks for it (`Groups.recover`), it is recorded in the store, and it begins a new *era* of the
-group. Members of different eras do not listen to each other: those that were given up learn of the
-era when they speak to the kept one, resign, and may join again as new members.
+Raft has no such operation, for good reasons: entries that only the lost members had are gone, and a
+lost majority that comes back would continue on its own. So only an operator can start it
+(`Groups.recover`), it is recorded in the store, and it begins a new recovery generation of the
+group: the number of its `recoveries`. Members of different generations ignore each other's
+messages. Removed members notice the new generation when they contact the remaining one; they
+resign, and may join again as new members.
 
-Here is what can be said before, what is kept and what may be lost, and what it does to a core.
+`plan` says what is kept and what may be lost before anything happens.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ from peerdisco_election.membership import configuration, configuration_entry
 from peerdisco_election.messages import Recovery
 
 
-def plan(core: Core, era: int) -> Recovery:
-    """What a recovery of this member would keep. Raises Dropped when it would be wrong."""
+def plan(core: Core, recoveries: int) -> Recovery:
+    """What a recovery from this member would keep. Raises Dropped when it is not allowed."""
     if core.leader is not None:
         raise Dropped(f"the group has a leader ({core.leader}) and needs no recovery")
     if not core.is_voter:
@@ -30,11 +31,11 @@ def plan(core: Core, era: int) -> Recovery:
     if core.is_alone:
         raise Dropped("this node is already the only member of the group")
     lost = tuple(one for one in quorum.everyone(core.configuration) if one != core.me)
-    return Recovery(era + 1, core.log.last, core.log.last_term, core.log.committed, lost)
+    return Recovery(recoveries + 1, core.log.last, core.log.last_term, core.log.committed, lost)
 
 
 def describe(recovery: Recovery, name_of: Callable[[str], str] = str) -> str:
-    """What is kept and what may be lost, for people; `name_of` names members."""
+    """What is kept and what may be lost, as a message; `name_of` returns the names of members."""
     doubtful = recovery.index - recovery.committed
     kept = f"keeps all entries up to {recovery.index} (term {recovery.term})"
     if doubtful:

@@ -1,4 +1,4 @@
-"""What operators may ask about a group: plain values, made on demand."""
+"""The status of a group, for operators: plain values, made on demand."""
 
 from __future__ import annotations
 
@@ -19,23 +19,25 @@ class Role(enum.StrEnum):
 
 
 class Cause(enum.StrEnum):
-    """Why a member stood for election."""
+    """Why a member started an election."""
 
     ASKED = "asked"
     CREATED = "created"
+    CREATED_FOR = "created with this leader"
+    """The other voters vote for the candidate without a request."""
     TIMEOUT = "heartbeats missing"
-    EVIDENCE = "evidence against the leader"
+    FAILURE_HINT = "failure hint about the leader"
     DISOWNED = "the leader's node no longer leads"
     TRANSFER = "leadership transfer"
 
 
 @dataclass(frozen=True, slots=True)
 class Election:
-    """The latest election that a member stood in.
+    """The latest election that a member started.
 
     Attributes:
         cause: Why.
-        term: The term it stood for.
+        term: The term of the election.
         at: When, on the loop's clock.
     """
 
@@ -52,8 +54,8 @@ class CoreStatus:
         me: The node.
         role: What it does.
         term: Its term.
-        vote: Whom it voted for in that term.
-        leader: Who leads, as far as it knows.
+        vote: The candidate that it voted for in that term.
+        leader: The leader, as far as it knows.
         configuration: The members.
         first: Oldest entry in its log.
         last: Newest entry.
@@ -61,8 +63,8 @@ class CoreStatus:
         commit: Newest committed entry.
         snapshot: Last entry in its snapshot.
         match: On a leader, what each peer is known to hold durably.
-        election: The latest that it stood in.
-        refused: Messages dropped since no correct peer would send them.
+        election: The latest that it started.
+        refused: Invalid messages that were dropped.
     """
 
     me: str
@@ -90,10 +92,10 @@ class GroupStatus:
         core: The member's own view.
         applied: Last entry that the state machine has seen.
         waiting: Proposals of this node whose outcome is open.
-        removed: This node was a member and is none any more.
-        era: How often the group was recovered by force.
-        superseded: It was, without this node, which takes part no more.
-        recovery: What the latest recovery that kept this node kept, and gave up.
+        removed: This node was a member and is not any more.
+        recoveries: How often the group was force-recovered: its recovery generation.
+        superseded: The group was force-recovered without this node, which is no longer a member.
+        recovery: The latest forced recovery that kept this node.
     """
 
     name: str
@@ -101,6 +103,6 @@ class GroupStatus:
     applied: int
     waiting: int
     removed: bool
-    era: int = 0
+    recoveries: int = 0
     superseded: bool = False
     recovery: Recovery | None = None

@@ -1,14 +1,14 @@
-"""How much this node trusts its own hearing: Lifeguard's local health (section IV.A).
+"""Lifeguard's local health (section IV.A): how well this node hears.
 
-A node that misses what it should have heard suspects itself first: its score rises, and with it
-the time that it gives everybody else.
+A node that misses answers may have the trouble itself. Its score rises, and it gives all others
+more time.
 """
 
 from __future__ import annotations
 
 
 class Awareness:
-    """A score from 0 (healthy) to `limit - 1`; the multiplier for probes is one more."""
+    """A score from 0 (healthy) to `limit - 1`; probes are stretched by one more."""
 
     def __init__(self, limit: int) -> None:
         assert limit >= 1
@@ -21,10 +21,10 @@ class Awareness:
         return self.score + 1
 
     def improve(self) -> None:
-        """Something was heard in time."""
+        """An answer arrived in time."""
         self.score = max(0, self.score - 1)
 
     def worsen(self, by: int = 1) -> None:
-        """Something was missed, or this node stood still."""
+        """An answer did not arrive, or this node stalled."""
         assert by >= 0
         self.score = min(self._limit - 1, self.score + by)

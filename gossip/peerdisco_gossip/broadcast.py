@@ -1,12 +1,12 @@
-"""The rumours that are still to be told, and which of them go into the next packet.
+"""The queue of rumours, and which of them go into the next packet.
 
-Fresh rumours go first (SWIM, section 4.1): those told least often, and among them the newest. A
-rumour is told a logarithmic number of times and then dropped; a newer one about the same subject
-replaces it. A gossip leaves out those who know it: who has told it, and who was told by this node,
-since others tell them too. Among few nodes that ends most rumours early.
+Fresh rumours go first (SWIM, section 4.1): those sent least often, and among them the newest. A
+rumour is sent a logarithmic number of times and then dropped; a newer one about the same subject
+replaces it. Gossip skips members that know all rumours, because they sent them or got them from
+this node. In a small cluster that ends most rumours early.
 
-Queues are bounded in bytes, and metadata keeps a share of every packet, so that a storm of
-membership changes cannot starve it.
+Queues are bounded in bytes, and metadata has a share of every packet, so that many membership
+changes cannot starve it.
 """
 
 from __future__ import annotations
@@ -19,43 +19,47 @@ from peerdisco_gossip.limits import UPDATE_OVERHEAD_BYTES
 from peerdisco_gossip.messages import Metadata, Update
 
 TELLINGS = 6
-"""So often at most each member is told a rumour by all others together, but once by each."""
+"""How often a member gets a rumour from all others together; but from each of them once."""
+METADATA_SPARE_TELLINGS = 3
+"""Each node sends metadata so often more than it takes to reach all members without losses."""
 KNOWN = 1 << 30
+"""More than any number of tellings."""
 
 _MISSES_MAX = 16
-"""How many rumours that do not fit are passed over before a packet is called full."""
+"""A packet is full after so many rumours that do not fit."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Rumour:
-    """An update as it is told: encoded once.
+    """An update to spread, encoded once.
 
     Attributes:
         key: Its subject.
-        encoded: As it travels.
-        update: What it says.
-        knowers: How often this node has told whom; `KNOWN` of those who have told it.
+        encoded: Its bytes on the wire.
+        update: The update.
+        size_bytes: Its size within a packet.
+        knowers: How often this node has sent it to each member; `KNOWN` for members that sent it.
     """
 
     key: str
     encoded: bytes
     update: Update | None = None
+    size_bytes: int = field(init=False)
     knowers: dict[str, int] = field(default_factory=dict)
 
-    @property
-    def size_bytes(self) -> int:
-        """What it takes of a packet."""
-        return len(self.encoded) + UPDATE_OVERHEAD_BYTES
+    def __post_init__(self) -> None:
+        """Compute the size once."""
+        self.size_bytes = len(self.encoded) + UPDATE_OVERHEAD_BYTES
 
 
 class Rumours:
-    """The queue of one class. Bucket i holds what was told i times, oldest first."""
+    """The queue of one class. Bucket i holds the rumours that were sent i times, oldest first."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._buckets: list[dict[str, Rumour]] = []
         self.told: dict[str, int] = {}
-        """How often each subject was told, which is its bucket."""
+        """How often each subject's rumour was sent, which is its bucket."""
         self._bytes = 0
         self._taken: list[Rumour] = []
         self.dropped = 0
@@ -64,7 +68,7 @@ class Rumours:
         return len(self.told)
 
     def put(self, rumour: Rumour) -> None:
-        """Tell this, and no longer what was told about the same subject."""
+        """Add a rumour, instead of an older one about the same subject."""
         self.withdraw(rumour.key)
         self._insert(rumour, 0)
         while self._bytes > self._bytes_max:
@@ -72,13 +76,13 @@ class Rumours:
             self.withdraw(self._most_told())
 
     def heard(self, key: str, update: Update, by: str) -> None:
-        """Somebody has told this; nothing happens when it is not told here."""
+        """Note that a member has sent this update, if it is in the queue."""
         place = self.told.get(key)
         if place is not None and (rumour := self._buckets[place][key]).update == update:
             rumour.knowers[by] = KNOWN
 
     def has_news_for(self, member: str, times: int) -> bool:
-        """Whether there is anything that the member was told less often."""
+        """Whether there is a rumour that this member got less often."""
         return any(
             rumour.knowers.get(member, 0) < times
             for bucket in self._buckets
@@ -86,24 +90,24 @@ class Rumours:
         )
 
     def clear(self) -> None:
-        """Tell nothing of this any more."""
+        """Drop all rumours."""
         self._buckets.clear()
         self.told.clear()
         self._bytes = 0
 
     def withdraw(self, key: str) -> None:
-        """Stop telling about a subject; unknown ones are no error."""
+        """Drop the rumour about a subject, if there is one."""
         place = self.told.pop(key, None)
         if place is not None:
             self._bytes -= self._buckets[place].pop(key).size_bytes
 
     @property
     def size_bytes(self) -> int:
-        """What all of them together would take of a packet."""
+        """The size of all rumours together."""
         return self._bytes
 
     def take(self, room_bytes: int, told_max: int) -> tuple[list[bytes], int]:
-        """The freshest rumours that fit, counted as told once more; and the room left."""
+        """The freshest rumours that fit, counted as sent once more; and the bytes left."""
         chosen: list[Rumour] = []
         misses = 0
         for bucket in self._buckets:
@@ -126,7 +130,7 @@ class Rumours:
         return [rumour.encoded for rumour in chosen], room_bytes
 
     def told_to(self, member: str) -> None:
-        """Those that were taken last go to this member."""
+        """Note that the rumours taken last go to this member."""
         for rumour in self._taken:
             rumour.knowers[member] = rumour.knowers.get(member, 0) + 1
 
@@ -143,7 +147,7 @@ class Rumours:
 
 
 class BroadcastQueue:
-    """All rumours, by class."""
+    """All rumours, in two classes: membership and metadata."""
 
     def __init__(self, bytes_max: int, metadata_share: float, retransmit_mult: int) -> None:
         self._membership = Rumours(bytes_max)
@@ -156,29 +160,29 @@ class BroadcastQueue:
 
     @property
     def has_news(self) -> bool:
-        """Whether there is anything to tell."""
+        """Whether there are any rumours."""
         return bool(self._membership.told or self._metadata.told)
 
     @property
     def dropped(self) -> int:
-        """How many rumours the byte limits cost."""
+        """Rumours that the size limits cost."""
         return self._membership.dropped + self._metadata.dropped
 
     def clear(self) -> None:
-        """Forget every rumour: there is nobody to tell."""
+        """Drop all rumours."""
         self._membership.clear()
         self._metadata.clear()
 
     def put(self, update: Update) -> None:
-        """Start telling an update."""
+        """Start to spread an update."""
         self._class_of(update).put(Rumour(_key(update), encode(update), update))
 
     def heard(self, update: Update, by: str) -> None:
-        """A member has told this update."""
+        """Note that a member has sent this update."""
         self._class_of(update).heard(_key(update), update, by)
 
     def has_news_for(self, member: str, present: int) -> bool:
-        """Whether there is anything that the member may not know, in a cluster of this many."""
+        """Whether there is a rumour that the member may lack, with `present` living members."""
         times = max(1, TELLINGS // max(1, present - 1))
         queues = (self._membership, self._metadata)
         return any(queue.has_news_for(member, times) for queue in queues)
@@ -187,14 +191,17 @@ class BroadcastQueue:
         return self._metadata if isinstance(update, Metadata) else self._membership
 
     def take(self, room_bytes: int, present: int, to: str = "") -> list[bytes]:
-        """What to tell a member in one packet with this much room, in a cluster of this many."""
+        """The rumours for one packet to a member, with `present` living members."""
         # The natural logarithm (SWIM, 4.1): with log10, one of ten nodes often stays uninformed.
-        told_max = max(1, self._retransmit_mult * math.ceil(math.log(present + 1)))
-        # Metadata may fill its share, and whatever membership has no use for.
+        rounds = math.ceil(math.log(present + 1))
+        told_max = max(1, self._retransmit_mult * rounds)
+        # A member that missed metadata gets it with its next ping of the owner.
+        metadata_told_max = min(told_max, rounds + METADATA_SPARE_TELLINGS)
+        # Metadata gets its share, and what membership does not need.
         share = int(room_bytes * self._metadata_share)
         unclaimed = room_bytes - self._membership.size_bytes
         metadata_room = max(share, unclaimed)
-        metadata, left = self._metadata.take(metadata_room, told_max)
+        metadata, left = self._metadata.take(metadata_room, metadata_told_max)
         membership, _ = self._membership.take(room_bytes - metadata_room + left, told_max)
         if to:
             self._membership.told_to(to)

@@ -1,7 +1,7 @@
-"""Every time and limit of the membership protocol in one frozen value.
+"""All times and limits of the membership protocol, in one frozen value.
 
-The default is for a local network. `local()` is for several nodes on one machine, where the
-network is instant and the processor is what everybody fights for.
+The default is for a local network. `local()` is for several nodes on one machine, where the network
+is instant and processor time is short.
 """
 
 from __future__ import annotations
@@ -15,27 +15,29 @@ class GossipConfig:
 
     Attributes:
         probe_interval_s: One member is probed per interval (SWIM's protocol period).
-        probe_timeout_s: How long a direct probe waits before helpers are asked.
+        probe_timeout_s: How long a ping waits before helpers are asked. A suspect has at least as
+            long to refute each confirmation.
         indirect_probes: How many helpers are asked (SWIM's k).
         nack_share: A helper reports failure after this share of the time that the asker has left.
         suspicion_mult: Shortest suspicion in probe intervals, times log10 of the members (alpha).
         suspicion_max_mult: Longest suspicion in terms of the shortest (beta).
-        confirmations: Independent accusers after whom the shortest suspicion applies (K).
-        evidence_timeout_s: How long the immediate probe after outside evidence waits.
-        evidence_suspicion_s: Length of a suspicion that outside evidence supports.
+        confirmations: Independent accusers after which the shortest suspicion applies (K).
+        hint_timeout_s: How long the ping after a failure hint waits.
+        hint_suspicion_s: Length of a suspicion that a failure hint supports.
         awareness_max: Local health runs from 0 to this less one and stretches probes (S).
-        stall_tolerance_s: A tick this late means that the node itself stood still.
-        gossip_interval_s: How often news is told while there is any.
+        stall_tolerance_s: A tick this late means that the node itself stalled.
+        gossip_interval_s: How often rumours are sent while there are any.
         gossip_fanout: To how many members per interval.
-        retransmit_mult: A rumour is told this often, times ln of the members (lambda).
-        metadata_share: Share of the updates' room in a packet that membership may not take.
+        retransmit_mult: A node sends a rumour this often, times ln of the members (lambda).
+        metadata_share: Share of the updates in a packet that is reserved for metadata.
         queue_bytes_max: Longest queue of rumours, per class.
-        gossip_to_dead_s: For how long the dead still hear the news, so that they can object.
-        push_pull_interval_s: How often the full state is swapped with somebody (TCP).
-        reconnect_interval_s: How often one of the dead is tried again.
-        remember_s: For how long the dead and those who left are remembered.
-        members_max: More members than this are not admitted; the longest absent make room.
-        leave_timeout_s: How long leaving may wait for its news to spread.
+        gossip_to_dead_s: How long dead members still get rumours, so that they can refute theirs.
+        push_pull_interval_s: How often views are compared with a random member (TCP).
+        reconnect_interval_s: How often a dead member is retried.
+        remember_s: How long members that died or left are remembered.
+        members_max: No more members are admitted; the one that has been absent longest is
+            forgotten for a new one.
+        leave_timeout_s: How long a leaving node waits until its departure has spread.
         exchange_timeout_s: Deadline of one push-pull.
     """
 
@@ -46,8 +48,8 @@ class GossipConfig:
     suspicion_mult: float = 4.0
     suspicion_max_mult: float = 6.0
     confirmations: int = 3
-    evidence_timeout_s: float = 0.25
-    evidence_suspicion_s: float = 1.0
+    hint_timeout_s: float = 0.25
+    hint_suspicion_s: float = 1.0
     awareness_max: int = 8
     stall_tolerance_s: float = 0.25
     gossip_interval_s: float = 0.2
@@ -75,16 +77,16 @@ class GossipConfig:
     def local(cls) -> GossipConfig:
         """For nodes that share one machine.
 
-        The shortest suspicion (1.4 s) is what lets a node stand still for a second without being
-        declared dead: it needs that second, and a moment to object.
+        The shortest suspicion (1.4 s) lets a node stall for a second without being declared dead:
+        it needs that second, and a moment to refute the suspicion.
         """
         return cls(
             probe_interval_s=0.35,
             probe_timeout_s=0.15,
             suspicion_mult=4.0,
             suspicion_max_mult=1.7,
-            evidence_timeout_s=0.1,
-            evidence_suspicion_s=0.6,
+            hint_timeout_s=0.1,
+            hint_suspicion_s=0.6,
             awareness_max=3,
             stall_tolerance_s=0.05,
             gossip_interval_s=0.05,

@@ -1,12 +1,12 @@
 """The membership protocol of one node, without clock, network or tasks.
 
-Inputs are methods that take `now`; each returns the effects for the driver to perform in order.
-Whoever drives it calls `tick` when `deadline` has passed, and before handing over a message that
-arrived later than the deadline. A tick that comes late tells the core that this node stood still;
-it then grants everybody else the time that it could not listen.
+Inputs are methods that take `now`; each returns the effects that the driver performs in order. The
+driver calls `tick` when `deadline` has passed, and before it hands over a message that arrived
+later than the deadline. A late tick shows that this node stalled: probes and suspicions are then
+extended by the time in which it could not listen.
 
-Start reading here: `ledger.py` decides what is believed, `detector.py` who is asked, `outbox.py`
-what is sent. The driver is `membership.py`.
+Start reading here. `ledger.py` decides what to believe, `detector.py` which members to probe,
+`outbox.py` what to send. The driver is `membership.py`.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from peerdisco_gossip.awareness import Awareness
 from peerdisco_gossip.broadcast import BroadcastQueue
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.detector import Detector
+from peerdisco_gossip.duplicates import KNOWN_S, Duplicate, continues, known_s
 from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.members import Address, MemberChanged, Members, MemberState, Record
 from peerdisco_gossip.messages import (
@@ -38,23 +39,25 @@ from peerdisco_gossip.messages import (
 )
 from peerdisco_gossip.outbox import Effect, Outbox
 from peerdisco_gossip.rosters import differing
-from peerdisco_gossip.twins import KNOWN_S, Twin, known_s, may_stay
 
 DEPART_FANOUT = 32
-"""So many members hear of a departure at once, directly."""
+"""Members that a leaving node notifies directly."""
 
 RESTORED_TRIES = 3
-"""So many of the peers of an earlier life are contacted per reconnect interval."""
+"""Peers from before a restart that are contacted per reconnect interval."""
+
+RETURN_COMPARISONS_PER_S = 50
+"""All members compare views with one that returns, but no more of them in a second."""
 
 
 class Received(NamedTuple):
     """An authenticated, well-formed packet.
 
     Attributes:
-        sender: Who sealed it.
-        address: Where it came from, which is where answers go.
+        sender: The authenticated sender.
+        address: Its source address, to which answers go.
         body: The question or answer.
-        updates: The rumours beside it.
+        updates: The rumours that it carries.
     """
 
     sender: str
@@ -64,15 +67,15 @@ class Received(NamedTuple):
 
 
 class Core:
-    """One node's view of the cluster and its part in the conversation about it.
+    """One node's view of the cluster, and its part in the protocol.
 
     Args:
         me: This node's id.
-        generation: How often it started, this start included.
-        advertise: Where others reach it: an address, not a name.
+        generation: The number of its starts, including this one.
+        advertise: The address (not a name) at which others reach it.
         config: Times and limits.
-        rng: This component's own stream of randomness.
-        now: The time of the loop. Nothing is due before `start`.
+        rng: A random stream of its own.
+        now: The loop's time. Nothing is due before `start`.
     """
 
     def __init__(
@@ -98,42 +101,46 @@ class Core:
         )
         self.detector = Detector(self.ledger, self._outbox, self.awareness, config, rng)
         self._next_gossip = self._next_push_pull = self._next_reconnect = math.inf
+        self._push_pull_pause = config.probe_interval_s / 2
+        """Doubles from the start on, so that a new cluster soon has equal views."""
+        self._returned: Record | None = None
         self.deadline = self._planned = math.inf
-        """When `tick` is to be called at the latest."""
+        """When to call `tick` at the latest."""
         self._restored: dict[str, Row] = {}
         self._born = now
         self._known_at = now
-        """Since when others have known this node without a break."""
+        """Since when other nodes have seen this one without interruption."""
         self._was_away = False
-        self.twin: Twin | None = None
-        """Another node with this one's identity."""
-        self.is_outdone = False
-        """Whether this node has to end because of it."""
+        self.duplicate: Duplicate | None = None
+        """Another node with the same id."""
+        self.must_stop = False
+        """Whether this node has to stop because of it."""
         self.stats = {"stalls": 0, "push_pulls": 0, "reconnects": 0}
 
     # -- time
 
     def start(self, now: float) -> None:
-        """Begin to take part, in a random phase: who starts together must not tick in step."""
+        """Begin, with random phases: nodes that start together must not tick in step."""
         self.detector.start(now)
         self._next_gossip = now + self._rng.random() * self._config.gossip_interval_s
-        self._next_push_pull = now + self._rng.random() * self._push_pull_interval()
+        self._next_push_pull = now + self._rng.random() * self._push_pull_pause
         self._next_reconnect = now
         self._plan()
 
     def _plan(self) -> None:
-        """Find out what is due next; every input ends with it.
+        """Compute the deadline; every input ends with it.
 
-        `_planned` leaves out the news: they are told when they come, which may be long after a
-        moment for them has passed, so that being late with them is no sign of a stall.
+        `_planned` leaves out gossip: a rumour may arrive long after the interval has passed, and to
+        send it late is no sign of a stall.
         """
-        planned = min(self.detector.deadline, self._next_push_pull, self._next_reconnect)
-        if self.members.has_suspects:
-            for record in self.members.suspects():
-                assert record.suspicion is not None
-                planned = min(planned, record.suspicion.deadline)
-        self._planned = planned
-        self.deadline = min(planned, self._next_gossip) if self._queue.has_news else planned
+        self._planned = min(
+            self.detector.deadline,
+            self.ledger.next_death,
+            self._next_push_pull,
+            self._next_reconnect,
+        )
+        has_news = self._queue.has_news
+        self.deadline = min(self._planned, self._next_gossip) if has_news else self._planned
 
     def tick(self, now: float) -> list[Effect]:
         """Do what is due."""
@@ -146,8 +153,9 @@ class Core:
             self._next_gossip = now + self._config.gossip_interval_s
             self._gossip(self._config.gossip_fanout, now)
         if self._next_push_pull <= now:
-            self._next_push_pull = now + self._push_pull_interval()
-            self._push_pull_with_somebody()
+            self._push_pull_pause = min(2 * self._push_pull_pause, self._push_pull_interval())
+            self._next_push_pull = now + self._push_pull_pause
+            self._compare()
         if self._next_reconnect <= now:
             self._next_reconnect = now + self._config.reconnect_interval_s
             self._reconnect(now)
@@ -155,10 +163,10 @@ class Core:
         return self._finish()
 
     def _notice_stall(self, now: float) -> None:
-        """A late tick means that this node did not run: what it did not hear proves nothing.
+        """After a late tick, extend probes and suspicions: this node could not hear any answer.
 
         The lateness is only the part of the stall after the deadline, and answers that arrived
-        meanwhile are still unread; hence the extra probe timeout that everybody gets.
+        meanwhile are still unread. So every deadline is at least one probe timeout away.
         """
         late = now - self._planned
         if late <= self._config.stall_tolerance_s:
@@ -169,26 +177,25 @@ class Core:
         self.awareness.worsen()
         earliest = now + self._config.probe_timeout_s
         self.detector.postpone(late, earliest)
-        for record in self.members.suspects():
-            assert record.suspicion is not None
-            record.suspicion.postpone(late, earliest)
+        self.ledger.postpone(late, earliest)
 
     # -- messages
 
     def receive(self, message: Received, now: float) -> list[Effect]:
-        """Take in a packet: its rumours first, since they may change the answer."""
+        """Process a packet: its rumours first, since they may change the answer."""
+        self.ledger.hear(now)
         for update in message.updates:
             self.ledger.apply(update, now)
             self._queue.heard(update, message.sender)
         if not self.ledger.is_leaving:
-            self._hear(message, now)
+            self._process(message, now)
         return self._finish()
 
-    def _hear(self, message: Received, now: float) -> None:
+    def _process(self, message: Received, now: float) -> None:
         match message.body:
             case Ping():
-                outdone = any(map(self.ledger.is_outdone, message.updates))
-                self.detector.hear_ping(message.sender, message.address, message.body, outdone)
+                is_behind = any(map(self.ledger.is_refuted, message.updates))
+                self.detector.hear_ping(message.sender, message.address, message.body, is_behind)
             case Ack():
                 self.detector.hear_ack(message.sender, message.body)
             case PingRequest():
@@ -199,50 +206,61 @@ class Core:
                 pass
 
     def roster(self, now: float) -> Roster:
-        """The full state, for a push-pull or to be kept for the next start."""
+        """All members that this node knows."""
         return self.ledger.roster(now)
 
     def merge(self, roster: Roster, now: float) -> list[Effect]:
-        """Take in somebody's state."""
+        """Merge the view of another node."""
         self.ledger.merge(roster, now)
         return self._finish()
 
     # -- push-pull: both sides of comparing two views (see `rosters.py`)
 
     def ask(self, now: float) -> Roster:
-        """What a comparison begins with: which buckets differ?"""
+        """The first request: which buckets differ?"""
         return Roster(self.ledger.me.id, (), self.members.sums(), start=self._present(now))
 
     def answer(self, request: Roster, now: float) -> tuple[Roster, list[Effect]]:
-        """What somebody gets who asks what differs, or who sends its state to get ours."""
+        """The answer to a request: the buckets that differ, or this node's view of some."""
+        self.ledger.hear(now)
         if request.sender == self.ledger.me.id:
             present = self._present(now)
             return Roster(request.sender, (), start=present), self._meet(present, request, now)
         if request.sums:
             buckets = differing(self.members.sums(), request.sums)
-            return Roster(self.ledger.me.id, (), buckets=buckets), []
+            return Roster(self.ledger.me.id, (), buckets=buckets), self._finish()
         ours = self._state(request.buckets, now)
         return ours, self.merge(request, now)
 
     def conclude(
         self, request: Roster, answer: Roster, now: float
     ) -> tuple[Roster | None, list[Effect]]:
-        """Take in what we got for our request; and what is to be sent now, if anything.
+        """Process the answer to a request; returns the next request, if there is one.
 
-        Who does not know the question (wire version 1) answers with all it knows, and gets the
-        same from us.
+        A node of wire version 1 does not know the first request. It answers with its whole view,
+        and gets ours.
         """
+        self.ledger.hear(now)
         if answer.sender == self.ledger.me.id:
             return None, self._meet(request.start or self._present(now), answer, now)
+        self.detector.hear_exchange(answer.sender, now)
+        is_first = len(self.members) == 1
         effects = self.merge(answer, now)
+        if is_first:
+            self.ledger.announce()
         if not request.sums or answer.buckets == "":
             return None, effects
         return self._state(answer.buckets, now), effects
 
-    # -- another node with this one's identity (see `twins.py`)
+    def _state(self, buckets: str | None, now: float) -> Roster:
+        if buckets is None:
+            return self.ledger.roster(now)
+        return self.ledger.roster_of(buckets, now)
+
+    # -- another node with the same id (see `duplicates.py`)
 
     def _present(self, now: float) -> Start:
-        """What is said of this start to a twin."""
+        """What a duplicate learns about this start."""
         me, known_s = self.ledger.me, now - self._known_at
         has_just_woken = self._was_away and known_s < KNOWN_S
         if self.ledger.is_leaving or has_just_woken or self._is_dead_to_others(now):
@@ -251,22 +269,22 @@ class Core:
         return Start(claim, self._born, known_s)
 
     def _is_dead_to_others(self, now: float) -> bool:
-        """Whether this node has stood still for as long as the shortest suspicion."""
+        """Whether this node has stalled for as long as the shortest suspicion."""
         return now - self._planned > self._config.suspicion_mult * self._config.probe_interval_s
 
     def _meet(self, mine: Start, roster: Roster, now: float) -> list[Effect]:
-        """Somebody answers to our name: who gives way falls silent, and the other objects."""
+        """Another node has our id: either it continues, or this one does."""
         theirs = roster.start
         if self.ledger.is_leaving or (theirs is not None and theirs.born == mine.born):
-            return self._finish()  # we have asked ourselves
+            return self._finish()  # this node has asked itself
         claim = theirs and theirs.claim
-        address = (claim.host, claim.port) if claim else self.ledger.elsewhere
-        self.twin = Twin(address, may_stay(known_s(theirs), mine.known_s))
-        if may_stay(mine.known_s, known_s(theirs)):
+        address = (claim.host, claim.port) if claim else self.ledger.duplicate_at
+        self.duplicate = Duplicate(address, continues(known_s(theirs), mine.known_s))
+        if continues(mine.known_s, known_s(theirs)):
             if theirs is not None:
                 self.ledger.apply(theirs.claim, now)
         else:
-            self.is_outdone = self.ledger.is_leaving = True
+            self.must_stop = self.ledger.is_leaving = True
             self._fall_silent()
             self._queue.clear()
         return self._finish()
@@ -275,15 +293,12 @@ class Core:
         self.detector.stop()
         self._next_push_pull = self._next_reconnect = math.inf
 
-    def _state(self, buckets: str | None, now: float) -> Roster:
-        if buckets is None:
-            return self.ledger.roster(now)
-        return self.ledger.roster_of(buckets, now)
+    # -- peers from before a restart
 
     def restore(self, roster: Roster, now: float) -> None:
-        """Remember where the peers of an earlier life were; some are contacted at once.
+        """Contact the members of a saved roster, some of them at once.
 
-        They become members only when somebody confirms that they are there.
+        They become members only when a running node confirms that they exist.
         """
         for row in roster.rows[: self._config.members_max]:
             if row.state != MemberState.LEFT and row.id != self.ledger.me.id:
@@ -292,47 +307,48 @@ class Core:
             self._next_reconnect = now
             self._plan()
 
-    def strangers(self, now: float) -> list[Row]:
-        """The peers of an earlier life of whom nothing was heard in this one.
+    def unmet(self, now: float) -> list[Row]:
+        """Restored peers that nothing was heard of since the start.
 
-        They count as absent while this node runs, in all its lives together, and are remembered
-        for as long as the dead.
+        They count as absent while this node runs, over all its starts, and are remembered for as
+        long as dead members.
         """
-        life_s = now - self._born
+        running_s = now - self._born
         return [
-            replace(row, absent_s=row.absent_s + life_s)
+            replace(row, absent_s=row.absent_s + running_s)
             for row in self._restored.values()
-            if self.members.get(row.id) is None and row.absent_s + life_s <= self._config.remember_s
+            if self.members.get(row.id) is None
+            and row.absent_s + running_s <= self._config.remember_s
         ]
 
-    def memory(self, now: float) -> Roster:
-        """What is to be kept for the next start: the full state, and the strangers."""
+    def saved(self, now: float) -> Roster:
+        """The roster to save for the next start: all members, and the unmet peers."""
         roster = self.roster(now)
-        return replace(roster, rows=(*roster.rows, *self.strangers(now)))
+        return replace(roster, rows=(*roster.rows, *self.unmet(now)))
 
-    # -- what this node is told
+    # -- inputs from this node
 
-    def evidence(self, node_id: str, now: float) -> list[Effect]:
-        """Something outside speaks for this member being gone: ask it at once."""
+    def suspect(self, node_id: str, now: float) -> list[Effect]:
+        """Probe a member at once, because of a failure hint from outside the protocol."""
         record = self.members.get(node_id)
         if record is not None and record.is_present and record is not self.ledger.me:
-            self.detector.probe_on_evidence(record, now)
+            self.detector.probe_after_hint(record, now)
         return self._finish()
 
     def set_metadata(self, key: str, value: bytes) -> list[Effect]:
-        """Change one of this node's own facts. Raises ValueError beyond the limits."""
+        """Change this node's own metadata. Raises ValueError beyond the limits."""
         self.ledger.set_metadata(key, value)
         return self._finish()
 
     def move(self, address: Address) -> list[Effect]:
-        """Be reached at another address from now on."""
+        """Announce a new address of this node."""
         self.ledger.move(address)
         return self._finish()
 
     def depart(self, now: float, back_in_s: float | None) -> list[Effect]:
-        """Leave for good (None), or stop and mean to be back in so many seconds.
+        """Leave for good (None), or stop and announce a return in so many seconds.
 
-        There is no way back within this generation.
+        It cannot be undone within this generation.
         """
         if not self.ledger.is_leaving:
             self.ledger.depart(now, back_in_s)
@@ -342,18 +358,18 @@ class Core:
 
     @property
     def has_news(self) -> bool:
-        """Whether rumours wait to be told."""
+        """Whether there are rumours to send."""
         return self._queue.has_news
 
     @property
     def rumours_dropped(self) -> int:
-        """How many rumours the queue's byte limits cost."""
+        """Rumours that the queue's size limits cost."""
         return self._queue.dropped
 
-    # -- spreading
+    # -- dissemination
 
     def _gossip(self, fanout: int, now: float) -> None:
-        """Tell the news to those who lack it, the recently dead among them: they may object."""
+        """Send rumours to members that lack them. Members that died lately may refute theirs."""
         dead_since = now - self._config.gossip_to_dead_s
         me, present = self.ledger.me, self.members.present_count
 
@@ -364,21 +380,23 @@ class Core:
 
         listeners = self.members.sample(fanout, listens, self._rng)
         if not listeners:
-            self._queue.clear()  # whoever comes later gets the full state
+            self._queue.clear()  # a node that joins later gets the whole view
         for record in listeners:
             if not self.has_news:
                 return
-            self._outbox.send(record.address, Gossip(), record.news(), to=record.id)
+            self._outbox.send(record.address, Gossip(), record.accusation(), to=record.id)
 
     def _push_pull_interval(self) -> float:
-        """Rarer in big clusters, so that the total stays bearable."""
+        """Longer in large clusters, to bound the total."""
         count = self.members.present_count
         scale = 1 if count <= 32 else math.ceil(math.log2(count) - 5) + 1
         return self._config.push_pull_interval_s * scale
 
-    def _push_pull_with_somebody(self) -> None:
-        me = self.ledger.me
-        for record in self.members.sample(
+    def _compare(self) -> None:
+        """Compare views with a member that has returned, or with a random one."""
+        me, returned, self._returned = self.ledger.me, self._returned, None
+        found = [returned] if returned is not None and returned.is_present else None
+        for record in found or self.members.sample(
             1, lambda record: record.is_present and record is not me, self._rng
         ):
             self._push_pull(record.address)
@@ -388,25 +406,27 @@ class Core:
         self._outbox.push_pull(address)
 
     def _reconnect(self, now: float) -> None:
-        """Try the dead again, so that partitions heal, and the peers of an earlier life.
+        """Retry dead members, so that partitions heal, and the unmet peers.
 
-        All together, the living try each of the dead about once per interval.
+        The living nodes together retry each dead member about once per interval.
         """
         dead = [record for record in self.members.absent() if record.state == MemberState.DEAD]
         if dead and self._rng.random() < len(dead) / max(1, self.members.present_count):
             self.stats["reconnects"] += 1
             self.detector.retry(self._rng.choice(dead))
-        self._restored = {row.id: self._restored[row.id] for row in self.strangers(now)}
-        strangers = [(row.host, row.port) for row in self._restored.values()]
-        for address in self._rng.sample(strangers, min(RESTORED_TRIES, len(strangers))):
+        self._restored = {row.id: self._restored[row.id] for row in self.unmet(now)}
+        unmet = [(row.host, row.port) for row in self._restored.values()]
+        for address in self._rng.sample(unmet, min(RESTORED_TRIES, len(unmet))):
             self._push_pull(address)
 
     def _finish(self) -> list[Effect]:
-        """What every input ends with: newcomers get their turn, the revived are compared with."""
-        if self.ledger.revived is not None:
-            if not self.ledger.is_leaving:
-                self._push_pull(self.ledger.revived)
-            self.ledger.revived = None
+        """Plan what follows from an input, and return its effects."""
+        returned, self.ledger.returned = self.ledger.returned, None
+        if returned is not None and not self.ledger.is_leaving:
+            # At a random moment: all members have just heard of its return.
+            spread_s = len(self.members) / RETURN_COMPARISONS_PER_S
+            due = returned.since + self._rng.random() * spread_s
+            self._returned, self._next_push_pull = returned, min(self._next_push_pull, due)
         effects = self._outbox.drain()
         for effect in effects:
             if isinstance(effect, MemberChanged):

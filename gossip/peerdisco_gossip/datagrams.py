@@ -1,8 +1,8 @@
-"""Sealed datagrams with channels: what gossip, DHT and elections share on one UDP port.
+"""Encrypted datagrams in channels, so that all parts of a node share one UDP port.
 
-A payload is sealed together with the number of its channel and handed to that channel's handler
-with the name of its authenticated sender. Delivery is best effort: everything that cannot be sent
-or judged genuine is dropped and counted. The limits are those of `limits.py`.
+A payload is encrypted together with the number of its channel. That channel's handler gets it with
+the id of the authenticated sender. Delivery is best effort: packets that cannot be sent or
+authenticated are dropped and counted.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ CHANNEL_HEARTBEATS: Final = 2
 _PREFIXES: Final = tuple(bytes((channel,)) for channel in range(256))
 
 Handler = Callable[[str, Address, bytes], None]
-"""Takes the sender's id, the address it wrote from, and the payload."""
+"""Takes the sender's id, its source address, and the payload."""
 
 
 class Datagrams:
-    """One UDP socket, sealed, with channels. Made by `open`, released by `aclose`."""
+    """One UDP socket. Created by `open`, released by `aclose`."""
 
     def __init__(self, me: str, seal: Seal) -> None:
         self._me = me
@@ -38,25 +38,25 @@ class Datagrams:
     async def open(
         cls, me: str, seal: Seal, host: str, port: int, open_port: OpenPort = open_aioudp_port
     ) -> Datagrams:
-        """Bind the socket; port 0 takes any. Raises OSError when that fails."""
+        """Bind the socket; port 0 takes any. Raises OSError if that fails."""
         opened = cls(me, seal)
         opened._port = await open_port(host, port, opened._receive)
         return opened
 
     @property
     def local_address(self) -> Address:
-        """Where the socket is bound."""
+        """The address to which the socket is bound."""
         assert self._port is not None
         return self._port.local_address
 
     @property
     def stats(self) -> dict[str, int]:
-        """A copy of all counters, of the port and the seal too."""
+        """All counters, including those of the port and the encryption."""
         port = self._port.stats if self._port is not None else {}
         return {**port, **self._seal.stats, **self._stats}
 
     def send(self, address: Address, channel: int, payload: bytes) -> bool:
-        """Seal and send; False when it was dropped. The payload is at most PAYLOAD_BYTES_MAX."""
+        """Encrypt and send; False if it was dropped. At most PAYLOAD_BYTES_MAX."""
         if self._port is None:
             return False
         if len(payload) > PAYLOAD_BYTES_MAX:
@@ -65,12 +65,12 @@ class Datagrams:
         return self._port.send(address, self._seal.seal(_PREFIXES[channel] + payload))
 
     def subscribe(self, channel: int, handler: Handler) -> None:
-        """Hand every payload of a channel to this handler, which must not block."""
+        """Call this handler for every payload of a channel; it must not block."""
         assert channel not in self._handlers, f"channel {channel} already has a handler"
         self._handlers[channel] = handler
 
     async def aclose(self) -> None:
-        """Release the socket. Idempotent."""
+        """Close the socket. Idempotent."""
         if self._port is not None:
             await self._port.aclose()
 

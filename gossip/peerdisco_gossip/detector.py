@@ -1,11 +1,12 @@
-"""The failure detector: SWIM's probes with Lifeguard's manners (SWIM, section 3.1).
+"""The failure detector: SWIM's probes (section 3.1), with Lifeguard's corrections.
 
-Per interval one member is asked directly; without an answer in time, helpers are asked to ask it;
-without any answer by the end of the interval it is suspected. Helpers report failure early enough
-that their silence tells the asker about its own hearing. Outside evidence (a refused connection)
-starts a short round of its own. Rounds that this node slept through are stretched, not failed.
+In each interval one member is pinged. If it does not answer in time, helpers are asked to ping it,
+and it is called over TCP; after an interval without any answer it is suspected. Helpers report
+failure early, so that their silence shows the prober that its own network has trouble. A failure
+hint (a refused connection) starts a short probe at once. Probes are extended by the time in which
+this node stalled.
 
-What becomes of a suspicion is `ledger.py`'s business.
+What follows from a suspicion is decided in `ledger.py`.
 """
 
 from __future__ import annotations
@@ -25,17 +26,17 @@ from peerdisco_gossip.outbox import Outbox
 from peerdisco_gossip.probe import Probe, ProbeOrder
 
 RELAYS_MAX: Final = 256
-"""More probes than this are not made for others at the same time."""
+"""Probes for other nodes at the same time."""
 
-EVIDENCE_PROBES_MAX: Final = 256
-"""Nor more rounds at the same time because of outside evidence."""
+HINTED_PROBES_MAX: Final = 256
+"""Probes because of failure hints at the same time."""
 
 STATS: Final = ("probes", "probe_failures", "unexpected", "relays_refused")
 
 
 @dataclass(slots=True)
 class Relay:
-    """A probe made for somebody else."""
+    """A probe for another node."""
 
     asker: Address
     sequence: int
@@ -45,12 +46,12 @@ class Relay:
 
     @property
     def deadline(self) -> float:
-        """When something is to be done."""
+        """When the next step is due."""
         return min(self.nack_at, self.ends_at)
 
 
 class Detector:
-    """Rounds in flight, relays in flight, and when the next round begins."""
+    """Probes and relays in flight, and when the next probe starts."""
 
     def __init__(
         self,
@@ -71,11 +72,10 @@ class Detector:
         self._relays: dict[int, Relay] = {}
         self._next_round = math.inf
         self.deadline = math.inf
-        """When `tick` has something to do."""
+        """When to call `tick`."""
         self.stats = dict.fromkeys(STATS, 0)
 
     def _plan(self) -> None:
-        """Find out anew what is due next."""
         due = self._next_round
         for probe in self._probes.values():
             due = min(due, probe.deadline)
@@ -84,7 +84,7 @@ class Detector:
         self.deadline = due
 
     def tick(self, now: float) -> None:
-        """Ask helpers, end rounds, report failure to those we help, begin the next round."""
+        """Ask helpers, end probes, report failure to nodes that asked for help, start a probe."""
         for sequence, probe in list(self._probes.items()):
             if probe.ends_at <= now:
                 del self._probes[sequence]
@@ -102,7 +102,7 @@ class Detector:
         self._plan()
 
     def postpone(self, seconds: float, earliest: float) -> None:
-        """Take a stall of this node out of every round in flight."""
+        """Extend the probes in flight by a stall of this node."""
         for probe in self._probes.values():
             probe.postpone(seconds, earliest)
         self._plan()
@@ -113,47 +113,53 @@ class Detector:
         self._plan()
 
     def notice(self, member: Member) -> None:
-        """Give a member that has just come to life its place in the order."""
+        """Add a member that has become alive to the order of probes."""
         if member.state == MemberState.ALIVE and member.id != self._ledger.me.id:
             self._order.notice(member.id)
 
     def stop(self) -> None:
-        """Probe nobody any more."""
+        """Stop probing."""
         self._next_round = math.inf
         self._probes.clear()
         self._relays.clear()
         self._plan()
 
-    # -- asking
+    # -- questions
 
     def _begin_round(self, now: float) -> None:
-        stretch = self._awareness.multiplier
-        self._next_round = now + self._config.probe_interval_s * stretch
+        self._next_round = now + self._config.probe_interval_s * self._awareness.multiplier
         target = self._order.next(self._ledger.members, self._ledger.me.id)
-        if target is None:
-            return
-        self.stats["probes"] += 1
-        indirect_at = now + self._config.probe_timeout_s * stretch
-        self._start(Probe(target.id, target.life, indirect_at, self._next_round), target)
+        if target is not None:
+            self._probe(target, now)
 
-    def probe_on_evidence(self, record: Record, now: float) -> None:
-        """Ask at once: somebody outside has reason to believe that it is gone."""
-        running = [probe for probe in self._probes.values() if probe.is_evidence]
-        if len(running) >= EVIDENCE_PROBES_MAX or any(p.target == record.id for p in running):
+    def _probe(self, target: Record, now: float, *, is_repeat: bool = False) -> None:
+        self.stats["probes"] += 1
+        stretch = self._awareness.multiplier
+        indirect_at = now + self._config.probe_timeout_s * stretch
+        ends_at = now + self._config.probe_interval_s * stretch
+        self._start(
+            Probe(target.id, target.life, indirect_at, ends_at, is_repeat=is_repeat), target
+        )
+
+    def probe_after_hint(self, record: Record, now: float) -> None:
+        """Ping a member at once, because of a failure hint."""
+        running = [probe for probe in self._probes.values() if probe.is_hinted]
+        if len(running) >= HINTED_PROBES_MAX or any(p.target == record.id for p in running):
             return
-        ends_at = now + self._config.evidence_timeout_s * self._awareness.multiplier
-        self._start(Probe(record.id, record.life, None, ends_at, is_evidence=True), record)
+        ends_at = now + self._config.hint_timeout_s * self._awareness.multiplier
+        self._start(Probe(record.id, record.life, None, ends_at, is_hinted=True), record)
 
     def retry(self, record: Record) -> None:
-        """Ask one of the dead, telling it what is believed; only its objection revives it."""
-        self._outbox.send(record.address, self._ping(self._new_sequence(), record), record.news())
+        """Ping a dead member with the claim of its death; only refuting that revives it."""
+        ping = self._ping(self._new_sequence(), record)
+        self._outbox.send(record.address, ping, record.accusation())
 
     def _start(self, probe: Probe, target: Record) -> None:
         sequence = self._new_sequence()
         self._probes[sequence] = probe
         self.deadline = min(self.deadline, probe.deadline)
         ping = self._ping(sequence, target)
-        self._outbox.send(target.address, ping, target.news(), to=target.id)
+        self._outbox.send(target.address, ping, target.accusation(), to=target.id)
 
     def _new_sequence(self) -> int:
         self._sequence = (self._sequence + 1) & COUNT_MAX
@@ -168,21 +174,23 @@ class Detector:
         target = self._ledger.members.get(probe.target)
         if target is None or not target.is_present:
             return
-        me = self._ledger.me
+        me, left_s = self._ledger.me, probe.ends_at - now
+        if not probe.is_repeat:
+            self._outbox.push_pull(target.address)
 
         def can_help(record: Record) -> bool:
             return record.state == MemberState.ALIVE and record is not me and record is not target
 
-        request = PingRequest(sequence, target.id, *target.address, probe.ends_at - now)
+        request = PingRequest(sequence, target.id, *target.address, left_s)
         count = self._config.indirect_probes
         for helper in self._ledger.members.sample(count, can_help, self._rng):
             probe.helpers[helper.id] = False
             self._outbox.send(helper.address, request)
 
-    # -- hearing
+    # -- answers
 
     def hear_ack(self, sender: str, ack: Ack) -> None:
-        """Somebody is there: the target itself, or a helper on its behalf."""
+        """The target of a probe answered, itself or through a helper."""
         probe = self._probes.get(ack.sequence)
         if probe is not None and probe.accepts(sender, ack.subject):
             del self._probes[ack.sequence]
@@ -197,8 +205,20 @@ class Detector:
             return
         self.stats["unexpected"] += 1
 
+    def hear_exchange(self, sender: str, now: float) -> None:
+        """A member answered over TCP. If its probe is failing, packets may have been lost.
+
+        So it is probed once more, but not for ever: a node without UDP cannot take part.
+        """
+        for sequence, probe in list(self._probes.items()):
+            if probe.target == sender and probe.may_repeat:
+                del self._probes[sequence]
+                record = self._ledger.members.get(sender)
+                if record is not None:
+                    self._probe(record, now, is_repeat=True)
+
     def hear_nack(self, sender: str, nack: Nack) -> None:
-        """A helper hears us and heard nothing of the target."""
+        """A helper got no answer from the target, but hears this node."""
         probe = self._probes.get(nack.sequence)
         if probe is not None and sender in probe.helpers:
             probe.helpers[sender] = True
@@ -206,7 +226,7 @@ class Detector:
             self.stats["unexpected"] += 1
 
     def hear_request(self, asker: Address, request: PingRequest, now: float) -> None:
-        """Help somebody with a probe, and promise an answer in time."""
+        """Ping a member for another node, which gets an answer in any case."""
         if len(self._relays) >= RELAYS_MAX:
             self.stats["relays_refused"] += 1
             return
@@ -223,25 +243,25 @@ class Detector:
         self.deadline = min(self.deadline, relay.deadline)
         generation, digest = (target.generation, target.digest) if target is not None else (0, 0)
         ping = Ping(sequence, request.target, generation, digest)
-        self._outbox.send(address, ping, target.news() if target is not None else ())
+        self._outbox.send(address, ping, target.accusation() if target is not None else ())
 
     def hear_ping(self, sender: str, address: Address, ping: Ping, is_behind: bool) -> None:
-        """Answer, with what the asker lacks about us and with what we wrongly believe of it.
+        """Answer, with what the sender lacks about this node, and what is claimed about it.
 
-        `is_behind`: it has told us something about us that we contradicted long ago, and whoever
-        thinks that we are dead hears of our objection from nobody else.
+        `is_behind`: the sender repeated a claim that this node has refuted. A sender that believes
+        this node dead does not hear the refutation from others.
         """
         me = self._ledger.me
         if ping.target != me.id:
             self.stats["unexpected"] += 1
             return
         asker = self._ledger.members.get(sender)
-        first: list[Update] = list(asker.news()) if asker is not None else []
+        first: list[Update] = list(asker.accusation()) if asker is not None else []
         if is_behind or ping.generation != me.generation:
             first.append(me.claim())
         if ping.generation != me.generation or ping.digest != me.digest:
             missing = self._ledger.own_metadata()
-            self._rng.shuffle(missing)  # what does not fit now has its chance next time
+            self._rng.shuffle(missing)  # what does not fit now may fit next time
             first += missing
         self._outbox.send(address, Ack(ping.sequence, me.id), first, to=sender)
 
@@ -249,11 +269,11 @@ class Detector:
         self.stats["probe_failures"] += 1
         record = self._ledger.members.get(probe.target)
         if record is None or not record.is_present or record.life != probe.life:
-            return  # it is gone already, or spoke up meanwhile with new numbers
-        if probe.is_evidence:
-            self._ledger.suspect(record, now, due_by=now + self._config.evidence_suspicion_s)
+            return  # it is gone already, or has refuted a suspicion meanwhile
+        if probe.is_hinted:
+            self._ledger.suspect(record, now, due_by=now + self._config.hint_suspicion_s)
             return
         if not probe.is_stretched:
-            # Lifeguard's local health: silent helpers speak against our own hearing.
+            # Lifeguard's local health: silent helpers mean that this node hears badly.
             self._awareness.worsen(probe.missing_nacks if probe.helpers else 1)
         self._ledger.suspect(record, now)

@@ -1,10 +1,11 @@
-"""The cluster's gossip keys and what is derived from them.
+"""The cluster's gossip keys, and the subkeys that encrypt packets (see `seal.py`).
 
-No key of the ring ever encrypts anything itself: each sender derives a sub-key from it for every
-start (HKDF over its id and a fresh salt), so a counter can be the nonce and no nonce is used twice,
-not even when a disk image is restored. Only a virtual machine that is resumed twice from the same
-snapshot of its memory would repeat some. Rotation: install the new key second everywhere, then
-first everywhere, then drop the old one. Read `seal.py` for how packets use this.
+For every start, each sender derives a subkey from the cluster's key, its id and a random salt
+(HKDF). So a counter can be the nonce, and no nonce is used twice, not even after a restored disk
+image. Only a virtual machine that is resumed twice from the same memory snapshot would repeat some.
+
+To rotate keys, install the new key second everywhere, then first everywhere, then remove the old
+one.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _IDS_CACHED_MAX: Final = 16_384
 
 
 def id_to_bytes(node_id: str) -> bytes:
-    """The 20 bytes of a printed node id; raises ValueError when it is none."""
+    """The 20 bytes of a printed node id; raises ValueError if it is invalid."""
     raw = base64.b32decode(node_id.upper())
     if len(raw) != ID_BYTES or node_id != id_from_bytes(raw):
         raise ValueError(f"invalid node id {node_id!r}")
@@ -46,8 +47,8 @@ class GossipKey:
 
     Attributes:
         secret: 32 bytes, never printed.
-        check: One byte derived from the secret; packets carry it, so that a receiver with several
-            keys knows which to try. It reveals nothing useful about a random key.
+        check: One byte derived from the secret. Packets carry it, so that a receiver with several
+            keys knows which to try.
     """
 
     secret: bytes
@@ -63,7 +64,7 @@ def _derive(secret: bytes, info: bytes, length: int) -> bytes:
 
 
 class KeyRing:
-    """Up to eight keys: packets are sealed with the first and opened with any."""
+    """Up to eight keys. The first one encrypts, any of them decrypts."""
 
     def __init__(self, secrets: Sequence[bytes]) -> None:
         self._keys: tuple[GossipKey, ...] = ()
@@ -71,7 +72,7 @@ class KeyRing:
         self.replace(secrets)
 
     def replace(self, secrets: Sequence[bytes]) -> None:
-        """Install these keys instead; raises ValueError and changes nothing when they are bad."""
+        """Replace all keys; raises ValueError, and changes nothing, if they are invalid."""
         if not 1 <= len(secrets) <= KEYS_MAX:
             raise ValueError(f"invalid key ring: expected 1 to {KEYS_MAX} keys")
         if any(len(secret) != KEY_BYTES for secret in secrets):
@@ -86,16 +87,16 @@ class KeyRing:
 
     @property
     def first(self) -> GossipKey:
-        """The key that seals."""
+        """The key that encrypts."""
         return self._keys[0]
 
     def matching(self, check: int) -> tuple[GossipKey, ...]:
-        """The keys that a packet with this check byte may be sealed with."""
+        """The keys that may have encrypted a packet with this check byte."""
         return self._by_check.get(check, ())
 
 
 def sub_key(key: GossipKey, sender: bytes, salt: bytes) -> AESGCM:
-    """The cipher of one sender for one of its starts."""
+    """The cipher for one start of a sender."""
     assert len(sender) == ID_BYTES
     assert len(salt) == SALT_BYTES
     return AESGCM(_derive(key.secret, b"sender" + sender + salt, KEY_BYTES))

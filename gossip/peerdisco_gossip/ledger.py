@@ -1,11 +1,11 @@
-"""The merge rule: which claims are believed, what follows from them, and how one objects.
+"""The merge rule: which claims a node believes, what follows from them, and how it refutes some.
 
-Every change of a member goes through here: rumours, the node's own probes, full rosters. A claim
-that is newer in the order of `members.py` is believed and told on; an equal or older one changes
-nothing, so rumours die out. A claim against this node itself is answered by a higher incarnation.
+Every change of a member goes through here: rumours, the node's own probes, rosters. A claim that is
+newer in the order of `members.py` is believed and forwarded; an equal or older one changes nothing,
+so rumours end. A node refutes a claim against itself by raising its incarnation.
 
-Believing is safe by order rather than by trust: whatever a relay says about a node, that node can
-outdo by raising its own numbers. See the README for what a malicious insider can still do.
+This is safe because claims are ordered, not because senders are trusted: a node can always outbid
+what others say about it. The README says what a malicious insider can still do.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from __future__ import annotations
 import math
 from typing import Final, assert_never
 
-from peerdisco_gossip import suspicion
 from peerdisco_gossip.awareness import Awareness
 from peerdisco_gossip.broadcast import BroadcastQueue
 from peerdisco_gossip.config import GossipConfig
@@ -31,7 +30,6 @@ from peerdisco_gossip.members import (
     MemberState,
     Record,
     precedence_of,
-    state_of,
 )
 from peerdisco_gossip.messages import (
     Alive,
@@ -46,6 +44,10 @@ from peerdisco_gossip.messages import (
     Update,
 )
 from peerdisco_gossip.outbox import Outbox
+from peerdisco_gossip.suspicion import Suspicion, begin
+
+DEAF_PERIODS: Final = 3
+"""A node that heard nothing for so many probe intervals was cut off."""
 
 STATS: Final = (
     "refuted",
@@ -55,12 +57,12 @@ STATS: Final = (
     "suspected",
     "declared_dead",
     "outlived_generation",
-    "twin_claims",
+    "duplicate_claims",
 )
 
 
 class Ledger:
-    """What is believed about everybody. `me` is the record of this node, never suspect or dead."""
+    """What is known of all members. `me` is the record of this node, never suspect or dead."""
 
     def __init__(
         self,
@@ -79,16 +81,35 @@ class Ledger:
         self._config = config
         self.is_leaving = False
         self.stats = dict.fromkeys(STATS, 0)
-        self.revived: Address | None = None
-        self.elsewhere: Address = ("", 0)
-        """Where somebody else was said to be this node."""
+        self.returned: Record | None = None
+        """A member that was believed dead and has refuted it."""
+        self.duplicate_at: Address = ("", 0)
+        """Where another node is said to run with this id."""
+        self.next_death = math.inf
+        """No suspicion ends before this; the first one may end later."""
+        self._heard_at = me.since
+        self._caught_up_at = me.since
         members.add(me)
         queue.put(me.claim())
 
-    # -- what others say
+    # -- updates from others
+
+    def hear(self, now: float) -> None:
+        """Note that a message arrived.
+
+        After a silence a backlog follows. Its accusations prove nothing: the accusers may have been
+        cut off together with this node, and the refutations arrive last.
+        """
+        if self._is_deaf(now):
+            self._caught_up_at = now + self._config.probe_timeout_s
+            self.next_death = min(self.next_death, self._caught_up_at)
+        self._heard_at = now
+
+    def _is_deaf(self, now: float) -> bool:
+        return now - self._heard_at > DEAF_PERIODS * self._config.probe_interval_s
 
     def apply(self, update: Update, now: float) -> None:
-        """Believe an update if it is news."""
+        """Believe an update if it is newer than what is known."""
         match update:
             case Metadata():
                 self._apply_metadata(update)
@@ -104,17 +125,26 @@ class Ledger:
         record = self.members.get(claim.id)
         if record is None:
             self._admit(claim, now)
+            return
+        new, known = precedence_of(claim), record.precedence
+        if new <= known:
+            if new == known and isinstance(claim, Suspect):
+                self._confirm(claim, record, now)
         elif not _is_plausible(claim, record):
             self.stats["implausible"] += 1
-        elif isinstance(claim, Suspect) and claim.generation > record.generation:
-            pass  # its new life is unknown here, address included: others have to judge it
-        elif precedence_of(claim) > record.precedence:
+        elif claim.generation == record.generation or not isinstance(claim, Suspect):
+            # Otherwise its restart is unknown here, address included: others have to judge it.
             self._believe(claim, record, now)
             self._queue.put(claim)
-        elif isinstance(claim, Suspect) and precedence_of(claim) == record.precedence:
-            assert record.suspicion is not None
-            if record.suspicion.confirm(claim.by):
-                self._queue.put(claim)  # each independent accuser is worth telling (Lifeguard)
+
+    def _confirm(self, claim: Suspect, record: Record, now: float) -> None:
+        """Count an independent accuser, and forward its claim (Lifeguard)."""
+        assert record.suspicion is not None
+        if now < self._caught_up_at:
+            return
+        if record.suspicion.confirm(claim.by, now + self._config.probe_timeout_s):
+            self._watch(record.suspicion, now)
+            self._queue.put(claim)
 
     def _admit(self, claim: Claim, now: float) -> None:
         if not isinstance(claim, Alive):
@@ -131,7 +161,7 @@ class Ledger:
         return True
 
     def _make_room(self, newcomer: Record) -> bool:
-        """Forget who has been absent for the longest, unless the newcomer has been for longer."""
+        """Forget the member that has been absent longest, unless the new one has been longer."""
         oldest = self.members.first_absent(besides=self.me)
         if oldest is None or not (newcomer.is_present or oldest.since < newcomer.since):
             return False
@@ -142,10 +172,10 @@ class Ledger:
         """Write a winning claim into the record. The only place where a state changes."""
         before = (record.state, record.generation, record.address)
         if claim.generation > record.generation:
-            record.metadata = {}  # facts of an earlier life
+            record.metadata = {}  # it belonged to an earlier start
         record.generation = claim.generation
         record.incarnation = claim.incarnation
-        record.state = state_of(claim)
+        record.state = MemberState(claim.state)
         record.since = now
         record.back_by = None
         record.suspicion = None
@@ -156,7 +186,8 @@ class Ledger:
             case Suspect():
                 record.accuser = claim.by
                 present = self.members.present_count
-                record.suspicion = suspicion.begin(claim.by, present, self._config, now)
+                record.suspicion = begin(claim.by, present, self._config, now)
+                self._watch(record.suspicion, now)
             case Dead():
                 record.accuser = claim.by
                 if claim.by == claim.id and claim.back_in_s > 0:
@@ -167,30 +198,28 @@ class Ledger:
                 assert_never(claim)
         self.members.changed(record)
         if before[0] >= MemberState.DEAD and record.is_present and before[1] == record.generation:
-            # A partition may have healed: compare all we know. Who has started anew has no view of
-            # its own to compare, and asks for ours.
-            self.revived = record.address
+            # A partition may have healed, so the views must be compared. A restarted node has none
+            # of its own yet, and asks for ours.
+            self.returned = record
         if before != (record.state, record.generation, record.address):
             self._outbox.changed(MemberChanged(record.snapshot(), before[0]))
 
-    # -- what others say about this node
+    # -- claims of others about this node
 
     def _answer_claim_about_me(self, claim: Claim) -> None:
-        """Outdo whatever is claimed with our numbers or higher ones, except our own words."""
-        if self.is_leaving or self.is_outdone(claim):
-            return
-        if claim == self.me.claim():
+        """Refute a claim with higher numbers, unless it is old or our own."""
+        if self.is_leaving or self.is_refuted(claim) or claim == self.me.claim():
             return
         if claim.generation == self.me.generation and not _is_plausible(claim, self.me):
             self.stats["implausible"] += 1
             return
         if isinstance(claim, Alive) and (claim.host, claim.port) != self.me.address:
-            # Ourselves, in a life that we do not remember, or a twin: the exchange will tell.
-            self.stats["twin_claims"] += 1
-            self.elsewhere = (claim.host, claim.port)
-            self._outbox.push_pull(self.elsewhere)
+            # An earlier start that was not saved here, or a duplicate: the next push-pull decides.
+            self.stats["duplicate_claims"] += 1
+            self.duplicate_at = (claim.host, claim.port)
+            self._outbox.push_pull(self.duplicate_at)
         if claim.generation > self.me.generation:
-            # Our data directory is an old copy: the cluster knows a later life of ours.
+            # Our data directory is an old copy: the cluster knows a later start of this node.
             self.stats["outlived_generation"] += 1
         if not isinstance(claim, Alive):
             self._awareness.worsen()
@@ -198,8 +227,14 @@ class Ledger:
         self.stats["refuted"] += 1
         self._queue.put(self.me.claim())
 
-    def is_outdone(self, update: Update) -> bool:
-        """Whether this claims something about this node that it has contradicted since."""
+    def announce(self) -> None:
+        """Spread this node's own state only: a node that joins learns nothing new to others."""
+        self._queue.clear()
+        for update in (self.me.claim(), *self.own_metadata()):
+            self._queue.put(update)
+
+    def is_refuted(self, update: Update) -> bool:
+        """Whether this is a claim about this node that it has refuted already."""
         return (
             not isinstance(update, Metadata)
             and update.id == self.me.id
@@ -207,24 +242,24 @@ class Ledger:
         )
 
     def _raise_incarnation(self, generation: int, incarnation: int) -> None:
-        """Speak with numbers above these. Past the last incarnation comes the next generation.
+        """Take numbers above these. After the last incarnation comes the next generation.
 
-        So it does after a later life that is not remembered here: in its own generation the others
-        would go on believing its facts.
+        The next generation also follows a later start that is not known here: within that start's
+        own generation the others would go on believing its metadata.
         """
-        is_unknown_life = self.me.generation < generation < COUNT_MAX
-        if incarnation < COUNT_MAX and not is_unknown_life:
+        is_unknown_start = self.me.generation < generation < COUNT_MAX
+        if incarnation < COUNT_MAX and not is_unknown_start:
             self.me.generation, self.me.incarnation = generation, incarnation + 1
         else:
             self.me.generation, self.me.incarnation = min(generation + 1, COUNT_MAX), 0
-            for fact in self.own_metadata():
-                self._queue.put(fact)
+            for update in self.own_metadata():
+                self._queue.put(update)
         self.members.changed(self.me)
 
-    # -- what this node finds out and says
+    # -- claims of this node
 
     def suspect(self, record: Record, now: float, *, due_by: float = math.inf) -> None:
-        """Our own probes of a member failed; `due_by` ends the suspicion earlier."""
+        """Suspect a member that did not answer; `due_by` ends the suspicion earlier."""
         if not record.is_present:
             return
         claim = Suspect(record.id, record.generation, record.incarnation, self.me.id)
@@ -233,31 +268,57 @@ class Ledger:
         self._apply_claim(claim, now)
         assert record.suspicion is not None
         record.suspicion.hasten(due_by)
+        self._watch(record.suspicion, now)
 
     def declare_overdue_dead(self, now: float) -> None:
-        """End the suspicions whose time is up."""
+        """Declare the suspects dead whose time is up."""
+        if now < self.next_death:
+            return
+        self.next_death = math.inf
         for record in self.members.suspects():
             assert record.suspicion is not None
-            if record.suspicion.deadline <= now:
+            due = self._due(record.suspicion, now)
+            if due <= now:
                 self.stats["declared_dead"] += 1
                 claim = Dead(record.id, record.generation, record.incarnation, self.me.id)
                 self._apply_claim(claim, now)
+            else:
+                self.next_death = min(self.next_death, due)
 
-    def depart(self, now: float, back_in_s: float | None) -> Claim:
-        """Say that this node leaves for good, or stops and means to be back; no return."""
-        if not self.is_leaving:
-            self.is_leaving = True
-            self._raise_incarnation(self.me.generation, self.me.incarnation)
-            me = self.me
-            claim: Claim = Left(me.id, me.generation, me.incarnation)
-            if back_in_s is not None:
-                claim = Dead(me.id, me.generation, me.incarnation, me.id, back_in_s)
-            self._believe(claim, me, now)
-            self._queue.put(claim)
-        return self.me.claim()
+    def _watch(self, suspicion: Suspicion, now: float) -> None:
+        self.next_death = min(self.next_death, max(now, self._due(suspicion, now)))
+
+    def _due(self, suspicion: Suspicion, now: float) -> float:
+        """When a suspect is declared dead.
+
+        A node that hears none of several others is probably cut off, so it waits longer: until it
+        has heard the refutations that arrive after the silence, or for another longest timeout.
+        """
+        if suspicion.wanted < max(1, self._config.confirmations):
+            return suspicion.deadline
+        if self._is_deaf(now):
+            return suspicion.deadline + suspicion.longest_s
+        return max(suspicion.deadline, self._caught_up_at)
+
+    def postpone(self, seconds: float, earliest: float) -> None:
+        """Extend all suspicions by the time in which this node could hear no refutation."""
+        for record in self.members.suspects():
+            assert record.suspicion is not None
+            record.suspicion.postpone(seconds, earliest)
+
+    def depart(self, now: float, back_in_s: float | None) -> None:
+        """Announce that this node leaves for good, or stops and will return in so many seconds."""
+        self.is_leaving = True
+        self._raise_incarnation(self.me.generation, self.me.incarnation)
+        me = self.me
+        claim: Claim = Left(me.id, me.generation, me.incarnation)
+        if back_in_s is not None:
+            claim = Dead(me.id, me.generation, me.incarnation, me.id, back_in_s)
+        self._believe(claim, me, now)
+        self._queue.put(claim)
 
     def move(self, address: Address) -> None:
-        """Say that this node is reached elsewhere from now on; only its own word tells where."""
+        """Announce a new address. Others believe only the node itself about that."""
         if self.is_leaving:
             return
         self.me.address = address
@@ -266,7 +327,7 @@ class Ledger:
         self._outbox.changed(MemberChanged(self.me.snapshot(), self.me.state))
 
     def forget_old(self, now: float) -> None:
-        """Drop the dead and those who left after `remember_s`."""
+        """Forget members that died or left more than `remember_s` ago."""
         for record in self.members.absent():
             if record is not self.me and now - record.since > self._config.remember_s:
                 self.members.forget(record.id)
@@ -274,9 +335,9 @@ class Ledger:
     # -- metadata
 
     def set_metadata(self, key: str, value: bytes) -> None:
-        """Change one of this node's own facts and tell everybody.
+        """Change this node's metadata and announce it.
 
-        Raises ValueError, and changes nothing, when it exceeds the limits of `limits.py`.
+        Raises ValueError, and changes nothing, if it exceeds the limits of `limits.py`.
         """
         if not 0 < len(key) <= METADATA_KEY_BYTES_MAX or len(value) > METADATA_VALUE_BYTES_MAX:
             raise ValueError(f"metadata {key!r} is too long: {len(value)} bytes")
@@ -294,7 +355,7 @@ class Ledger:
         self._outbox.changed(MemberChanged(self.me.snapshot(), self.me.state))
 
     def own_metadata(self) -> list[Metadata]:
-        """All of this node's facts, as updates."""
+        """All of this node's metadata, as updates."""
         return [
             Metadata(self.me.id, self.me.generation, version, key, value)
             for key, (version, value) in sorted(self.me.metadata.items())
@@ -303,7 +364,7 @@ class Ledger:
     def _apply_metadata(self, update: Metadata) -> None:
         record = self.members.get(update.id)
         if record is None or update.generation != record.generation:
-            return  # the member's own answer to a ping brings it again
+            return  # the member sends it again with its next answer to a ping
         known = record.metadata.get(update.key)
         if known is not None and known[0] >= update.version:
             return
@@ -318,7 +379,7 @@ class Ledger:
             self._outbox.changed(MemberChanged(record.snapshot(), record.state))
 
     def _reassert_metadata(self, update: Metadata) -> None:
-        """Somebody speaks of a fact of ours that we do not know: our word stands."""
+        """Overrule metadata of this node that it did not write."""
         mine = self.me.metadata.get(update.key)
         if mine is not None:
             version = max(update.version, self._last_version(self.me)) + 1
@@ -331,11 +392,11 @@ class Ledger:
     # -- rosters
 
     def roster(self, now: float) -> Roster:
-        """Everything we know, for a push-pull."""
+        """All members, for a push-pull."""
         return Roster(self.me.id, self._rows(self.members.all(), now))
 
     def roster_of(self, buckets: str, now: float) -> Roster:
-        """What we know of the members in some buckets."""
+        """The members in some buckets."""
         records = [record for record in self.members.all() if record.id[0] in buckets]
         return Roster(self.me.id, self._rows(records, now), buckets=buckets)
 
@@ -344,18 +405,20 @@ class Ledger:
         return tuple(record.row(now) for record in records)
 
     def merge(self, roster: Roster, now: float) -> None:
-        """Believe what is news in somebody's roster, the longest absent first (`_make_room`)."""
+        """Merge a roster, beginning with the member that has been absent longest (`_make_room`)."""
         for row in sorted(roster.rows, key=lambda row: -row.absent_s):
             self._merge_row(row, roster.sender, now)
 
     def _merge_row(self, row: Row, sender: str, now: float) -> None:
+        record = self.members.get(row.id)
+        if record is not None and record.agrees_with(row):
+            return
         state = MemberState(row.state)
         alive = Alive(row.id, row.generation, row.incarnation, row.host, row.port)
-        record = self.members.get(row.id)
         if record is None and state >= MemberState.DEAD:
             self._remember_absent(alive, row, sender, now)
         else:
-            # What it once said itself comes first: only that holds its address.
+            # Its own claim comes first: only that has its address.
             self._apply_claim(alive, now)
             record = self.members.get(row.id)
         if state != MemberState.ALIVE and record is not None:
@@ -364,10 +427,10 @@ class Ledger:
             self._apply_metadata(_as_update(row, entry))
 
     def _remember_absent(self, alive: Alive, row: Row, sender: str, now: float) -> None:
-        """Somebody whom we never met died or left: known, so that it is retried or stays out.
+        """Add a member that died or left before this node knew it, so that it is retried.
 
-        Or somebody whom we have forgotten, and the sender has not yet: it counts from the same
-        day, or each would remind the other for ever.
+        Or one that this node has forgotten and the sender has not. Its absence counts from the same
+        day for both, or they would remind each other for ever.
         """
         if row.absent_s > self._config.remember_s:
             return
@@ -383,7 +446,7 @@ def _new_record(alive: Alive, state: MemberState, now: float) -> Record:
 
 
 def _second_hand(row: Row, state: MemberState, record: Record, sender: str) -> Claim:
-    """A roster's opinion as a claim: death that we did not see is at first only a suspicion."""
+    """The state in a row as a claim. A death that was not seen here begins as a suspicion."""
     if state == MemberState.LEFT:
         return Left(row.id, row.generation, row.incarnation)
     if state == MemberState.DEAD and row.back_in_s > 0:

@@ -1,10 +1,10 @@
-"""The table of members and the order in which claims about them win.
+"""The table of members, and the order of claims about them.
 
-A claim is ordered by (generation, incarnation, state): the generation counts the starts of the
-node, the incarnation its objections within one start, and of two claims with equal numbers the
-graver one wins. Only the node itself raises its numbers, so it can always outdo an accusation.
+Claims are ordered by (generation, incarnation, state). The generation counts the starts of the
+node, the incarnation its refutations within one start; with equal numbers the more severe state
+wins. Only the node itself raises its numbers, so it can refute every claim.
 
-This file holds state and answers questions about it; who may change what is in `ledger.py`.
+`ledger.py` decides what changes here.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ Precedence = tuple[int, int, int]
 
 
 class MemberState(enum.IntEnum):
-    """What is believed about a member; the greater value is the graver claim."""
+    """The state of a member; the greater value is the more severe claim."""
 
     ALIVE = 1
     """It answers."""
     SUSPECT = 2
-    """It failed to answer and has a while to object. Nothing should be taken from it yet."""
+    """It did not answer, and has a while to refute that. It still counts as a living member."""
     DEAD = 3
-    """It did not object in time, or said that it stops; it is tried again now and then."""
+    """It did not refute the suspicion in time, or announced that it stops. It is retried."""
     LEFT = 4
-    """It said that it leaves for good."""
+    """It announced that it leaves for good."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,13 +42,13 @@ class Member:
     """A node as the membership list sees it.
 
     Attributes:
-        id: Who it is.
-        address: Host and port P, for datagrams and peer HTTP alike.
-        state: What is believed about it.
+        id: Its id.
+        address: Its host and port, for datagrams and for HTTP between nodes.
+        state: Whether it is alive.
         generation: Counts its starts.
-        incarnation: Counts its objections within this start.
-        metadata: Its own small facts.
-        back_by: The local loop's time by which it means to be back; None unless it said so.
+        incarnation: Counts its refutations within this start.
+        metadata: Small values that it publishes.
+        back_by: When it expects to be back, in this loop's time; None unless it announced that.
     """
 
     id: str
@@ -62,35 +62,22 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class MemberChanged:
-    """A member is new, or differs from before; `previous` is its state then, None when new."""
+    """A member is new or has changed; `previous` is its earlier state, None for a new one."""
 
     member: Member
     previous: MemberState | None
 
 
-def state_of(claim: Claim) -> MemberState:
-    """The state that a claim asserts."""
-    match claim:
-        case Alive():
-            return MemberState.ALIVE
-        case Suspect():
-            return MemberState.SUSPECT
-        case Dead():
-            return MemberState.DEAD
-        case Left():
-            return MemberState.LEFT
-
-
 def precedence_of(claim: Claim) -> Precedence:
-    """The claim's place in the order: the greater wins, equal changes nothing."""
-    return (claim.generation, claim.incarnation, state_of(claim))
+    """The claim's place in the order: the greatest wins."""
+    return (claim.generation, claim.incarnation, claim.state)
 
 
 @dataclass(slots=True)
 class Record:
-    """What is kept of one member. `suspicion` is set exactly while the state is SUSPECT.
+    """What is known of one member. `suspicion` is set exactly while the state is SUSPECT.
 
-    `fingerprint` is the table's: who writes anything else here tells it (`Members.changed`).
+    Call `Members.changed` after writing to it; that updates `fingerprint`.
     """
 
     id: str
@@ -107,28 +94,28 @@ class Record:
 
     @property
     def precedence(self) -> Precedence:
-        """The place of what is believed in the order of claims."""
+        """The place of the known state in the order of claims."""
         return (self.generation, self.incarnation, self.state)
 
     @property
     def life(self) -> tuple[int, int]:
-        """Its own numbers: which start, and how often it objected since."""
+        """The numbers that only the member itself raises."""
         return (self.generation, self.incarnation)
 
     @property
     def digest(self) -> int:
-        """Sum of the metadata's versions: equal to the member's own when nothing is missing."""
+        """Sum of the metadata's versions, equal to the member's own if nothing is missing."""
         if not self.metadata:
             return 0
         return sum(version for version, _ in self.metadata.values()) & COUNT_MAX
 
     @property
     def is_present(self) -> bool:
-        """Whether it takes part: ALIVE or SUSPECT."""
+        """Whether it is ALIVE or SUSPECT."""
         return self.state <= MemberState.SUSPECT
 
     def snapshot(self) -> Member:
-        """The frozen view that leaves the core."""
+        """A frozen copy for subscribers."""
         metadata = {key: value for key, (_, value) in sorted(self.metadata.items())}
         return Member(
             self.id,
@@ -141,7 +128,7 @@ class Record:
         )
 
     def claim(self) -> Claim:
-        """What is believed, as something that can be told to others."""
+        """The known state, as a claim for others."""
         match self.state:
             case MemberState.ALIVE:
                 return Alive(self.id, self.generation, self.incarnation, *self.address)
@@ -152,12 +139,12 @@ class Record:
             case MemberState.LEFT:
                 return Left(self.id, self.generation, self.incarnation)
 
-    def news(self) -> tuple[Claim, ...]:
-        """What it must hear about itself first of all (Lifeguard's buddy system, IV.C)."""
+    def accusation(self) -> tuple[Claim, ...]:
+        """What the member should refute: sent first in each packet to it (Lifeguard, IV.C)."""
         return () if self.state == MemberState.ALIVE else (self.claim(),)
 
     def row(self, now: float) -> Row:
-        """What is believed, as a row of a roster."""
+        """The known state, as a row of a roster."""
         entries = sorted(self.metadata.items())
         return Row(
             self.id,
@@ -170,8 +157,22 @@ class Record:
             absent_s=0.0 if self.is_present else max(0.0, now - self.since),
         )
 
+    def agrees_with(self, row: Row) -> bool:
+        """Whether another node believes the same. A suspicion counts as news: it is confirmed."""
+        return (
+            self.state == row.state != MemberState.SUSPECT
+            and self.generation == row.generation
+            and self.incarnation == row.incarnation
+            and self.address == (row.host, row.port)
+            and len(self.metadata) == len(row.metadata)
+            and all(
+                self.metadata.get(entry.key) == (entry.version, entry.value)
+                for entry in row.metadata
+            )
+        )
+
     def facts(self) -> Facts:
-        """All that takes part when two views are compared."""
+        """The parts of the record that both sides of a comparison should agree on."""
         metadata = tuple(sorted(self.metadata.items())) if self.metadata else ()
         state = int(self.state)
         return (self.id, self.generation, self.incarnation, state, *self.address, metadata)
@@ -182,7 +183,7 @@ _TRIES_PER_MEMBER = 4
 
 
 class Members:
-    """All records by id, with those who take part counted and those who do not in reach."""
+    """All records by id, with an index of absent members and of suspects."""
 
     def __init__(self) -> None:
         self._records: dict[str, Record] = {}
@@ -195,25 +196,25 @@ class Members:
         return len(self._records)
 
     def get(self, node_id: str) -> Record | None:
-        """The record, or None when nothing is known."""
+        """The record of a member, or None."""
         return self._records.get(node_id)
 
     def add(self, record: Record) -> None:
-        """Remember somebody new."""
+        """Add a new member."""
         assert record.id not in self._records
         self._records[record.id] = record
         self._list.append(record)
         self.changed(record)
 
     def changed(self, record: Record) -> None:
-        """Bring counts and sums up to date; to be called whenever a record was written."""
+        """Update indexes and checksums, after every write to a record."""
         before, record.fingerprint = record.fingerprint, fingerprint(record.facts())
         self._sums[record.id[0]] ^= before ^ record.fingerprint
         _file(self._absent, record.id, belongs=not record.is_present)
         _file(self._suspects, record.id, belongs=record.state == MemberState.SUSPECT)
 
     def forget(self, node_id: str) -> None:
-        """Drop a record."""
+        """Remove a record."""
         record = self._records.pop(node_id)
         self._list.remove(record)
         self._sums[node_id[0]] ^= record.fingerprint
@@ -222,7 +223,7 @@ class Members:
 
     @property
     def present_count(self) -> int:
-        """How many are ALIVE or SUSPECT."""
+        """Number of members that are ALIVE or SUSPECT."""
         return len(self._records) - len(self._absent)
 
     def all(self) -> list[Record]:
@@ -230,15 +231,15 @@ class Members:
         return list(self._list)
 
     def present(self) -> list[Record]:
-        """Those who take part."""
+        """All members that are ALIVE or SUSPECT."""
         return [record for record in self._list if record.is_present]
 
     def sample(
         self, count: int, fits: Callable[[Record], bool], rng: random.Random
     ) -> list[Record]:
-        """That many different members that fit, or all who do, in random order.
+        """Up to `count` different members that fit, in random order.
 
-        In a big cluster a few looks suffice; only where few members fit is everybody looked at.
+        In a large cluster a few random tries usually find them without a look at all members.
         """
         chosen: dict[str, Record] = {}
         if len(self._list) > _SCANNED_MAX:
@@ -252,25 +253,20 @@ class Members:
         return rng.sample(fitting, min(count, len(fitting)))
 
     def absent(self) -> list[Record]:
-        """The dead and those who left."""
+        """All members that died or left."""
         return [self._records[node_id] for node_id in self._absent]
 
     def first_absent(self, besides: Record) -> Record | None:
-        """Who was the first of the absent to be known as such; found at once."""
+        """The member that has been absent longest."""
         others = (node_id for node_id in self._absent if node_id != besides.id)
         return self._records.get(next(others, ""))
 
-    @property
-    def has_suspects(self) -> bool:
-        """Whether anybody is under suspicion."""
-        return bool(self._suspects)
-
     def suspects(self) -> list[Record]:
-        """Those under suspicion."""
+        """All members under suspicion."""
         return [self._records[node_id] for node_id in self._suspects]
 
     def sums(self) -> bytes:
-        """What the views of two nodes are compared by: see `rosters.py`."""
+        """The checksums of all buckets (see `rosters.py`)."""
         return b"".join(number.to_bytes(SUM_BYTES, "big") for number in self._sums.values())
 
 

@@ -1,9 +1,8 @@
-"""The driver of the membership protocol: it feeds the core and performs what the core asks for.
+"""The driver of the membership protocol: it feeds the core, and performs its effects.
 
-A datagram is heard when it comes; the core's deadline is checked before each of them, so a flood
-cannot keep timers from firing, and one timer of the loop wakes the core for all that is due.
-Subscribers are called one after the other, in the order in which things changed. All decisions are
-in `core.py`; nothing here is one.
+One timer wakes the core at its deadline. The deadline is also checked before each datagram, so that
+a flood cannot delay timers. Subscribers are called one after the other, in the order of changes.
+All decisions are made in `core.py`.
 """
 
 from __future__ import annotations
@@ -22,13 +21,13 @@ from peerdisco.codec import BadMessage, encode
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.core import Core, Received
 from peerdisco_gossip.datagrams import CHANNEL_GOSSIP
+from peerdisco_gossip.duplicates import Duplicate
 from peerdisco_gossip.members import Address, Member, MemberChanged, MemberState
 from peerdisco_gossip.messages import Roster, decode_packet, decode_roster
 from peerdisco_gossip.outbox import Effect, PushPull, Send
-from peerdisco_gossip.twins import Twin
 
 PUSH_PULLS_MAX: Final = 4
-"""More are not made at the same time; the next interval makes up for it."""
+"""At the same time. Further ones are skipped; the next interval makes up for them."""
 
 Subscriber = Callable[[MemberChanged], None]
 
@@ -36,33 +35,33 @@ _log = logging.getLogger(__name__)
 
 
 class Channels(Protocol):
-    """What is needed of `Datagrams`."""
+    """Encrypted datagrams, in channels."""
 
     def send(self, address: Address, channel: int, payload: bytes) -> bool:
-        """Send; False when dropped."""
+        """Send; False if it was dropped."""
 
     def subscribe(self, channel: int, handler: Callable[[str, Address, bytes], None]) -> None:
-        """Receive a channel's payloads with their authenticated senders."""
+        """Receive a channel's payloads, with their authenticated senders."""
 
 
 class Exchange(Protocol):
-    """One question and one answer over TCP with whoever is at the address."""
+    """One request over TCP to the node at an address."""
 
     async def __call__(self, address: Address, request: bytes, *, timeout: float) -> bytes:
-        """The peer's answer; raises OSError."""
+        """The answer; raises OSError."""
 
 
 class Membership:
-    """Who is in the cluster, as this node sees it. To be made inside a running loop.
+    """The members of the cluster, as this node sees them. Create it inside a running loop.
 
     Args:
         me: This node's id.
-        generation: How often it has started, this start included.
-        advertise: The address (not a name) that others reach this node at.
-        datagrams: The sealed socket; the gossip channel is taken.
-        exchange: Makes a push-pull.
+        generation: The number of its starts, including this one.
+        advertise: The address (not a name) at which others reach it.
+        datagrams: The encrypted socket, of which this uses the gossip channel.
+        exchange: Sends a request over TCP.
         config: Times and limits.
-        rng: This component's own stream of randomness.
+        rng: A random stream of its own.
     """
 
     def __init__(
@@ -83,9 +82,9 @@ class Membership:
         self._alarm: asyncio.TimerHandle | None = None
         self._armed_for = math.inf
         self._broken: asyncio.Future[None] = self._loop.create_future()
-        self._told = asyncio.Event()
-        self._outdone = asyncio.Event()
-        self._twin_told: Twin | None = None
+        self._ticked = asyncio.Event()
+        self._must_stop = asyncio.Event()
+        self._logged_duplicate: Duplicate | None = None
         self._effects: deque[Effect] = deque()
         self._is_performing = False
         self._subscribers: list[Subscriber] = []
@@ -103,30 +102,30 @@ class Membership:
         )
         datagrams.subscribe(CHANNEL_GOSSIP, self._take)
 
-    # -- what others ask
+    # -- queries
 
     def members(self) -> list[Member]:
-        """Everybody who is remembered, this node included, sorted by id."""
+        """All members that are remembered, this node included, sorted by id."""
         return sorted(
             (record.snapshot() for record in self._core.members.all()),
             key=lambda member: member.id,
         )
 
     def member(self, node_id: str) -> Member | None:
-        """One member, or None when nothing is known of it."""
+        """One member, or None if it is unknown."""
         record = self._core.members.get(node_id)
         return record.snapshot() if record is not None else None
 
     def address_of(self, node: str) -> Address | None:
-        """Where a member is reached, or None when nothing is known of it."""
+        """The address of a member, or None if it is unknown."""
         record = self._core.members.get(node)
         return record.address if record is not None else None
 
     def resident(self, address: Address) -> str | None:
-        """The id of the member at an address, once it has been well there for a while.
+        """The id of the member at an address, once it has been alive there for a while.
 
-        A connection to it that was made earlier can be trusted then: it is none from before a
-        partition, which would be waited for in vain.
+        Then open connections to it work: none is left from before a partition, which would only
+        time out.
         """
         since = self._loop.time() - self._config.exchange_timeout_s
         return next(
@@ -141,14 +140,14 @@ class Membership:
         )
 
     def alive(self) -> list[str]:
-        """The ids of those who are ALIVE or SUSPECT, this node included, sorted."""
+        """The ids of members that are ALIVE or SUSPECT, this node included, sorted."""
         return sorted(record.id for record in self._core.members.present())
 
     def known(self, absent_s: float = math.inf) -> list[str]:
-        """The ids of all who have not left, sorted.
+        """The ids of all members that have not left, sorted.
 
-        The dead are among them, and the peers of an earlier life that were not met again yet, but
-        for those who have been absent for longer than `absent_s`.
+        That includes dead ones, and peers from before a restart that were not met again, unless
+        they have been absent for longer than `absent_s`.
         """
         now = self._loop.time()
         staying = [
@@ -157,25 +156,25 @@ class Membership:
             if record.is_present
             or (record.state == MemberState.DEAD and now - record.since <= absent_s)
         ]
-        strangers = [row.id for row in self._core.strangers(now) if row.absent_s <= absent_s]
-        return sorted([*staying, *strangers])
+        unmet = [row.id for row in self._core.unmet(now) if row.absent_s <= absent_s]
+        return sorted([*staying, *unmet])
 
-    async def outdone(self) -> Twin:
-        """Wait until another node has this one's identity, and this one has to end."""
-        await self._outdone.wait()
-        assert self._core.twin is not None
-        return self._core.twin
+    async def must_stop(self) -> Duplicate:
+        """Wait until another node runs with this one's id, and this one has to stop."""
+        await self._must_stop.wait()
+        assert self._core.duplicate is not None
+        return self._core.duplicate
 
     def subscribe(self, callback: Subscriber) -> None:
-        """Call this with every change from now on; it must not block.
+        """Call this for every change from now on; it must not block.
 
-        What it raises is logged and counted, and does not keep the others from being called.
+        Its exceptions are logged and counted. Other subscribers are called all the same.
         """
         self._subscribers.append(callback)
 
     @property
     def stats(self) -> dict[str, int]:
-        """A copy of all counters, and the local health score."""
+        """All counters, and the local health score."""
         core = self._core
         parts = (self._stats, core.stats, core.ledger.stats, core.detector.stats)
         merged = {name: count for part in parts for name, count in part.items()}
@@ -184,93 +183,87 @@ class Membership:
             "rumours_dropped": core.rumours_dropped,
         }
 
-    # -- what others tell
+    # -- inputs
 
     def set_metadata(self, key: str, value: bytes) -> None:
-        """Change one of this node's own facts and tell everybody; raises ValueError if too big."""
+        """Publish a small value under this node's name; raises ValueError if it is too large."""
         self._perform(self._core.set_metadata(key, value))
 
     def move(self, address: Address) -> None:
-        """Tell everybody that this node is reached at another address from now on."""
+        """Announce a new address of this node."""
         self._perform(self._core.move(address))
 
-    def evidence(self, node_id: str, reason: str) -> None:
-        """Something outside speaks for this member being gone: it is probed at once.
+    def suspect(self, node_id: str, reason: str) -> None:
+        """Take a failure hint, such as a refused connection: the member is probed at once.
 
-        When it does not answer, its suspicion is short. `reason` is for the log.
+        If it does not answer, its suspicion is short. `reason` is for the log.
         """
         record = self._core.members.get(node_id)
         is_news = record is not None and record.state == MemberState.ALIVE
         _log.log(
             logging.INFO if is_news else logging.DEBUG,
-            "evidence member=%s reason=%r",
+            "failure_hint member=%s reason=%r",
             node_id,
             reason,
         )
-        self._perform(self._core.evidence(node_id, self._loop.time()))
+        self._perform(self._core.suspect(node_id, self._loop.time()))
 
     async def join(self, addresses: Sequence[Address]) -> list[Member]:
-        """Swap full states with the first of these that answers, and return all members.
+        """Exchange views with the first of these that answers, and return all members.
 
-        Raises OSError that names every address and its trouble when none answers.
+        If none does, raises OSError with the error of every address.
         """
-        troubles: list[str] = []
+        errors: list[str] = []
         for address in addresses:
             now = self._loop.time()
             first = replace(self._core.roster(now), start=self._core.ask(now).start)
-            trouble = await self._push_pull(address, first)
-            if trouble is None:
+            error = await self._push_pull(address, first)
+            if error is None:
                 return self.members()
-            troubles.append(f"{address[0]}:{address[1]}: {trouble}")
-        raise OSError(
-            "no member responded: " + ("no address given".join(troubles) or "no address was given")
-        )
+            errors.append(f"{address[0]}:{address[1]}: {error}")
+        raise OSError("no member responded: " + ("; ".join(errors) or "no address was given"))
 
     async def leave(self) -> None:
-        """Leave the cluster for good, and wait a moment until the news has spread."""
+        """Leave the cluster for good, and wait a moment until that has spread."""
         await self._depart(None)
 
     async def stopping(self, back_by_s: float) -> None:
-        """Say that this node stops now and means to be back in so many seconds."""
+        """Announce that this node stops and expects to be back in so many seconds."""
         await self._depart(back_by_s)
 
     async def _depart(self, back_in_s: float | None) -> None:
         self._perform(self._core.depart(self._loop.time(), back_in_s))
-        self._told.clear()
         try:
             async with asyncio.timeout(self._config.leave_timeout_s):
                 while self._core.has_news:
-                    self._told.clear()
-                    await self._told.wait()
+                    self._ticked.clear()
+                    await self._ticked.wait()
         except TimeoutError:
             _log.info("departure_not_spread timeout_s=%s", self._config.leave_timeout_s)
 
     def roster(self) -> bytes:
-        """All that is known of the members, to be kept for the next start.
-
-        Peers of earlier lives are in it too, met in this one or not.
-        """
-        return encode(self._core.memory(self._loop.time()))
+        """The members, to be saved for the next start, with peers from earlier starts."""
+        return encode(self._core.saved(self._loop.time()))
 
     def restore(self, roster: bytes) -> None:
-        """Contact the peers of an earlier life. Raises BadMessage and changes nothing."""
+        """Contact the peers in a saved roster. Raises BadMessage, and changes nothing then."""
         self._core.restore(decode_roster(roster), self._loop.time())
         self._arm()
 
     async def answer_exchange(self, sender: str, request: bytes) -> bytes:
-        """The server's side of a push-pull. Raises BadMessage when the request is none."""
+        """The server's side of a push-pull. Raises BadMessage if the request is invalid."""
         roster = decode_roster(request)
         if roster.sender != sender:
             raise BadMessage(f"{sender} sent the member list of {roster.sender}")
         answer, effects = self._core.answer(roster, self._loop.time())
         self._perform(effects)
-        self._note_twin()
+        self._note_duplicate()
         return encode(answer)
 
     # -- the service
 
     async def run(self) -> None:
-        """Take part until cancelled."""
+        """Run the protocol until cancelled."""
         self._core.start(self._loop.time())
         async with asyncio.TaskGroup() as self._tasks:
             try:
@@ -282,7 +275,7 @@ class Membership:
                 self._arm()
 
     def _arm(self) -> None:
-        """Have the core woken at its deadline, while this runs."""
+        """Set the timer to the core's deadline, while this runs."""
         is_running = self._tasks is not None and not self._broken.done()
         deadline = self._core.deadline if is_running else math.inf
         if deadline == self._armed_for:
@@ -293,7 +286,7 @@ class Membership:
         self._armed_for = deadline
 
     def _ring(self) -> None:
-        """The deadline has come, or nearly: the loop's clock may be a hair early."""
+        """The timer fired, perhaps a little early."""
         self._alarm, self._armed_for = None, math.inf
         now = self._loop.time()
         try:
@@ -305,10 +298,10 @@ class Membership:
 
     def _tick(self, now: float) -> None:
         self._perform(self._core.tick(now))
-        self._told.set()
+        self._ticked.set()
 
     def _take(self, sender: str, address: Address, payload: bytes) -> None:
-        """A datagram has come."""
+        """A datagram arrived."""
         if self._broken.done():
             self._stats["heard_too_late"] += 1
             return
@@ -321,7 +314,7 @@ class Membership:
             self._break(error)
 
     def _break(self, error: Exception) -> None:
-        """A bug of ours in a callback ends `run`, as it would if `run` had made the call."""
+        """An exception in a callback ends `run`, as if `run` had made the call."""
         if not self._broken.done():
             self._broken.set_exception(error)
 
@@ -337,7 +330,7 @@ class Membership:
     # -- effects
 
     def _perform(self, effects: Sequence[Effect]) -> None:
-        """Perform effects in order, also those that subscribers cause on the way."""
+        """Perform effects in order, including those that subscribers cause meanwhile."""
         self._effects.extend(effects)
         if self._is_performing:
             return
@@ -377,26 +370,26 @@ class Membership:
 
     async def _background_push_pull(self, address: Address) -> None:
         try:
-            trouble = await self._push_pull(address, self._core.ask(self._loop.time()))
+            error = await self._push_pull(address, self._core.ask(self._loop.time()))
         finally:
             self._push_pulls -= 1
-        if trouble is not None:
-            _log.debug("push_pull_failed address=%s:%d trouble=%s", *address, trouble)
+        if error is not None:
+            _log.debug("push_pull_failed address=%s:%d error=%s", *address, error)
 
-    def _note_twin(self) -> None:
-        twin = self._core.twin
-        if self._core.is_outdone:
-            self._outdone.set()
-        elif twin is not None and twin != self._twin_told:
-            self._twin_told = twin
+    def _note_duplicate(self) -> None:
+        duplicate = self._core.duplicate
+        if self._core.must_stop:
+            self._must_stop.set()
+        elif duplicate is not None and duplicate != self._logged_duplicate:
+            self._logged_duplicate = duplicate
             _log.error(
-                "copied_node address=%s:%d: duplicate node id; the other node stops, this one "
-                "continues",
-                *twin.address,
+                "duplicate_node_id address=%s:%d: another node runs with a copy of this node's "
+                "data directory; it stops, this one continues",
+                *duplicate.address,
             )
 
     async def _push_pull(self, address: Address, first: Roster) -> Exception | None:
-        """Swap states with one peer, as far as they differ; what went wrong, or None."""
+        """Exchange the differences between two views; returns the error, or None."""
         timeout_s = self._config.exchange_timeout_s
         request: Roster | None = first
         try:
@@ -407,7 +400,7 @@ class Membership:
                     request, effects = self._core.conclude(request, answer, now)
                     self._perform(effects)
                     if answer.sender == self._core.ledger.me.id:
-                        self._note_twin()
+                        self._note_duplicate()
                         raise ConnectionRefusedError("this is the node's own address")
         except (OSError, BadMessage) as error:
             self._stats["push_pull_failures"] += 1
@@ -416,5 +409,5 @@ class Membership:
 
 
 def addresses_in(roster: bytes) -> list[Address]:
-    """Where the members of a kept roster were. Raises BadMessage when it is none."""
+    """The addresses in a saved roster. Raises BadMessage if it is invalid."""
     return [(row.host, row.port) for row in decode_roster(roster).rows]

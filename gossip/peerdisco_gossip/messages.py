@@ -1,12 +1,11 @@
-"""What gossip says on the wire, and the only way in and out of bytes.
+"""The wire format of gossip, and its decoders.
 
-A packet is one body (a question or an answer of the failure detector) and as many updates as fit
-beside it. Updates travel as separately encoded bytes, so that a rumour is encoded once however
-often it is repeated, and so that its size is known before it is chosen. A roster is the full
-state that two nodes swap over TCP.
+A packet is one body (a question or an answer of the failure detector) and as many updates as fit.
+Updates are encoded separately, so that a rumour is encoded only once and its size is known before
+it is chosen. A roster is a view of the members, for exchanges over TCP.
 
-Append fields with a default, never reorder them. The only error is `BadMessage`. The meaning of
-the updates is in `ledger.py`, that of the bodies in `detector.py`.
+Append fields with a default, never reorder them. The only error is `BadMessage`. `ledger.py`
+processes the updates, `detector.py` the bodies.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from __future__ import annotations
 import functools
 import ipaddress
 import math
-from typing import Annotated, TypeVar
+from typing import Annotated, ClassVar, TypeVar
 
 import msgspec
 
@@ -40,11 +39,10 @@ Sums = Annotated[bytes, msgspec.Meta(max_length=SUMS_BYTES)]
 Buckets = Annotated[str, msgspec.Meta(pattern=r"\A[a-z2-7]{0,32}\Z")]
 
 BACK_IN_S_MAX = 7 * 86400.0
-"""Nobody may announce to be back later than in a week."""
+"""Longest absence that a node may announce: a week."""
 
 TIMEOUT_S_MAX = 60.0
-"""No helper waits longer than this for somebody else's probe."""
-
+"""Longest time that a helper may be asked to wait."""
 
 _HOSTS_CACHED_MAX = 16_384
 _UPDATES_CACHED_MAX = 2048
@@ -52,7 +50,7 @@ _UPDATES_CACHED_MAX = 2048
 
 @functools.lru_cache(_HOSTS_CACHED_MAX)  # each update of a member names the same few addresses
 def _check_host(host: str) -> None:
-    # A name would make the socket ask DNS, blocking, for whatever a peer made up.
+    # For a name the socket would query DNS, blocking the loop.
     if "%" in host:
         raise ValueError("a peer's address must not have a scope")
     ipaddress.ip_address(host)
@@ -64,8 +62,9 @@ def _check_seconds(seconds: float, limit: float) -> None:
 
 
 class Alive(Message, frozen=True, array_like=True, tag=1):
-    """The node is up and reachable at this address. Made only by the node itself."""
+    """The node is alive, at this address. Only the node itself creates this."""
 
+    state: ClassVar[int] = 1
     id: NodeId
     generation: Count
     incarnation: Count
@@ -73,13 +72,14 @@ class Alive(Message, frozen=True, array_like=True, tag=1):
     port: Port
 
     def __post_init__(self) -> None:
-        """Refuse names: only addresses cross the wire."""
+        """Refuse host names."""
         _check_host(self.host)
 
 
 class Suspect(Message, frozen=True, array_like=True, tag=2):
-    """The node did not answer `by`, who asked directly and through others."""
+    """The node did not answer `by`, directly or through helpers."""
 
+    state: ClassVar[int] = 2
     id: NodeId
     generation: Count
     incarnation: Count
@@ -87,12 +87,13 @@ class Suspect(Message, frozen=True, array_like=True, tag=2):
 
 
 class Dead(Message, frozen=True, array_like=True, tag=3):
-    """The node was suspected for so long that `by` declares it dead.
+    """The node did not refute a suspicion in time, so `by` declares it dead.
 
-    Made by the node itself (`by` is `id`) it means: I stop now. `back_in_s` seconds after it was
-    said, the node means to be back; 0 when nobody knows.
+    From the node itself (`by` is `id`) it means that it stops now, and expects to be back in
+    `back_in_s` seconds; 0 if unknown.
     """
 
+    state: ClassVar[int] = 3
     id: NodeId
     generation: Count
     incarnation: Count
@@ -105,15 +106,16 @@ class Dead(Message, frozen=True, array_like=True, tag=3):
 
 
 class Left(Message, frozen=True, array_like=True, tag=4):
-    """The node left the cluster for good. Made only by the node itself."""
+    """The node left the cluster for good. Only the node itself creates this."""
 
+    state: ClassVar[int] = 4
     id: NodeId
     generation: Count
     incarnation: Count
 
 
 class Metadata(Message, frozen=True, array_like=True, tag=5):
-    """One of the node's own key-value facts; the higher version of a key wins."""
+    """One key of the node's own metadata; the higher version wins."""
 
     id: NodeId
     generation: Count
@@ -123,21 +125,21 @@ class Metadata(Message, frozen=True, array_like=True, tag=5):
 
 
 Claim = Alive | Suspect | Dead | Left
-"""An update about whether a node is there."""
+"""An update about the state of a node; `state` is the value of a `MemberState`."""
 
 Update = Alive | Suspect | Dead | Left | Metadata
-"""A rumour: what is piggybacked on packets."""
+"""What packets carry beside their body."""
 
 
 class Ping(Message, frozen=True, array_like=True, tag=1):
-    """Are you there?
+    """Are you alive?
 
     Attributes:
         sequence: Repeated in the answer.
-        target: Who is meant; somebody else at the same address stays silent.
-        generation: The target's generation as the asker knows it.
-        digest: Sum of the versions of the target's metadata as the asker knows them. Versions of
-            a key only grow, so equal sums mean that nothing is missing.
+        target: The node that shall answer; another one at the same address stays silent.
+        generation: The target's generation, as the sender knows it.
+        digest: Sum of the versions of the target's metadata, as the sender knows them. Versions
+            only grow, so equal sums mean that nothing is missing.
     """
 
     sequence: Count
@@ -147,17 +149,17 @@ class Ping(Message, frozen=True, array_like=True, tag=1):
 
 
 class Ack(Message, frozen=True, array_like=True, tag=2):
-    """The subject is there: said by itself, or by a helper that heard it."""
+    """The subject is alive. It says so itself, or a helper does that got its answer."""
 
     sequence: Count
     subject: NodeId
 
 
 class PingRequest(Message, frozen=True, array_like=True, tag=3):
-    """Please ping the target for me.
+    """Ping the target for the sender.
 
-    `timeout_s` is what remains of the asker's round; the helper answers within a share of it,
-    with `Ack` or with `Nack`, so that its silence means that the *asker* has trouble hearing.
+    `timeout_s` is what remains of the sender's probe. The helper answers within a share of it with
+    `Ack` or `Nack`, so that its silence means that the *sender* has trouble receiving.
     """
 
     sequence: Count
@@ -167,27 +169,27 @@ class PingRequest(Message, frozen=True, array_like=True, tag=3):
     timeout_s: float
 
     def __post_init__(self) -> None:
-        """Refuse names and endless waits."""
+        """Refuse host names and long waits."""
         _check_host(self.host)
         _check_seconds(self.timeout_s, TIMEOUT_S_MAX)
 
 
 class Nack(Message, frozen=True, array_like=True, tag=4):
-    """The helper is there and heard nothing of the target so far."""
+    """The helper has no answer from the target so far."""
 
     sequence: Count
 
 
 class Gossip(Message, frozen=True, array_like=True, tag=5):
-    """Nothing but the updates beside it."""
+    """A packet that only carries updates."""
 
 
 Body = Ping | Ack | PingRequest | Nack | Gossip
-"""What a packet is about."""
+"""The question or answer in a packet."""
 
 
 class Packet(Message, frozen=True, array_like=True):
-    """What one datagram holds: a body, and updates that are already encoded."""
+    """One datagram: a body, and encoded updates."""
 
     body: Body
     updates: tuple[bytes, ...] = ()
@@ -204,8 +206,8 @@ class Entry(Message, frozen=True, array_like=True):
 class Row(Message, frozen=True, array_like=True):
     """One member within a roster; `state` is the value of a `MemberState`.
 
-    `absent_s` is for how long the sender has believed it dead or gone, so that nobody remembers it
-    longer for having been told.
+    `absent_s` is the time since it died or left, so that nodes do not remind each other of it for
+    ever.
     """
 
     id: NodeId
@@ -219,19 +221,19 @@ class Row(Message, frozen=True, array_like=True):
     absent_s: float = 0.0
 
     def __post_init__(self) -> None:
-        """Refuse what an update would refuse."""
+        """Refuse the values that updates refuse."""
         _check_host(self.host)
         _check_seconds(self.back_in_s, BACK_IN_S_MAX)
         _check_seconds(self.absent_s, math.inf)
 
 
 class Start(Message, frozen=True, array_like=True):
-    """One start of the sender, for another node with the same identity; see `twins.py`.
+    """One start of the sender, for another node with the same id (see `duplicates.py`).
 
     Attributes:
-        claim: Where it is, and with which numbers.
-        born: On its own clock: a node that asks itself knows it again.
-        known_s: For how long others have known it without a break; 0 when it was just away.
+        claim: Its address and numbers.
+        born: When it started, by its own clock. It tells a node that it has asked itself.
+        known_s: How long others have known it without interruption; 0 if it was just away.
     """
 
     claim: Alive
@@ -239,20 +241,20 @@ class Start(Message, frozen=True, array_like=True):
     known_s: float
 
     def __post_init__(self) -> None:
-        """Refuse what is no duration."""
+        """Refuse invalid durations."""
         _check_seconds(self.known_s, math.inf)
 
 
 class Roster(Message, frozen=True, array_like=True):
-    """What the sender knows about the members, itself included: everything, or a part.
+    """The sender's view of the members, itself included, or a part of it.
 
     Attributes:
-        sender: Who knows it.
+        sender: The node whose view it is.
         rows: One per member.
-        sums: With these there are no rows, but a question: which buckets differ? See `rosters.py`.
-        buckets: The rows are those of these buckets only, and the answer's are to be the same;
-            None means all. In the answer to a question, the buckets that differ, without rows.
-        start: Who asks, or answers its own node's name.
+        sums: Checksums instead of rows ask which buckets differ (see `rosters.py`).
+        buckets: The rows are those of these buckets, and the answer's shall be too; None means all.
+            Without rows, in the answer to checksums: the buckets that differ.
+        start: The sender's start, for a node with the same id.
     """
 
     sender: NodeId
@@ -262,14 +264,14 @@ class Roster(Message, frozen=True, array_like=True):
     start: Start | None = None
 
 
+@functools.lru_cache(_UPDATES_CACHED_MAX)  # every update arrives several times
 def decode_update(data: bytes) -> Update:
     """One update; raises BadMessage."""
-    # The checker cannot see a union as `type[T]`; msgspec takes it as it is.
-    return decode(data, Update)  # type: ignore[arg-type]  # unions are not types to mypy
+    return decode(data, Update)  # type: ignore[arg-type]  # mypy does not accept a union as type[T]
 
 
 def decode_packet(data: bytes) -> tuple[Body, tuple[Update, ...]]:
-    """The body and updates of a datagram; one bad update condemns the packet (BadMessage)."""
+    """The body and updates of a datagram; raises BadMessage even if only one update is bad."""
     if len(data) > ACCEPTED_BYTES_MAX:
         raise BadMessage(f"packet too long: {len(data)} bytes")
     packet = decode(data, Packet)
@@ -279,7 +281,7 @@ def decode_packet(data: bytes) -> tuple[Body, tuple[Update, ...]]:
 
 
 def decode_roster(data: bytes) -> Roster:
-    """A roster; raises BadMessage, without decoding when it is too long."""
+    """A roster; raises BadMessage, if it is too long before decoding it."""
     if len(data) > EXCHANGE_BYTES_MAX:
         raise BadMessage(f"member list too long: {len(data)} bytes")
     return decode(data, Roster)

@@ -1,7 +1,7 @@
-"""What the core asks its driver to do, and how packets are put together.
+"""The effects that the core requests from its driver, and how packets are composed.
 
-Effects are collected while the core works and performed in this order afterwards. Every packet
-that leaves carries as many rumours as fit beside its body.
+The driver performs them in this order after each input. Every packet carries as many rumours as
+fit.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from peerdisco_gossip.messages import Body, Packet, Update
 
 
 class Send(NamedTuple):
-    """Send this packet to that address, once, without waiting for anything."""
+    """Send a packet once, without waiting for an answer."""
 
     address: Address
     packet: Packet
@@ -26,13 +26,13 @@ class Send(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PushPull:
-    """Swap full states with whoever is at this address, over TCP; a failure needs no report."""
+    """Compare views with the node at this address, over TCP. A failure needs no report."""
 
     address: Address
 
 
 Effect = Send | PushPull | MemberChanged
-"""One thing for the driver to do."""
+"""One action for the driver."""
 
 
 class Outbox:
@@ -46,9 +46,9 @@ class Outbox:
     def send(
         self, address: Address, body: Body, first: Sequence[Update] = (), *, to: str = ""
     ) -> None:
-        """Send a body with updates the receiver must see, then with rumours as far as they fit.
+        """Send a body, with updates for this receiver first and then as many rumours as fit.
 
-        `to` is the receiver's id, when it is to be remembered that it was told them.
+        `to` is the receiver's id, if the queue shall remember that it has got them.
         """
         room = PAYLOAD_BYTES_MAX - BODY_BYTES_MAX
         updates: list[bytes] = []
@@ -63,14 +63,14 @@ class Outbox:
         self._effects.append(Send(address, Packet(body, tuple(updates))))
 
     def push_pull(self, address: Address) -> None:
-        """Swap full states with somebody."""
+        """Compare views with the node at this address."""
         self._effects.append(PushPull(address))
 
     def changed(self, change: MemberChanged) -> None:
-        """Tell the subscribers."""
+        """Notify the subscribers."""
         self._effects.append(change)
 
     def drain(self) -> list[Effect]:
-        """Everything since the last call."""
+        """All effects since the last call."""
         effects, self._effects = self._effects, []
         return effects

@@ -1,27 +1,24 @@
-"""One UDP socket behind a small interface, and every trap of aioudp in one place.
+"""One UDP socket, on aioudp (`open_aioudp_port`) or on asyncio alone (`open_asyncio_port`).
 
-Two ports, same behaviour: `open_aioudp_port` on aioudp, `open_asyncio_port` on a bare asyncio
-protocol. Nothing else in the product knows which one is below it.
+Both behave the same. Neither authenticates (see `seal.py`) or retries: if a buffer is full, packets
+are dropped and counted.
 
-aioudp 2.0 keeps a task and an unbounded queue per source address for ever, so a handler here may
-keep its session only after `on_datagram` judged a datagram of that source genuine, sessions are
-capped and reaped, and their queues bounded. Its other traps, by the numbers that the tests use:
+Most of this file works around limits of aioudp 2.0. The tests use these numbers:
 
-1. `remote_address` is None on the server: the sender is taken from `send_func`'s keywords.
-2. State per source that never goes away: judged before kept, capped, reaped when idle.
-3. A handler that returns loses what is put into its dying queue until the next turn of the loop:
-   a callback that runs just before aioudp forgets the queue takes that out.
-4. A bounded queue raises QueueFull into the loop and spoils closing: ours stays unbounded in
-   aioudp and is cut here, which is sound because the handler never waits for anything else.
-5. Exceptions of handlers are lost: `on_datagram`'s go to the loop's exception handler and counted.
-6. `error_received` raises, in the sender's `send` or into the loop: sends are guarded, and a
-   small protocol stands in front of aioudp's to take the rest.
-7. No sending to a peer that has not spoken: the transport's own `sendto` is captured.
-8. Port 0 is not discoverable, the socket unreachable: the port is found first, the transport by
-   one greeting to ourselves.
-9. Leaving `serve()` does not wait for handlers: `aclose` does.
-
-What this file does not do: authenticate (see `seal.py`) or retry. A full buffer drops and counts.
+1. `remote_address` is None on the server. The sender is in the keywords of `send_func`.
+2. Each source address gets a task and a queue for ever. Here it keeps them only after an authentic
+   datagram, and sessions are capped and closed when idle.
+3. Datagrams that arrive while a handler returns are lost. A callback that runs just before aioudp
+   drops the queue takes them out.
+4. A bounded queue raises QueueFull into the loop and breaks closing. So aioudp's stays unbounded,
+   and is cut here; that is enough, because the handler never awaits anything else.
+5. Exceptions of handlers are lost. Here they are counted and go to the loop's exception handler.
+6. `error_received` raises, from `send` or into the loop. Sends are guarded, and a small protocol in
+   front of aioudp's catches the rest.
+7. It cannot send to a peer that has not sent anything. The transport's `sendto` can.
+8. It hides its socket and the port that it got for port 0. The port is chosen first, and the
+   transport found by a greeting to ourselves.
+9. Leaving `serve()` does not wait for handlers. `aclose` does.
 """
 
 from __future__ import annotations
@@ -45,7 +42,7 @@ _log = logging.getLogger(__name__)
 
 Address = tuple[str, int]
 OnDatagram = Callable[[Address, bytes], bool]
-"""Takes a datagram, tells whether it is genuine. Called from the loop; must not block."""
+"""Takes a datagram and returns whether it is authentic. It must not block."""
 
 SESSIONS_MAX: Final = 4096
 SESSION_IDLE_S: Final = 60.0
@@ -68,17 +65,17 @@ class Port(Protocol):
 
     @property
     def local_address(self) -> Address:
-        """Where it is bound; the port is never 0."""
+        """The address to which it is bound; the port is never 0."""
 
     @property
     def stats(self) -> dict[str, int]:
         """Counters, by name."""
 
     def send(self, address: Address, data: bytes) -> bool:
-        """Send one datagram; False when it was dropped here. Never raises for the world's sake."""
+        """Send one datagram; False if it was dropped. Network errors do not raise."""
 
     async def aclose(self) -> None:
-        """Release the socket and everything that serves it. Idempotent."""
+        """Close the socket and end its tasks. Idempotent."""
 
 
 class OpenPort(Protocol):
@@ -89,7 +86,7 @@ class OpenPort(Protocol):
 
 
 async def open_asyncio_port(host: str, port: int, on_datagram: OnDatagram) -> Port:
-    """A port on a bare asyncio protocol. Raises OSError when it cannot be bound."""
+    """A port on asyncio alone. Raises OSError if it cannot be bound."""
     opened = _AsyncioPort(on_datagram)
     transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
         lambda: opened, local_addr=(_ANY_HOSTS.get(host, host), port)
@@ -99,7 +96,7 @@ async def open_asyncio_port(host: str, port: int, on_datagram: OnDatagram) -> Po
 
 
 async def open_aioudp_port(host: str, port: int, on_datagram: OnDatagram) -> Port:
-    """A port on aioudp. Raises OSError when it cannot be bound or does not hear itself."""
+    """A port on aioudp. Raises OSError if it cannot be bound or does not receive."""
     host = _ANY_HOSTS.get(host, host)
     tries = 1 if port else PORT_TRIES
     while True:
@@ -109,7 +106,7 @@ async def open_aioudp_port(host: str, port: int, on_datagram: OnDatagram) -> Por
             await opened.open(host, port or await _free_port(host))
         except BaseException as error:
             await opened.aclose()
-            # Somebody else may have taken the port that was free a moment ago.
+            # Another process may have taken the port that was free a moment ago.
             is_taken = isinstance(error, OSError) and error.errno == errno.EADDRINUSE
             if not tries or not is_taken:
                 raise
@@ -118,7 +115,7 @@ async def open_aioudp_port(host: str, port: int, on_datagram: OnDatagram) -> Por
 
 
 class _Sender:
-    """The sending half, shared by both ports: guarded, checked, never blocking."""
+    """The part that both ports share."""
 
     def __init__(self) -> None:
         self.transport: asyncio.DatagramTransport | None = None
@@ -132,7 +129,7 @@ class _Sender:
         host, port = transport.get_extra_info("sockname")[:2]
         self.local_address = (host, port)
         self._is_ipv6 = ":" in host
-        # Not every loop's transport tells what it holds back.
+        # Not every loop's transport has this.
         self._buffered = getattr(transport, "get_write_buffer_size", int)
         bound = transport.get_extra_info("socket")
         try:
@@ -140,9 +137,9 @@ class _Sender:
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
             given = bound.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
         except (OSError, AttributeError):
-            self.stats["socket_errors"] += 1  # the system's default has to do
+            self.stats["socket_errors"] += 1  # the system's default has to suffice
         else:
-            if 0 < given < RECEIVE_BUFFER_BYTES:  # Linux cuts it to net.core.rmem_max in silence
+            if 0 < given < RECEIVE_BUFFER_BYTES:  # Linux cuts it to net.core.rmem_max
                 wanted = RECEIVE_BUFFER_BYTES
                 _log.info("receive_buffer_short bytes=%d wanted_bytes=%d", given, wanted)
 
@@ -167,11 +164,11 @@ class _Sender:
         return True
 
     def judge(self, on_datagram: OnDatagram, address: Address, data: bytes) -> bool:
-        """Hand a datagram over; an exception of the handler is reported, not lost (trap 5)."""
+        """Pass a datagram to the handler, and report its exceptions (5)."""
         self.stats["received"] += 1
         try:
             genuine = on_datagram(address, data)
-        except Exception as error:  # whatever it is, the next datagram must be heard
+        except Exception as error:  # the next datagram must be received in any case
             self.stats["handler_errors"] = self.stats.get("handler_errors", 0) + 1
             asyncio.get_running_loop().call_exception_handler(
                 {"message": "a datagram's handler failed", "exception": error}
@@ -183,7 +180,7 @@ class _Sender:
 
 
 class _AsyncioPort(asyncio.DatagramProtocol):
-    """The plain port: the protocol is the port."""
+    """The port on asyncio alone: the protocol is the port."""
 
     def __init__(self, on_datagram: OnDatagram) -> None:
         self.sender = _Sender()
@@ -218,7 +215,7 @@ class _AsyncioPort(asyncio.DatagramProtocol):
 
 
 class _AioudpPort:
-    """The port on aioudp: one handler task per source that proved genuine."""
+    """The port on aioudp, with one handler task per authenticated source."""
 
     def __init__(self, on_datagram: OnDatagram) -> None:
         self._sender = _Sender()
@@ -229,7 +226,7 @@ class _AioudpPort:
         self._handlers = 0
         self._quiet = asyncio.Event()
         self._quiet.set()
-        # From source to (its queue, when it was last heard), longest silent first.
+        # By source: its queue, and when it sent last. The longest silent one is first.
         self._sessions: OrderedDict[Address, tuple[asyncio.Queue[bytes | None], float]] = (
             OrderedDict()
         )
@@ -247,7 +244,7 @@ class _AioudpPort:
         return self._sender.send(address, data)
 
     async def open(self, host: str, port: int) -> None:
-        """Serve, and find the transport by greeting ourselves (traps 7 and 8)."""
+        """Serve, and find the transport by a greeting to ourselves (7 and 8)."""
         import aioudp  # here, so that a distribution may leave it out and use the other port
 
         await self._served.enter_async_context(aioudp.serve(host, port, self._handle))
@@ -269,12 +266,12 @@ class _AioudpPort:
         if self._guard is not None:
             await asyncio.shield(self._guard.lost)
         await self._quiet.wait()
-        # aioudp forgets a session in a callback after its handler: let those run (trap 9).
+        # aioudp removes a session in a callback after its handler: let those run (9).
         await asyncio.sleep(0)
 
     async def _handle(self, connection: aioudp.Connection) -> None:
-        """Serve one source for as long as it is worth a task."""
-        # Public fields, but typed as callables: what they are is looked up here and nowhere else.
+        """Serve one source."""
+        # These fields are typed as callables; only this function looks into them.
         send: Any = connection.send_func
         receive: Any = connection.recv_func
         queue: asyncio.Queue[bytes | None] = receive.__self__
@@ -290,7 +287,7 @@ class _AioudpPort:
             if not self._handlers:
                 self._quiet.set()
             if not connection.is_closing():
-                # Scheduled before aioudp's own callback, so nothing comes in between (trap 3).
+                # Runs just before aioudp's own callback (3).
                 asyncio.get_running_loop().call_soon(self._judge_all, address, queue)
 
     async def _serve(self, address: Address, queue: asyncio.Queue[bytes | None]) -> None:
@@ -308,7 +305,7 @@ class _AioudpPort:
                 self._sessions.pop(address, None)
 
     def _prove(self, address: Address, queue: asyncio.Queue[bytes | None]) -> bool:
-        """Judge what has come until something is genuine (trap 2)."""
+        """Handle datagrams until one is authentic (2)."""
         self._cut(queue)
         while not queue.empty():
             data = queue.get_nowait()
@@ -321,14 +318,14 @@ class _AioudpPort:
         return False
 
     def _judge_all(self, address: Address, queue: asyncio.Queue[bytes | None]) -> None:
-        """Hear what a queue still holds, without keeping anything."""
+        """Handle what a queue still holds, without opening a session."""
         while not queue.empty():
             self._prove(address, queue)
 
     def _open_session(
         self, address: Address, queue: asyncio.Queue[bytes | None]
     ) -> tuple[asyncio.Queue[bytes | None], float]:
-        """Keep a source; state grows only here, so here it is bounded."""
+        """Remember a source. Only here does state grow, so here it is bounded."""
         now = asyncio.get_running_loop().time()
         while self._sessions:
             oldest, (_, heard) = next(iter(self._sessions.items()))
@@ -343,10 +340,10 @@ class _AioudpPort:
         return session
 
     def _cut(self, queue: asyncio.Queue[bytes | None]) -> None:
-        """Drop what one source sent beyond its limit in one turn of the loop (trap 4)."""
+        """Drop what one source sent beyond its limit in one turn of the loop (4)."""
         while queue.qsize() > SESSION_QUEUE_MAX:
             if queue.get_nowait() is None:
-                queue.put_nowait(None)  # the end stays the end, behind what is left
+                queue.put_nowait(None)  # the end stays last
                 return
             self.stats["queue_drops"] += 1
 
@@ -356,12 +353,12 @@ class _AioudpPort:
         try:
             transport.set_protocol(self._guard)
         except NotImplementedError:
-            # A transport that cannot change its protocol has no socket whose errors would come.
+            # Such a transport has no socket, and so no socket errors.
             self._guard = None
 
 
 class _Guard(asyncio.DatagramProtocol):
-    """Stands between the socket and aioudp's protocol and takes what that would raise (trap 6)."""
+    """Catches the errors that aioudp's protocol would raise (6)."""
 
     def __init__(self, inner: asyncio.BaseProtocol, stats: dict[str, int]) -> None:
         assert isinstance(inner, asyncio.DatagramProtocol)
@@ -382,7 +379,7 @@ class _Guard(asyncio.DatagramProtocol):
 
 
 async def _free_port(host: str) -> int:
-    """A port that was free a moment ago: aioudp would not tell which one it got (trap 8)."""
+    """A port that was free a moment ago (8)."""
     closed = asyncio.get_running_loop().create_future()
 
     class Probe(asyncio.DatagramProtocol):
@@ -399,14 +396,14 @@ async def _free_port(host: str) -> int:
 
 
 def _plain(address: tuple[str, int] | tuple[str, int, int, int]) -> Address:
-    """Host and port as members are known by, without IPv6's extras."""
+    """Host and port without IPv6's other fields."""
     host = address[0]
     return (host.removeprefix(_MAPPED) if "." in host else host, address[1])
 
 
 @functools.lru_cache(_ADDRESSES_CACHED_MAX)  # every packet is sent to one
 def _literal(address: Address, *, is_ipv6: bool) -> Address | None:
-    """The address for this socket, or None: a name would block the loop while DNS is asked."""
+    """The address for this socket, or None: a host name would block the loop for DNS."""
     host, port = address
     if not 0 < port <= 65535:
         return None

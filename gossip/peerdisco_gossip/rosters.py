@@ -1,14 +1,14 @@
-"""How two nodes find out what differs between their views, without sending them.
+"""How two nodes find the differences between their views without sending them.
 
-A push-pull begins with the sums of the asker's buckets: for each first character of an id, the
-exclusive or of the fingerprints of all members whose id begins with it (`members.py` keeps them).
-Where the sums are equal the views are, and of a thousand members that agree a quarter of a kilobyte
-travels. Of the others both sides send their rows, and merge them as they merge a whole roster
-(`ledger.py`).
+A push-pull begins with one checksum per bucket, that is, per first character of an id: the
+exclusive or of the fingerprints of its members (`members.py` maintains them). Equal checksums mean
+equal views, so two nodes that agree about a thousand members exchange a quarter of a kilobyte. For
+the other buckets both sides send their rows, and merge them (`ledger.py`).
 """
 
 from __future__ import annotations
 
+import functools
 from hashlib import blake2b
 
 import cbor2
@@ -16,16 +16,19 @@ import cbor2
 from peerdisco_gossip.limits import BUCKETS, SUM_BYTES, SUMS_BYTES
 
 Facts = tuple[str, int, int, int, str, int, tuple[tuple[str, tuple[int, bytes]], ...]]
-"""What a member's row says, but for `back_in_s` and `absent_s`, which change by themselves."""
+"""A member's row without `back_in_s` and `absent_s`, which change with time."""
+
+_FINGERPRINTS_CACHED_MAX = 4096
 
 
+@functools.lru_cache(_FINGERPRINTS_CACHED_MAX)
 def fingerprint(facts: Facts) -> int:
-    """A number that differs when what is believed of a member differs."""
+    """A number that differs if the views of a member differ."""
     return int.from_bytes(blake2b(cbor2.dumps(facts), digest_size=SUM_BYTES).digest(), "big")
 
 
 def differing(mine: bytes, theirs: bytes) -> str:
-    """The buckets whose sums are not equal; all of them when the other's are not whole."""
+    """The buckets with unequal checksums; all of them if `theirs` is incomplete."""
     if len(theirs) != SUMS_BYTES:
         return BUCKETS
     return "".join(

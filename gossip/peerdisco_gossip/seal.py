@@ -1,13 +1,12 @@
-"""Sealing and opening of packets: secrecy, attribution and protection against replay.
+"""Packet encryption: confidentiality, authenticated senders, and protection against replay.
 
-A packet is `version | key check | sender | boot salt | counter | AES-GCM(payload)`; the clear part
-is the associated data and the counter is the nonce under the sender's sub-key. Nothing is
-remembered about a packet that does not authenticate, and what is remembered is bounded.
+A packet is `version | key check | sender | boot salt | counter | AES-GCM(payload)`. The part in
+clear is the associated data, and the counter is the nonce under the sender's subkey. Packets that
+do not authenticate leave no state, and the state of others is bounded.
 
-What sealing does not do: the receiver is not part of the packet, so a recorded packet can be
-replayed once to a node that never saw it, or to one that restarted since. Every channel must
-therefore be safe against old messages (gossip is: its facts are ordered). And whoever holds the
-cluster's key can speak in anybody's name; see the README for what such an insider can do.
+The packet does not name its receiver, so a recorded packet can be replayed once to a node that did
+not receive it or has restarted since. See the README for what that means, and for what an insider
+with the cluster's key can do.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ from peerdisco_gossip.limits import (
 
 VERSION: Final = 1
 WINDOW_PACKETS: Final = 1024
-"""A packet may be overtaken by this many of its successors and is still accepted."""
+"""A packet that arrives after this many later ones is still accepted."""
 
 SENDERS_MAX: Final = 16_384
 """Starts of senders that are remembered; the one that was silent longest is forgotten first."""
@@ -51,13 +50,13 @@ assert _HEADER.size == HEADER_BYTES
 
 @dataclass(slots=True)
 class ReplayWindow:
-    """Which counters of one sender were seen. Invariant: bit i of `seen` is `highest - i`."""
+    """The counters of one sender that were seen. Bit i of `seen` is counter `highest - i`."""
 
     highest: int = -1
     seen: int = 0
 
     def accept(self, counter: int) -> bool:
-        """Whether this counter is new; remembers it if so."""
+        """Whether this counter is new; remembers it."""
         ahead = counter - self.highest
         if ahead > 0:
             shifted = self.seen << ahead if ahead < WINDOW_PACKETS else 0
@@ -73,10 +72,7 @@ class ReplayWindow:
 
 @dataclass(slots=True)
 class _Sender:
-    """What is kept of one start of one sender, after its first genuine packet.
-
-    A sender seals with one key at a time, so the cipher of the last one is enough.
-    """
+    """One start of a sender that has authenticated a packet, with the key that it uses."""
 
     key: GossipKey
     cipher: AESGCM
@@ -84,12 +80,12 @@ class _Sender:
 
 
 class Seal:
-    """Seals this node's packets and opens everybody's.
+    """Encrypts this node's packets, and decrypts those of all nodes.
 
     Args:
-        ring: The cluster's keys; may change while in use.
+        ring: The cluster's keys; they may change while in use.
         me: This node's id.
-        salt: Eight bytes from the machine's entropy, fresh for every start.
+        salt: Eight random bytes, new for every start.
     """
 
     def __init__(self, ring: KeyRing, me: str, salt: bytes) -> None:
@@ -103,7 +99,7 @@ class Seal:
         self.stats: dict[str, int] = {"malformed": 0, "forged": 0, "replayed": 0, "opened": 0}
 
     def seal(self, payload: bytes) -> bytes:
-        """The packet that holds this payload; at most `PACKET_BYTES_MAX` long."""
+        """The encrypted packet, at most `PACKET_BYTES_MAX` long."""
         assert len(payload) <= PACKET_BYTES_MAX - HEADER_BYTES - TAG_BYTES
         key = self._ring.first
         if self._mine is None or self._mine[0] is not key:
@@ -114,7 +110,7 @@ class Seal:
         return header + self._mine[1].encrypt(_NONCE.pack(0, counter), payload, header)
 
     def open(self, packet: bytes) -> tuple[str, bytes] | None:
-        """Sender and payload of a genuine packet that was not seen before, else None."""
+        """Sender and payload, or None if the packet is not authentic or was seen before."""
         if not HEADER_BYTES + TAG_BYTES <= len(packet) <= ACCEPTED_BYTES_MAX:
             return self._refuse("malformed")
         version, check, sender, salt, counter = _HEADER.unpack_from(packet)
@@ -137,7 +133,7 @@ class Seal:
         return self._refuse("forged")
 
     def _remember(self, boot: bytes, key: GossipKey, cipher: AESGCM) -> _Sender:
-        """Keep what is needed of a sender that has just proved genuine, with this key."""
+        """The state of a sender that has just authenticated a packet with this key."""
         known = self._senders.get(boot)
         if known is None:
             known = self._senders[boot] = _Sender(key, cipher)

@@ -1,7 +1,7 @@
-"""How long a suspect has to object: Lifeguard's dynamic timeout (Lifeguard, section IV.B).
+"""How long a suspect has to refute the suspicion (Lifeguard, section IV.B).
 
-The timeout starts long and shrinks with every independent accuser, because a lone accuser may
-itself be the one in trouble. Pure values; who suspects whom is decided in `ledger.py`.
+The timeout starts long and shrinks with every independent accuser, because a single accuser may
+have the trouble itself. `ledger.py` decides which members are suspected.
 """
 
 from __future__ import annotations
@@ -18,11 +18,12 @@ class Suspicion:
 
     Attributes:
         started: When it began.
-        shortest_s: Timeout once `wanted` accusers confirmed it.
-        longest_s: Timeout while nobody did.
-        wanted: How many confirmations shorten it fully; 0 when nobody else could confirm.
-        accusers: Who accuses, the first one included; it does not confirm itself.
-        due_by: An earlier end that outside evidence asked for.
+        shortest_s: Timeout after `wanted` confirmations.
+        longest_s: Timeout without any.
+        wanted: Confirmations that shorten it fully; 0 if no other node could confirm.
+        accusers: The accusing nodes. The first one does not count as a confirmation.
+        due_by: An earlier end, because a failure hint supports the suspicion.
+        not_before: Until then the suspect can refute the latest confirmation.
     """
 
     started: float
@@ -31,12 +32,14 @@ class Suspicion:
     wanted: int
     accusers: dict[str, None] = field(default_factory=dict)
     due_by: float = math.inf
+    not_before: float = -math.inf
 
-    def confirm(self, accuser: str) -> bool:
-        """Note an accuser; True when it is new and counts, so that it is worth repeating."""
+    def confirm(self, accuser: str, not_before: float) -> bool:
+        """Add an accuser; True if it is new and counts, and so is worth forwarding."""
         if accuser in self.accusers or len(self.accusers) > self.wanted:
             return False
         self.accusers[accuser] = None
+        self.not_before = not_before
         return True
 
     @property
@@ -47,21 +50,22 @@ class Suspicion:
             confirmed = max(0, len(self.accusers) - 1)
             share = math.log(confirmed + 1) / math.log(self.wanted + 1)
             timeout = self.longest_s - share * (self.longest_s - self.shortest_s)
-        return min(self.started + max(timeout, self.shortest_s), self.due_by)
+        timeout = max(timeout, self.shortest_s)
+        return min(max(self.started + timeout, self.not_before), self.due_by)
 
     def hasten(self, due_by: float) -> None:
-        """End no later than this: there is evidence beside the missing answers."""
+        """End by then at the latest."""
         self.due_by = min(self.due_by, due_by)
 
     def postpone(self, seconds: float, earliest: float) -> None:
-        """Grant the time in which objections could not be heard here."""
+        """Extend it by the time in which no refutation could be heard here."""
         self.started = max(self.started + seconds, earliest - self.shortest_s)
         if self.due_by < math.inf:
             self.due_by = max(self.due_by + seconds, earliest)
 
 
 def begin(accuser: str, present: int, config: GossipConfig, now: float) -> Suspicion:
-    """A new suspicion in a cluster where this many members take part."""
+    """A new suspicion in a cluster with this many living members."""
     scale = max(1.0, math.log10(max(1, present)))
     shortest_s = config.suspicion_mult * scale * config.probe_interval_s
     wanted = max(0, min(config.confirmations, present - 2))

@@ -31,7 +31,7 @@ from peerdisco_webui.http.conditions import byte_range, check_match, not_modifie
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import (
-    NOBODY,
+    ANONYMOUS,
     Caller,
     caller_of,
     json_response,
@@ -47,7 +47,7 @@ COUNT_MAX = 1 << 53
 OWNER_MAX = 255
 OFFSET_MAX = 1 << 60
 READER_SILENCE_S = 3600.0
-"""A download of which nothing is taken for so long is broken off; less would hit slow programs."""
+"""Downloads are aborted if the client reads nothing for this time; programs may be slow."""
 _BLOB = re.compile("b3-[0-9a-f]{64}")
 _PLAIN = re.compile(r"[A-Za-z0-9 _.,:;=@$+()\-]+")
 _OWNER = re.compile(rf"[A-Za-z0-9_.:@\-]{{0,{OWNER_MAX}}}")
@@ -59,7 +59,7 @@ class BlobsApi:
     """The blobs of the cluster, on whatever nodes.
 
     Attributes:
-        uploads: Puts with names, which can be gone on with.
+        uploads: Resumable puts.
     """
 
     def __init__(self, storage: Storage) -> None:
@@ -67,7 +67,7 @@ class BlobsApi:
         self.uploads = Uploads()
 
     def routes(self) -> tuple[Route, ...]:
-        """All that can be reached."""
+        """The routes."""
         upload = "/api/v1/uploads/{name}"
         return (
             Route("POST", "/api/v1/blobs", self._put, Access.WRITE),
@@ -79,7 +79,7 @@ class BlobsApi:
     async def _put(self, request: web.Request) -> web.Response:
         """Store the body; `replicas` is how many copies to make at once, `owner` says for whom.
 
-        `durability` says what the answer promises, see `Durability`; else the tag does.
+        `durability` sets what the response guarantees; its default is that of the tag.
 
         What belongs to a job goes when the job is purged. `tag` says where the blob will be named,
         so that quotas can refuse it before it is sent. With a name in `X-Peerdisco-Upload` the
@@ -110,7 +110,7 @@ class BlobsApi:
         return json_response(await self.uploads.begin(name, request, put), status=201)
 
     async def _interrupt(self, request: web.Request) -> web.Response:
-        """How much of an upload came, for a client that lost the connection."""
+        """How many bytes of an upload have arrived, for a client that lost the connection."""
         size = self.uploads.interrupt(request.match_info["name"])
         return json_response(UploadView(size=size))
 
@@ -127,7 +127,7 @@ class BlobsApi:
     async def send(
         self, request: web.Request, blob_id: str, filename: str = "", *, lenient: bool = False
     ) -> web.StreamResponse:
-        """Answer with a blob: whole, a range of it, or 304 to who has it already.
+        """Respond with a blob, a range of it, or 304 if the client has it.
 
         With `lenient` a range that cannot be served is ignored, as HTTP allows, not refused.
         """
@@ -153,7 +153,7 @@ class BlobsApi:
         except Exception as error:
             if not response.prepared:
                 raise
-            # Whatever went wrong: an answer that says so would be taken for bytes of the blob.
+            # An error message at this point would be taken for bytes of the blob.
             bug = not isinstance(error, OSError | ApiError)
             log.warning(f"blob_stream_broken id={blob.id} error={error!r}", exc_info=bug)
             if request.transport is not None:
@@ -169,9 +169,9 @@ class BlobsApi:
         owner: str = "",
         tag: str = "",
         size: int = 0,
-        caller: Caller = NOBODY,
+        caller: Caller = ANONYMOUS,
     ) -> BlobView:
-        """Store a stream durably for an owner. A source that raises leaves nothing behind.
+        """Store a stream durably for an owner. If the source raises, nothing is stored.
 
         `tag` is where it will be named and `size` how long it is, as far as that is known: quotas
         go by them, and raise OverQuota before the first byte. Without `durability` the tag's
@@ -195,7 +195,7 @@ class BlobsApi:
         *,
         tag: str,
         durability: messages.Durability | None = None,
-        caller: Caller = NOBODY,
+        caller: Caller = ANONYMOUS,
     ) -> BlobView:
         """Store whole lines as one chunk, in the form in which jobs and clients read texts.
 
@@ -283,7 +283,7 @@ def _filename(name: str) -> str:
 
 
 def _range(request: web.Request, blob: BlobView, *, lenient: bool) -> tuple[int, int] | None:
-    """The first byte and the one behind the last that the request asks for; None for all.
+    """The requested range as (start, end), end exclusive; None for all.
 
     A range means something in a GET only.
     """

@@ -12,14 +12,16 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from peerdisco import __version__
 from peerdisco.addresses import format_address, is_loopback
-from peerdisco.client_access import left_open
+from peerdisco.client_access import left_open, open_to_network
 from peerdisco.config import NodeConfig
 from peerdisco.jobpack import PYTHON
 from peerdisco.joining.clocks import differing
 from peerdisco.joining.identity import Identity
 from peerdisco.layout_group import LIVING
 from peerdisco.security.certificates import authority_certificate
-from peerdisco.status.facts import FACTS_KEY, LOAD_KEY, NodeLoad, facts_of, load_of
+from peerdisco.status.facts import FACTS_KEY, NodeLoad, facts_of
+from peerdisco.status.load import Loads
+from peerdisco.status.pauses import pause_of, paused
 from peerdisco.status.promise import fewest_copies, lacking, standing_still
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberChanged
@@ -38,18 +40,8 @@ from peerdisco_webui.messages import (
 from peerdisco_webui.verdict import summarize
 
 
-class Members(Protocol):
-    """Who is in the cluster."""
-
-    def members(self) -> Sequence[Member]:
-        """All that are remembered."""
-
-    def subscribe(self, callback: Callable[[MemberChanged], None]) -> None:
-        """Be told of every change."""
-
-
 class Door(Protocol):
-    """Makes grants, each fresh and with an end."""
+    """Issues grants, which expire."""
 
     def join_command(self) -> str:
         """What to type on another machine so that it joins."""
@@ -63,11 +55,11 @@ class ClusterApi:
 
     Args:
         identity: The node's.
-        config: What it was told.
-        members: Who is in the cluster.
-        layout: Who holds data.
-        door: Lets machines and programs in.
-        awaited: Names of the silent nodes without which some tags are out of reach.
+        config: The node's configuration.
+        members: The members of the cluster, and how busy each one is.
+        layout: Which nodes store data.
+        door: Issues join commands and client strings.
+        awaited: Names of the nodes that do not respond and without which some tags are unavailable.
         now: The loop's clock.
     """
 
@@ -75,7 +67,7 @@ class ClusterApi:
         self,
         identity: Identity,
         config: NodeConfig,
-        members: Members,
+        members: Loads,
         layout: Callable[[], Layout],
         door: Door,
         awaited: Callable[[], tuple[str, ...]],
@@ -83,17 +75,18 @@ class ClusterApi:
     ) -> None:
         self._identity = identity
         self._config = config
-        self._members = members.members
+        self._members, self._load_of = members.members, members.of
+        self.refresh = members.refresh
         self._layout = layout
         self._door = door
         self._awaited = awaited
         self._now = now
         self._moved_at = -math.inf
-        """When somebody came or went last."""
+        """Time of the latest membership change."""
         members.subscribe(self._on_member)
 
     def routes(self) -> tuple[Route, ...]:
-        """All that can be reached."""
+        """The routes."""
         return (
             Route("GET", "/healthz", self._healthz, Access.PUBLIC),
             Route("GET", "/readyz", self._readyz, Access.PUBLIC),
@@ -101,7 +94,7 @@ class ClusterApi:
             Route("GET", "/api/v1/status", self._status, Access.READ),
             Route("GET", "/api/v1/members", self._list, Access.READ),
             Route("POST", "/api/v1/join-command", self._join, Access.ADMIN),
-            Route("POST", "/api/v1/tokens", self._let_in, Access.ADMIN),
+            Route("POST", "/api/v1/tokens", self._create_token, Access.ADMIN),
         )
 
     async def _healthz(self, request: web.Request) -> web.Response:
@@ -110,7 +103,7 @@ class ClusterApi:
         return json_response({"peerdisco": __version__})
 
     async def _readyz(self, request: web.Request) -> web.Response:
-        """Joined. A full disk is no reason to send readers elsewhere: only puts are refused."""
+        """Whether the node has joined. One with a full disk is ready: it can still serve reads."""
         del request
         facts = self.status()
         if not facts.ready:
@@ -118,7 +111,7 @@ class ClusterApi:
         return json_response({"ready": True})
 
     async def _authority(self, request: web.Request) -> web.Response:
-        """The authority's certificate; its holder still has to compare the fingerprint."""
+        """The authority's certificate; clients must compare its fingerprint."""
         del request
         if self.authority_pem is None:
             raise NotFound("this node serves plain HTTP, and has no certificate authority")
@@ -127,30 +120,32 @@ class ClusterApi:
     async def _status(self, request: web.Request) -> web.Response:
         """The cluster in one object, with the verdict."""
         del request
+        await self.refresh()
         return json_response(summarize(self.status(), self.members()))
 
     async def _list(self, request: web.Request) -> web.Response:
-        """All members that this node remembers."""
+        """All members that this node knows."""
         del request
+        await self.refresh()
         return json_response(MemberList(members=tuple(self.members())))
 
     async def _join(self, request: web.Request) -> web.Response:
         del request
         return json_response(JoinCommand(command=self._door.join_command()))
 
-    async def _let_in(self, request: web.Request) -> web.Response:
+    async def _create_token(self, request: web.Request) -> web.Response:
         del request
         return json_response(ClientString(client=self._door.client_string()))
 
     @cached_property
     def authority_pem(self) -> bytes | None:
-        """By which clients that hold its fingerprint check this node; None without TLS."""
+        """The certificate against which clients verify this node; None without TLS."""
         if is_loopback(self._config.http_host):
             return None
         return authority_certificate(self._identity.secret).public_bytes(Encoding.PEM)
 
     def status(self) -> ClusterFacts:
-        """What the node knows, without asking anybody."""
+        """What this node knows, without asking others."""
         layout = self._layout()
         ready = layout.epoch > 0
         living = [member for member in self._members() if member.state in LIVING]
@@ -171,7 +166,12 @@ class ClusterApi:
             python=PYTHON,
             lacking=lacking(layout, living, quiet_s),
             copies=fewest_copies(living),
-            notices=(*left_open(living), *differing(living)),
+            notices=(
+                *left_open(living),
+                *open_to_network(living),
+                *differing(living),
+                *paused(living),
+            ),
         )
 
     def _on_member(self, change: MemberChanged) -> None:
@@ -179,14 +179,14 @@ class ClusterApi:
             self._moved_at = self._now()
 
     def members(self) -> Sequence[MemberView]:
-        """All members and all who hold data, this node included, in a stable order."""
+        """All members and all nodes that store data, this one included, in a stable order."""
         nodes = {node.id: node.state for node in self._layout().nodes}
         views = {
             member.id: self._view(member, nodes.get(member.id) is NodeState.UP)
             for member in self._members()
         }
         for node, state in nodes.items():
-            # After a restart, whoever is away has not been met; its data is missed all the same.
+            # After a restart, gossip does not know nodes that are down, but their data is missing.
             if node not in views and state is not NodeState.GONE:
                 views[node] = MemberView(
                     id=node,
@@ -200,7 +200,8 @@ class ClusterApi:
     def _view(self, member: Member, is_home: bool) -> MemberView:
         facts = facts_of(member.metadata.get(FACTS_KEY))
         answers = member.state in LIVING
-        load = load_of(member.metadata.get(LOAD_KEY)) if answers else NodeLoad()
+        load = self._load_of(member) if answers else NodeLoad()
+        pause = pause_of(member)
         return MemberView(
             id=member.id,
             name=facts.name or member.id[:8],
@@ -217,4 +218,6 @@ class ClusterApi:
             space=load.space,
             rebuild_bytes=load.rebuild_bytes,
             rebuild_s=load.rebuild_s,
+            paused="" if pause is None else pause.reason,
+            ended=load.ended,
         )

@@ -1,4 +1,4 @@
-"""What the storage refuses or cannot do, in the words and with the status of the API."""
+"""Converts errors of the storage into errors of the API."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _TRANSLATIONS: tuple[tuple[type[Exception], Callable[[str], errors.ApiError]], .
 
 @contextlib.contextmanager
 def translated(what: str = "") -> Iterator[None]:
-    """Turn the storage's errors into those of the API; `what` is asked for, in words."""
+    """Convert errors of the storage into those of the API; `what` describes the resource."""
     try:
         yield
     except Unavailable as error:

@@ -24,7 +24,13 @@ from peerdisco.messages import TaskError
 from peerdisco_webui import errors
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
-from peerdisco_webui.http.wire import json_response, query_int, query_seconds, read_body
+from peerdisco_webui.http.wire import (
+    caller_of,
+    json_response,
+    query_int,
+    query_seconds,
+    read_body,
+)
 from peerdisco_webui.job_messages import (
     AttemptView,
     ErrorView,
@@ -55,19 +61,26 @@ _PREDECESSOR = re.compile(r"(?<=^Took over from )\w+")
 
 
 class JobsApi:
-    """All jobs of the cluster, whoever coordinates them.
+    """All jobs of the cluster, on whichever node they are coordinated.
 
     Args:
         directory: Jobs by name.
-        name_of: The name, for people, of a node id.
+        name_of: Returns the display name of a node id.
+        pack: Makes a job pack of what a user submits.
     """
 
-    def __init__(self, directory: Jobs, name_of: Callable[[str], str]) -> None:
+    def __init__(
+        self,
+        directory: Jobs,
+        name_of: Callable[[str], str],
+        pack: Callable[[bytes, str], bytes] = lambda body, _: body,
+    ) -> None:
         self._directory = directory
         self._name_of = name_of
+        self._pack = pack
 
     def routes(self) -> tuple[Route, ...]:
-        """All that can be reached."""
+        """The routes."""
         job = "/api/v1/jobs/{name}"
         return (
             Route("GET", "/api/v1/jobs", self._list, Access.READ),
@@ -80,9 +93,13 @@ class JobsApi:
         )
 
     async def _submit(self, request: web.Request) -> web.Response:
-        """The body is a job pack. Repeating a submission, at any node, is the same job."""
-        pack = await read_body(request, jobpack.PACK_BYTES_MAX)
-        with _translated():
+        """The body is a job pack, or describes a job of commands in JSON.
+
+        Repeating the submission of a pack, at any node, is the same job.
+        """
+        body = await read_body(request, jobpack.PACK_BYTES_MAX)
+        pack = self._pack(body, caller_of(request).user)
+        with translated_jobs():
             job = await self._directory.submit(pack)
         return json_response(Submitted(name=job.name), status=201)
 
@@ -110,7 +127,7 @@ class JobsApi:
         return json_response(JobResults(state=job.state, results=job.results))
 
     async def _events(self, request: web.Request) -> web.Response:
-        """The history from behind the event number `after`."""
+        """The events after number `after`."""
         events = await self.events(
             request.match_info["name"],
             after=query_int(request, "after", 0, most=1 << 53),
@@ -120,38 +137,38 @@ class JobsApi:
 
     async def _kill(self, request: web.Request) -> web.Response:
         """Stop the job; it becomes dead. An ended job stays as it is."""
-        with _translated():
+        with translated_jobs():
             await self._directory.kill(request.match_info["name"])
         return web.Response(status=204)
 
     async def _purge(self, request: web.Request) -> web.Response:
         """Stop and forget the job, and delete its results and its temporary inputs."""
-        with _translated():
+        with translated_jobs():
             await self._directory.purge(request.match_info["name"])
         return web.Response(status=204)
 
     async def list(self, *, prefix: str, after: str, limit: int) -> JobPage:
-        """Jobs whose name begins with the prefix, newest first, from behind the job `after`."""
+        """Jobs whose name begins with the prefix, newest first, after the job `after`."""
         if prefix and jobpack.NAME.fullmatch(prefix) is None:
             return JobPage(jobs=())
-        with _translated():
+        with translated_jobs():
             found = await self._directory.list(prefix, after=after, limit=limit)
         lines = tuple(map(self._line, found.jobs))
         return JobPage(jobs=lines, next=found.next, incomplete=not found.whole)
 
     async def status(self, name: str) -> JobView:
-        """Where the job stands now."""
-        with _translated():
+        """The current status of the job."""
+        with translated_jobs():
             return self._view(await self._directory.status(name))
 
     async def wait(self, name: str, since: int, timeout_s: float) -> JobView:
-        """The status as soon as its version exceeds `since` or it ended, at last after the time."""
-        with _translated():
+        """The status once its version exceeds `since`, the job ends, or the time is over."""
+        with translated_jobs():
             return self._view(await self._directory.wait(name, since=since, timeout_s=timeout_s))
 
     async def events(self, name: str, *, after: int, limit: int) -> Sequence[EventView]:
         """Events with a number above `after`, oldest first."""
-        with _translated():
+        with translated_jobs():
             status = await self._directory.status(name)
         views: list[EventView] = []
         for number, event in numbered(status):
@@ -162,9 +179,9 @@ class JobsApi:
                 node = self._name(event.node)
                 views.append(EventView(number=number, at=event.at, node=node, text=text))
                 after = number
-        if status.events_told > after:
+        if status.events_total > after:
             at = views[-1].at if views else status.submitted
-            views.append(_left_out(after, status.events_told, at))
+            views.append(_left_out(after, status.events_total, at))
         return views[:limit]
 
     def _name(self, node: str) -> str:
@@ -210,11 +227,13 @@ class JobsApi:
             ),
             results=job.results,
             error=_error(job.error) if job.error else None,
+            side_results=tuple((key, one.url) for one in job.side_results for key in one.keys),
+            pack=job.pack,
         )
 
 
 def _left_out(after: int, number: int, at: float) -> EventView:
-    """In place of events that were not kept, numbered like the last of them."""
+    """A placeholder for dropped events, with the number of the last one."""
     return EventView(number=number, at=at, node="", text=f"({number - after} omitted here)")
 
 
@@ -239,12 +258,13 @@ def _error(error: TaskError) -> ErrorView:
         node=error.node,
         stage=error.stage,
         task=error.task,
+        exception=error.exception,
     )
 
 
 @contextlib.contextmanager
-def _translated() -> Iterator[None]:
-    """Turn the coordination room's errors into those of the API."""
+def translated_jobs() -> Iterator[None]:
+    """Convert the errors of `coordination` into those of the API."""
     try:
         yield
     except NoSuchJob as error:

@@ -29,7 +29,7 @@ class RaftApi:
 
     Args:
         groups: Asks all nodes for theirs.
-        name_of: The name, for people, of a node id.
+        name_of: Returns the display name of a node id.
     """
 
     def __init__(self, groups: Inspector, name_of: Callable[[str], str]) -> None:
@@ -37,7 +37,7 @@ class RaftApi:
         self._name_of = name_of
 
     def routes(self) -> tuple[Route, ...]:
-        """All that can be reached."""
+        """The routes."""
         group = "/api/v1/raft/{name}"
         return (
             Route("GET", "/api/v1/raft", self._list, Access.READ),
@@ -53,9 +53,9 @@ class RaftApi:
         return json_response(await self.show(request.match_info["name"]))
 
     async def _recover(self, request: web.Request) -> web.Response:
-        wish = await read_json(request, Recover)
+        order = await read_json(request, Recover)
         name = request.match_info["name"]
-        return json_response(await self.recover(name, wish.keep, confirmed=wish.confirmed))
+        return json_response(await self.recover(name, order.keep, confirmed=order.confirmed))
 
     async def list(self) -> GroupList:
         """All groups that an answering node is a member of, by name."""
@@ -77,14 +77,15 @@ class RaftApi:
                 self._member(node, looks.get(node), newest, match.get(node, -1)) for node in nodes
             ),
             election=self._election(looks),
-            era=newest.era,
+            era=newest.recoveries,
             recovery="" if forced is None else describe_recovery(forced, self._name_of),
         )
 
     async def recover(self, name: str, keep: str, *, confirmed: bool) -> Recovery:
-        """Make one member the whole of a group that lost its majority for good, or say what then.
+        """Make one node the only member of a group without a majority.
 
-        Conflict when the group needs no such thing, or another member has more.
+        Unless confirmed, only describe the consequences. Conflict if the group has a majority, or
+        if another member has a longer log.
         """
         group = await self._groups.one(name)
         if not group.looks and name not in self._groups.anew:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 from aiohttp import web
 
 from peerdisco.api.failures import translated
+from peerdisco.layout_group import LayoutGroup
 from peerdisco_dht import (
     PARTITIONS,
     Command,
@@ -73,37 +74,30 @@ TAG_REGISTER = "t/"
 N = TypeVar("N", LayoutNode, PlannedNode, NodeStorage, NodeScrub)
 
 
-class Changer(Protocol):
-    """Changes the layout; see `peerdisco.layout_group`."""
-
-    async def change(self, command: Command) -> str:
-        """Why the change was refused, or empty; raises OSError when nobody leads."""
-
-
 class StorageApi:
     """The storage of the whole cluster, as operators see it.
 
     Args:
         storage: This node's.
-        changer: Takes changes of the layout.
+        layout_group: Changes the layout.
         alive: Ids of the nodes that are alive or only suspected, this one included.
-        name_of: The name, for people, of a node id.
+        name_of: Returns the display name of a node id.
     """
 
     def __init__(
         self,
         storage: Storage,
-        changer: Changer,
+        layout_group: LayoutGroup,
         alive: Callable[[], list[str]],
         name_of: Callable[[str], str],
     ) -> None:
         self._storage = storage
-        self._changer = changer
+        self._layout_group = layout_group
         self._alive = alive
         self._name_of = name_of
 
     def routes(self) -> tuple[Route, ...]:
-        """All that can be reached."""
+        """The routes."""
         return (
             Route("GET", "/api/v1/gc", self._collection, Access.READ),
             Route("POST", "/api/v1/gc", self._collect, Access.ADMIN),
@@ -246,11 +240,11 @@ class StorageApi:
         view = LayoutPlan(
             nodes=_in_order(nodes),
             moved=plan.partitions,
-            homes=plan.homes,
+            homes=plan.replicas,
             blobs=plan.blobs_moved,
             bytes=plan.bytes_moved,
             unknown=tuple(self._name_of(node) for node in silent),
-            copies=plan.homes // PARTITIONS,
+            copies=plan.replicas // PARTITIONS,
             copies_before=sum(share.partitions_before for share in plan.shares) // PARTITIONS,
             stale=plan.stale / PARTITIONS,
             lost=plan.lost / PARTITIONS,
@@ -265,7 +259,7 @@ class StorageApi:
             inventory = await self._storage.health.inventory()
             if undrained := inventory.undrained(node, self._storage.layout.node(node)):
                 raise Conflict(f"{self._name_of(node)} {undrained}")
-        refused = await self._changer.change(command)
+        refused = await self._layout_group.change(command)
         if refused:
             raise Conflict(refused)
         return await self.layout()
@@ -339,12 +333,12 @@ class StorageApi:
         )
 
     async def _scrub(self, request: web.Request) -> web.Response:
-        """Let every node read all its copies again now."""
+        """Start a scrub on every node."""
         await self._storage.health.scrub()
         return await self._scrubs(request)
 
     async def _scrubs(self, request: web.Request) -> web.Response:
-        """Where the scrub of each node is."""
+        """The progress of the scrub on each node."""
         del request
         conditions = await self._storage.health.conditions()
         nodes = [
@@ -402,7 +396,7 @@ class StorageApi:
         return json_response(QuotaList(quotas=tuple(views)))
 
     async def _set_quota(self, request: web.Request) -> web.Response:
-        """Let a quota hold in place of the one of the same kind and name."""
+        """Set a quota, replacing the one of the same kind and name."""
         quota = await read_json(request, QuotaView)
         limits = [limit for limit in (quota.bytes, quota.tags) if limit is not None]
         if not limits or min(limits) < 0:
@@ -413,7 +407,7 @@ class StorageApi:
         return web.Response(status=204)
 
     async def _remove_quota(self, request: web.Request) -> web.Response:
-        """Let the quota of `kind` and `name` hold no more; a missing one is no error."""
+        """Remove the quota of `kind` and `name`, if it exists."""
         kind, name = request.query.get("kind", ""), request.query.get("name", "")
         if kind not in list(StorageQuotaKind):
             raise BadRequest("invalid kind of quota: use owner or prefix")
@@ -424,17 +418,17 @@ class StorageApi:
     # -- lookups
 
     async def _find(self, request: web.Request) -> web.Response:
-        """Where a key lives."""
+        """The replicas of a key."""
         digest = _key_of(request.query.get("key", ""))
         storage = self._storage
         told_by, nearest = "", tuple[str, ...]()
-        epoch, home = storage.layout.epoch, storage.home(digest)
+        epoch, home = storage.layout.epoch, storage.replica_set(digest)
         if storage.kademlia is not None:
             with contextlib.suppress(Unavailable):
                 found = await storage.kademlia.find(digest)
                 told_by, nearest = self._name_of(found.told_by), found.nearest
                 if found.epoch > epoch:
-                    epoch, home = found.epoch, found.home
+                    epoch, home = found.epoch, found.replicas
         view = FoundView(
             key=digest.hex(),
             partition=partition_of_key(digest),
@@ -474,13 +468,13 @@ def _pass_view(scrub: ScrubPass | None) -> PassView | None:
         finished_at=scrub.finished,
         blobs=scrub.blobs,
         bytes=scrub.bytes,
-        rotten=scrub.rotten,
+        rotten=scrub.corrupt,
         unreadable=scrub.unreadable,
     )
 
 
 def _key_of(text: str) -> bytes:
-    """The 160-bit key that somebody means."""
+    """The 160-bit key of a blob, a tag, or hexadecimal digits."""
     if not text:
         raise BadRequest("no key: add a blob, tag://NAME, or 40 hexadecimal digits")
     blob = _BLOB.fullmatch(text)

@@ -31,7 +31,7 @@ from peerdisco_webui.http.conditions import check_match, expected_version, not_m
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import (
-    NOBODY,
+    ANONYMOUS,
     Caller,
     aside,
     caller_of,
@@ -52,13 +52,14 @@ from peerdisco_webui.messages import (
     TagEvent,
     TagHistory,
     TagPage,
+    TagToken,
     TagTokenKind,
     TagView,
     TokenValue,
 )
 
 FRESH_TIMEOUT_S = 1.0
-"""How long whoever is content with an old answer, or with none, waits for a fresh one."""
+"""How long to wait for a fresh answer where a stale one, or none, is acceptable."""
 LIST_DEFAULT, LIST_MAX = 1000, 10_000
 ATTRIBUTE_NAME_MAX = 1024
 ATTRIBUTE_BYTES_MAX = 4096
@@ -82,7 +83,7 @@ class TagsApi:
         self._blobs = blobs
 
     def routes(self) -> tuple[Route, ...]:
-        """All that can be reached."""
+        """The routes."""
         tag = "/api/v1/tags/{name}"
         attribute, token = f"{tag}/attributes/{{key}}", f"{tag}/tokens/{{kind}}"
         return (
@@ -94,8 +95,9 @@ class TagsApi:
             Route("POST", f"{tag}/chunks", self._chunk, Access.WRITE),
             Route("POST", f"{tag}/undelete", self._undelete, Access.WRITE),
             Route("GET", f"{tag}/history", self._history, Access.READ),
+            Route("GET", token, self._get_token, Access.READ),
             Route("PUT", token, self._set_token, Access.WRITE),
-            Route("DELETE", token, self._delete_token, Access.WRITE),
+            Route("DELETE", token, self._set_token, Access.WRITE),
             Route("GET", f"{tag}/attributes", self._attributes, Access.READ),
             Route("GET", attribute, self._get_attribute, Access.READ),
             Route("PUT", attribute, self._set_attribute, Access.WRITE),
@@ -113,7 +115,7 @@ class TagsApi:
         return json_response(page)
 
     async def _show(self, request: web.Request) -> web.Response:
-        """The tag; `stale_ok` accepts what a minority of its homes knows."""
+        """The tag; `stale_ok` accepts the answer of a minority of its replicas."""
         stale_ok = query_flag(request, "stale_ok")
         tag = await self.tag(tag_name(request), stale_ok=stale_ok, caller=caller_of(request))
         return _conditional(request, tag)
@@ -140,7 +142,7 @@ class TagsApi:
         return _tag_response(tag)
 
     async def _replace(self, request: web.Request) -> web.Response:
-        """Exchange all URLs, if `If-Match` or `if_version` in the body hold."""
+        """Replace all URLs, if `If-Match` or `if_version` in the body hold."""
         change = await read_json(request, Replace)
         change = msgspec.structs.replace(change, urls=await inward(change.urls))
         expected = expected_version(request.headers)
@@ -160,7 +162,7 @@ class TagsApi:
         return web.Response(status=204)
 
     async def _undelete(self, request: web.Request) -> web.Response:
-        """Bring a deleted tag back."""
+        """Restore a deleted tag."""
         tag = await self.undelete(tag_name(request), caller=caller_of(request))
         return _tag_response(tag)
 
@@ -190,14 +192,19 @@ class TagsApi:
         """Delete one attribute."""
         return await self._change_attribute(request, None)
 
-    async def _set_token(self, request: web.Request) -> web.Response:
-        """Set the read or the write token."""
-        token = (await read_json(request, TokenValue)).token
-        return await self._change_token(request, token)
+    async def _get_token(self, request: web.Request) -> web.Response:
+        """The read or the write token, for callers who may know it."""
+        name, kind = tag_name(request), _token_kind(request)
+        return json_response(TagToken(token=await self.token(name, kind, caller_of(request))))
 
-    async def _delete_token(self, request: web.Request) -> web.Response:
-        """Remove the read or the write token."""
-        return await self._change_token(request, None)
+    async def _set_token(self, request: web.Request) -> web.Response:
+        """Set the read or the write token, or remove it."""
+        _refuse_conditions(request)
+        name, kind, token = tag_name(request), _token_kind(request), None
+        if request.method == hdrs.METH_PUT:
+            token = (await read_json(request, TokenValue)).token
+        await self.set_token(name, kind, token, caller=caller_of(request))
+        return web.Response(status=204)
 
     async def _read(self, request: web.Request) -> TagView:
         return await self.tag(
@@ -211,19 +218,10 @@ class TagsApi:
         )
         return _tag_response(tag)
 
-    async def _change_token(self, request: web.Request, token: str | None) -> web.Response:
-        _refuse_conditions(request)
-        try:
-            kind = TagTokenKind(request.match_info["kind"])
-        except ValueError:
-            raise NotFound("unknown token: a tag has a `read` and a `write` token") from None
-        await self.set_token(tag_name(request), kind, token, caller=caller_of(request))
-        return web.Response(status=204)
-
     async def _chunk(self, request: web.Request) -> web.Response:
-        """Cut a text at line ends, store the chunks, and put them in front of the tag."""
+        """Split a text at line ends, store the chunks, and add them to the front of the tag."""
         name = tag_name(request)
-        # What is wrong with the head is refused before anything is stored.
+        # Invalid headers are refused before anything is stored.
         caller, durability = caller_of(request), query_durability(request)
         try:
             async with aclosing(chunks_of_lines(stream_text(request))) as chunks:
@@ -240,9 +238,9 @@ class TagsApi:
         return json_response(Chunked(tag=tag, blobs=tuple(blobs)), status=201)
 
     async def tag(
-        self, name: str, *, stale_ok: bool, brief: bool = False, caller: Caller = NOBODY
+        self, name: str, *, stale_ok: bool, brief: bool = False, caller: Caller = ANONYMOUS
     ) -> TagView:
-        """The tag; Unavailable in a minority, unless a stale answer will do.
+        """The tag; Unavailable without a majority, unless a stale answer is acceptable.
 
         In brief a long one comes without its URLs, as quickly as a short one.
         """
@@ -250,7 +248,7 @@ class TagsApi:
         with translated(f"tag {name!r}"):
             if not stale_ok:
                 return _view(await self._storage.tags.get(name, brief=brief, caller=who))
-            # Patience is with the homes only: a long tag takes its time, and is none the older.
+            # The time limit is for the replicas; expanding a long tag may take longer.
             stale = False
             try:
                 async with asyncio.timeout(FRESH_TIMEOUT_S):
@@ -262,7 +260,7 @@ class TagsApi:
                 tag = await self._storage.tags.get(name, stale_ok=stale, caller=who)
             return _view(tag, stale=stale)
 
-    async def history(self, name: str, *, caller: Caller = NOBODY) -> TagHistory:
+    async def history(self, name: str, *, caller: Caller = ANONYMOUS) -> TagHistory:
         """The last changes of the tag."""
         with translated(f"tag {name!r}"):
             history = await self._storage.tags.history(name, caller=_caller(caller))
@@ -279,13 +277,12 @@ class TagsApi:
         )
         return TagHistory(name=name, owner=history.owner, events=events)
 
-    async def append(self, name: str, change: Append, *, caller: Caller = NOBODY) -> TagView:
+    async def append(self, name: str, change: Append, *, caller: Caller = ANONYMOUS) -> TagView:
         """Put URLs in front, creating the tag when there is none.
 
-        The answer of this and of the other changes is the tag in brief, as it is by then, with the
-        version that this change made: if others have changed it since, a write on condition of that
-        version is refused. It has name and version only when the caller may not read the tag, or
-        nobody can just now.
+        This and the other changes return the tag in brief, in its state after the change, with the
+        version that the change made: if the tag has changed since, a write that requires this
+        version is refused. If the tag cannot be read, the answer has only name and version.
         """
         op_id = (change.session, change.sequence) if change.session else caller.operation
         who = _caller(caller)
@@ -295,7 +292,6 @@ class TagsApi:
                 name,
                 change.urls,
                 unique=change.unique,
-                delayed=change.delayed,
                 if_version=change.if_version,
                 op_id=op_id,
                 replicas=change.replicas,
@@ -304,8 +300,8 @@ class TagsApi:
             )
             return await self._written(info, who, brief=change.brief)
 
-    async def replace(self, name: str, change: Replace, *, caller: Caller = NOBODY) -> TagView:
-        """Exchange all URLs; Conflict when `if_version` is not the current one."""
+    async def replace(self, name: str, change: Replace, *, caller: Caller = ANONYMOUS) -> TagView:
+        """Replace all URLs; Conflict if `if_version` is not the current one."""
         who = _caller(caller)
         with translated(f"tag {name!r}"):
             await self._storage.admit(name, who.name, change.urls)
@@ -324,17 +320,17 @@ class TagsApi:
         *,
         now: bool = False,
         if_version: int | None = None,
-        caller: Caller = NOBODY,
+        caller: Caller = ANONYMOUS,
     ) -> None:
-        """Delete the tag, with `now` for good; a missing one is no error."""
+        """Delete the tag, if it exists; with `now` permanently."""
         who, op_id = _caller(caller), caller.operation
         with translated(f"tag {name!r}"), suppress(NoSuchTag):
             await self._storage.tags.delete(
                 name, now=now, if_version=if_version, op_id=op_id, caller=who
             )
 
-    async def undelete(self, name: str, *, caller: Caller = NOBODY) -> TagView:
-        """Bring a deleted tag back; Conflict when there is one of its name."""
+    async def undelete(self, name: str, *, caller: Caller = ANONYMOUS) -> TagView:
+        """Restore a deleted tag; Conflict if a new one has its name."""
         who = _caller(caller)
         with translated(f"tag {name!r}"):
             await self._storage.admit(name, who.name)
@@ -348,9 +344,9 @@ class TagsApi:
             return await self._written(info, who)
 
     async def list(self, prefix: str, *, after: str, limit: int, deleted: bool = False) -> TagPage:
-        """Names that begin with the prefix, in order, from behind `after`.
+        """Names that begin with the prefix, in order, after `after`.
 
-        With `deleted` those of tags that can be brought back.
+        With `deleted`, those of deleted tags that can be restored.
         """
         with translated("the tag list"):
             page = await self._storage.tags.list(prefix, after=after, limit=limit, deleted=deleted)
@@ -362,7 +358,7 @@ class TagsApi:
         )
 
     async def set_attribute(
-        self, name: str, key: str, value: str | None, *, caller: Caller = NOBODY
+        self, name: str, key: str, value: str | None, *, caller: Caller = ANONYMOUS
     ) -> TagView:
         """Set an attribute of an existing tag, or delete it with None."""
         who, op_id = _caller(caller), caller.operation
@@ -375,8 +371,14 @@ class TagsApi:
                 )
             return await self._written(info, who)
 
+    async def token(self, name: str, kind: TagTokenKind, caller: Caller = ANONYMOUS) -> str | None:
+        """One of the tokens of the tag; None if it is not set."""
+        which, who = TokenKind(kind.value), _caller(caller)
+        with translated(f"tag {name!r}"):
+            return await self._storage.tags.token(name, which, caller=who)
+
     async def set_token(
-        self, name: str, kind: TagTokenKind, token: str | None, *, caller: Caller = NOBODY
+        self, name: str, kind: TagTokenKind, token: str | None, *, caller: Caller = ANONYMOUS
     ) -> None:
         """Set a token of an existing tag, or remove it with None."""
         who, op_id = _caller(caller), caller.operation
@@ -386,11 +388,11 @@ class TagsApi:
             )
 
     async def _written(self, info: TagInfo, who: StorageCaller, *, brief: bool = False) -> TagView:
-        """The tag after a write; name and version for who wants no more, or may not read it.
+        """The tag after a write; with `brief`, or if it cannot be read, only name and version.
 
-        It may also be gone already, or its homes: the write is done all the same, and who is told
-        of a failure would repeat it. Others may have changed it since: the version is that of the
-        write, as who went on from theirs would overwrite what he never asked for.
+        The tag or its replicas may be gone already. The write has succeeded nevertheless, and an
+        error would make the client repeat it. The version is always that of this write: continuing
+        from a later one would overwrite changes that the client has not seen.
         """
         if not brief:
             with suppress(Denied, NoSuchTag, Unavailable, TimeoutError):
@@ -398,6 +400,13 @@ class TagsApi:
                     tag = await self._storage.tags.get(info.name, brief=True, caller=who)
                 return _view(dataclasses.replace(tag, version=info.version))
         return TagView(name=info.name, version=info.version)
+
+
+def _token_kind(request: web.Request) -> TagTokenKind:
+    try:
+        return TagTokenKind(request.match_info["kind"])
+    except ValueError:
+        raise NotFound("unknown token: a tag has a `read` and a `write` token") from None
 
 
 def _attribute_name(request: web.Request) -> str:
@@ -413,7 +422,7 @@ async def inward(urls: Sequence[Sequence[str]]) -> tuple[tuple[str, ...], ...]:
 
 
 def entries_inward(urls: Sequence[Sequence[str]]) -> tuple[tuple[str, ...], ...]:
-    """Entries as tags keep them: in front of a URL of Disco's the blob that it stands for.
+    """Entries in their stored form: a Disco URL is preceded by that of its blob.
 
     Raises BadRequest or TooLarge for entries that no tag may have.
     """
@@ -439,7 +448,7 @@ def _tag_response(tag: TagView) -> web.Response:
 
 
 def _conditional(request: web.Request, tag: TagView) -> web.Response:
-    """The tag, or 304 to who has this version; an answer that may be old has no ETag."""
+    """The tag, or 304 if the client has this version; a stale answer has no ETag."""
     if not tag.stale:
         check_match(request.headers, str(tag.version))
         if not_modified(request.headers, str(tag.version)):
@@ -467,7 +476,7 @@ def _precondition(expected: int | None) -> Iterator[None]:
 
 
 def _caller(caller: Caller) -> StorageCaller:
-    """Who asks, as the storage knows it."""
+    """The caller in the form that the storage expects."""
     token = caller.token
     if token is not None:  # a shell that is not in UTF-8 makes halves of surrogate pairs
         token = token.encode(errors="backslashreplace").decode()

@@ -1,9 +1,8 @@
-"""Uploads that outlive their connection: one put, whose bytes may come over several requests.
+"""Resumable uploads: one put whose bytes may arrive in several requests.
 
-When a connection breaks, the put goes on waiting where it is, with all that it has spooled and
-hashed, and takes the rest from the next request that knows the upload's name. Nothing can be seen
-of a blob before its last byte came, and a put that is given up removes what it had, like any other
-whose source fails.
+When a connection breaks, the put keeps what it has spooled and hashed, and reads the rest from the
+next request with the same upload name. A blob is invisible until its last byte has arrived, and an
+abandoned put deletes its data, like any put whose source fails.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ from peerdisco_webui.http.wire import stream_body
 from peerdisco_webui.messages import UPLOAD_HEADER, BlobView
 
 KEPT_S = 180.0
-"""So long an upload waits for its client after a connection broke."""
+"""How long an upload waits for its client after its connection broke."""
 KEPT_MAX = 4
-"""So many wait at a time, the latest ones: each has a file and one of the places for uploads."""
+"""Maximum number of suspended uploads: each occupies a file and an upload slot."""
 STORED_MAX = 1000
-"""Of so many it is remembered what became of them, for clients that did not hear the answer."""
+"""How many results are kept for clients that did not receive the response."""
 
 _NAME = re.compile(r"[A-Za-z0-9_\-]{16,64}")
 
@@ -38,7 +37,7 @@ Put = Callable[[AsyncIterator[bytes]], Awaitable[BlobView]]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Turn:
-    """A request that brings bytes, and what it is answered."""
+    """A request that delivers bytes, and its response."""
 
     request: web.Request
     answer: asyncio.Future[BlobView]
@@ -50,7 +49,7 @@ class _Turn:
 
 @dataclass(slots=True, eq=False)
 class _Upload:
-    """A put under way: `size` of its `total` bytes were taken; without a turn it waits for one."""
+    """A running put: `size` of `total` bytes have arrived; without a turn it is suspended."""
 
     total: int
     size: int = 0
@@ -68,14 +67,14 @@ class Uploads:
         self._stored: OrderedDict[str, BlobView] = OrderedDict()
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
-        """The time in which there are uploads; what is under way at its end is given up."""
+        """Run uploads while the application serves; abandon unfinished ones at its end."""
         async with asyncio.TaskGroup() as self._group:
             yield
             for name in list(self._running):
                 self._give_up(name)
 
     async def begin(self, name: str, request: web.Request, put: Put) -> BlobView:
-        """Put the body of a request, and of those that go on with it; raises what `put` does."""
+        """Put the body of a request and of those that resume it; raises like `put`."""
         if _NAME.fullmatch(name) is None:
             raise BadRequest(f"invalid {UPLOAD_HEADER}: use 16-64 characters from A-Z a-z 0-9 _ -")
         if request.content_length is None:
@@ -88,7 +87,7 @@ class Uploads:
         return await self._follow(upload, request)
 
     def interrupt(self, name: str) -> int:
-        """How many bytes came; what is still on its way over an older connection is refused."""
+        """The number of bytes received; refuses more from the old connection."""
         if name in self._stored:
             return self._stored[name].size
         upload = self._find(name)
@@ -96,13 +95,13 @@ class Uploads:
             older = upload.turn.request
             if older.transport is not None:
                 older.transport.abort()
-                older.protocol.force_close()  # or the server would go on reading this body
-            older.content.set_exception(_superseded())  # or the put would go on waiting for it
+                older.protocol.force_close()  # or the server would keep reading this body
+            older.content.set_exception(_superseded())  # or the put would keep waiting for it
             self._suspend(name, upload, upload.turn, _superseded())
         return upload.size
 
     async def resume(self, name: str, offset: int, request: web.Request) -> BlobView:
-        """Go on with the bytes from an offset, which is what `interrupt` told."""
+        """Resume at an offset, which must be the size that `interrupt` returned."""
         if name in self._stored and offset == self._stored[name].size:
             return self._stored[name]
         upload = self._find(name)
@@ -126,8 +125,8 @@ class Uploads:
     async def _run(self, name: str, upload: _Upload, put: Put) -> None:
         """Put, and answer the request that is there at the end.
 
-        Nothing here may go on referring to a failure: it holds the file that was being written, and
-        a file that is open takes its space even when it was removed.
+        No reference to a failure may be kept: it holds the file that was being written, and an open
+        file occupies disk space even after it was removed.
         """
         try:
             async with aclosing(self._pieces(name, upload)) as pieces:
@@ -164,12 +163,12 @@ class Uploads:
                 async with aclosing(stream_body(turn.request)) as pieces:
                     async for piece in pieces:
                         if upload.turn is not turn:
-                            break  # the client was told of fewer bytes, and sends these again
+                            break  # the client was told a smaller size, and sends these again
                         upload.size += len(piece)
                         yield piece
                         if upload.size == upload.total:
                             return
-            except Exception as error:  # however it broke, another request may bring the rest
+            except Exception as error:  # after any failure, another request may deliver the rest
                 self._suspend(name, upload, turn, error)
             else:
                 self._suspend(
@@ -177,9 +176,9 @@ class Uploads:
                 )
 
     def _suspend(self, name: str, upload: _Upload, turn: _Turn, reason: Exception) -> None:
-        """Let an upload wait for its client, and give up the one that waits longest if need be."""
+        """Suspend an upload; if there are too many, abandon the oldest."""
         if upload.turn is not turn:
-            return  # it waits already, or has gone on
+            return  # already suspended or resumed
         turn.fail(reason)
         upload.turn = None
         upload.turned.clear()

@@ -1,7 +1,7 @@
 """The command `peerdisco`.
 
 `peerdisco` alone starts a node; everything else looks at a cluster through `peerdisco.client`.
-The commands stand in `start.py`; each is imported when it is used, so that `peerdisco version`
+The commands are listed in `start.py`; each is imported when it is used, so that `peerdisco version`
 costs next to nothing. Start reading there.
 """
 

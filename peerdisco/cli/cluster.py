@@ -1,7 +1,8 @@
-"""Commands about the cluster itself: status, nodes, token, version."""
+"""Commands about the cluster itself: status, token, version."""
 
 from __future__ import annotations
 
+import json
 from typing import TYPE_CHECKING
 
 import click
@@ -27,29 +28,6 @@ def status(cluster: Cluster, output: Output) -> None:
         lines.append(f"That node is not ready: {view.facts.reason}")
     lines += view.facts.notices
     output.value(view, "\n".join(lines))
-
-
-@click.command()
-@client_command
-def nodes(cluster: Cluster, output: Output) -> None:
-    """List the nodes of the cluster."""
-    from peerdisco_webui.present import size
-
-    members = cluster.members()
-    rows = [
-        (
-            member.name,
-            member.state.value,
-            f"{member.slots_busy}/{member.slots}",
-            size(member.free_bytes) + ("" if member.space == "ok" else f", {member.space}"),
-            member.address,
-            member.http,
-            member.id,
-        )
-        for member in members
-    ]
-    headers = ("Node", "State", "Slots busy", "Free", "Peers", "HTTP", "Id")
-    output.table(headers, rows, members)
 
 
 @click.group()
@@ -85,8 +63,14 @@ def join(cluster: Cluster, output: Output) -> None:
 @click.command()
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def version(as_json: bool) -> None:
-    """Print the version of this program."""
+    """Print the version of this program, and what its installation lacks."""
+    from peerdisco.native import missing
+
     if as_json:
-        click.echo(f'{{"version":"{peerdisco.__version__}"}}')
-    else:
-        click.echo(f"peerdisco {peerdisco.__version__}")
+        click.echo(json.dumps({"version": peerdisco.__version__, "native_missing": missing}))
+        return
+    click.echo(f"peerdisco {peerdisco.__version__}")
+    if missing:
+        click.echo(
+            f"The compiled module is missing, so jobs take more CPU time: {missing}", err=True
+        )

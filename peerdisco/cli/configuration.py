@@ -1,4 +1,4 @@
-"""Where the options that start a node get their values, and the command that shows them."""
+"""Where the options of a node get their values, and the command that shows them."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from peerdisco.host.configuration import PEER, SET, Entry, read_configuration
 
 ENTRIES = "peerdisco.configuration"
 ACTS = frozenset({"join", "join-file", "version", "help"})
-"""What is done once, and is no setting."""
+"""Options that are actions, not settings."""
 
 
 class Setting(msgspec.Struct, frozen=True):
-    """A value that holds, and why.
+    """An effective value and its origin.
 
     Attributes:
         name: Of the option, without dashes; `set.` and the name of a number.
@@ -37,7 +37,7 @@ class Setting(msgspec.Struct, frozen=True):
 
 
 class ConfiguredGroup(LazyGroup):
-    """A group whose options also stand in configuration files and in the environment."""
+    """A group whose options can also be set in configuration files and the environment."""
 
     def __init__(self, *args: Any, **settings: Any) -> None:
         super().__init__(*args, **settings)
@@ -45,7 +45,7 @@ class ConfiguredGroup(LazyGroup):
             option.envvar = f"PEERDISCO_{name.replace('-', '_').upper()}"
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Take from the files what no option and no variable gives."""
+        """Use the files for what neither an option nor a variable sets."""
         options = _options(self)
         try:
             entries = _entries(options)
@@ -70,7 +70,7 @@ class ConfiguredGroup(LazyGroup):
 def chosen_numbers(ctx: click.Context, given: tuple[str, ...]) -> tuple[str, ...]:
     """All of `--set`: those of the files first, so that later ones win.
 
-    Raises ConfigurationError for one of a file that is none, and names the file.
+    Raises ConfigurationError for an invalid one in a file, and names the file.
     """
     from peerdisco.process.settings import known_settings, parse_setting
 
@@ -143,7 +143,7 @@ def _numbers(node: click.Context, *, every: bool) -> Iterator[Setting]:
 
 
 def _entries(options: Mapping[str, click.Option]) -> Mapping[str, Entry]:
-    """What the files say; raises ConfigurationError for a name that nothing has."""
+    """The entries of the files; raises ConfigurationError for an unknown key."""
     entries = read_configuration()
     for name, entry in entries.items():
         if not name.startswith(f"{SET}.") and name not in (*options, PEER):

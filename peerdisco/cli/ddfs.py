@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from peerdisco.cli import transfer, upkeep
+from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command
 from peerdisco.cli.tagging import (
     entries,
@@ -32,12 +33,20 @@ if TYPE_CHECKING:
     from peerdisco_webui.upkeep_messages import CollectionView
 
 GC_POLL_S = 0.2
+VERDICTS = {
+    "keep": "kept",
+    "condemn": "moved to the trash",
+    "remove": "deleted",
+    "revive": "restored from the trash",
+    "forget": "deleted long ago",
+}
+"""What a garbage collection does with copies, in words."""
 
 JOBS_TAGS = ("disco:input:", "disco:inputs:", "disco:job:")
 """Each job keeps what it read and made under such tags."""
 
 
-@click.group()
+@click.group(cls=Group)
 def ddfs() -> None:
     """Store files in the cluster and read them back.
 
@@ -121,7 +130,7 @@ def get(tag: str, files: DDFS, output: Output) -> None:
 @click.option(
     "--delayed",
     is_flag=True,
-    help="Allow up to a second of delay to batch this with other changes.",
+    help="Ignored: changes are always batched.",
 )
 @version_option
 @tag_command
@@ -335,10 +344,13 @@ def attrs(tag: str, files: DDFS, output: Output) -> None:
 @click.argument("attribute")
 @tag_command
 def get_attribute(tag: str, attribute: str, files: DDFS, output: Output) -> None:
-    """Print an attribute of a tag. `ddfs:urls` prints its entries."""
+    """Print an attribute of a tag. `ddfs:urls` prints its entries.
+
+    `ddfs:read-token` and `ddfs:write-token` print its tokens; nothing if there is none.
+    """
     value = files.getattr(tag, attribute)
-    if isinstance(value, str):
-        output.value(value, value)
+    if value is None or isinstance(value, str):
+        output.value(value, value or "")
     else:
         print_urls(value, output)
 
@@ -390,7 +402,7 @@ def chtok(
         terminal = sys.stdin.isatty()
         new = click.prompt("New token", hide_input=True) if terminal else sys.stdin.readline()
         new = new.rstrip("\n")
-    # The read token goes first: behind a new write token our own would not do any more.
+    # The read token goes first: our own token no longer works once the write token has changed.
     chosen = [kind for kind, wanted in (("read", read), ("write", write)) if wanted]
     for kind in chosen or ["read", "write"]:
         if new is None:
@@ -446,17 +458,16 @@ for _command in (*transfer.COMMANDS, *upkeep.COMMANDS):
 def _print_collection(view: CollectionView, output: Output) -> None:
     from peerdisco_webui.present import size
 
-    lines = [f"generation {view.generation}: {view.phase}{', a dry run' * view.dry_run}"]
-    lines.append(f"{view.references} blobs referenced by {view.registers} tags and other registers")
-    words = {
-        "condemn": "moved to the trash",
-        "remove": "removed",
-        "revive": "restored from the trash",
-    }
+    lines = [
+        f"generation {view.generation}: {view.phase}{', a dry run' * view.dry_run}",
+        f"{view.references} blobs referenced by {view.registers} tags and other registers",
+    ]
     for tally in view.tallies:
-        word = words.get(tally.verdict, tally.verdict)
+        word = VERDICTS.get(tally.verdict, tally.verdict)
         lines.append(f"{word}: {tally.copies} copies, {size(tally.bytes)}")
-    lines += [f"{one.id}\t{size(one.bytes)}\t{one.verdict}: {one.reason}" for one in view.sample]
+    for one in view.sample:
+        word = VERDICTS.get(one.verdict, one.verdict)
+        lines.append(f"{one.id}\t{size(one.bytes)}\t{word}: {one.reason}")
     if view.held:
         lines.append("garbage collection is on hold")
     if view.failed:

@@ -1,4 +1,4 @@
-"""`peerdisco demo`: three nodes, one job, one of the nodes killed; told by `peerdisco.demo`."""
+"""`peerdisco demo`: one job on three nodes, one of which is killed; see `peerdisco.demo`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from pathlib import Path
 
 import click
 
-from peerdisco.cli.output import Output, ended_in_order, warnings_printed
+from peerdisco.cli.output import Output, warnings_printed
+from peerdisco.cli.signals import ended_in_order
 
 
 @click.command()

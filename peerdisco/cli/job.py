@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import sys
+from ast import literal_eval
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, warnings_printed
+from peerdisco.cli.stream import stream
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
 
 
-@click.group()
+@click.group(cls=Group)
 def job() -> None:
     """Submit, watch and stop jobs.
 
@@ -21,36 +25,83 @@ def job() -> None:
     """
 
 
+job.add_command(stream)
+
+
+def _function(_context: click.Context, _option: click.Parameter, text: str | None) -> Any:
+    from peerdisco.cli.program import load_function
+
+    return None if text is None else load_function(text)
+
+
 @job.command()
-@click.argument("program", metavar="FILE.py[:CLASS]")
+@click.argument("program", metavar="[PROGRAM]", default="-")
 @click.argument("inputs", nargs=-1, metavar="[INPUT]...")
 @click.option("-n", "--name", help="Prefix of the job's name.")
+@click.option("-m", "--map", metavar="MODULE:FUNCTION", callback=_function, help="Its map.")
+@click.option("-r", "--reduce", metavar="MODULE:FUNCTION", callback=_function, help="Its reduce.")
 @click.option("--partitions", type=click.IntRange(0), help="Number of reduce tasks.")
+@click.option("--save", type=bool, help="Keep the results under a tag.")
+@click.option("--profile", type=bool, help="Profile the functions, for `pstats`.")
+@click.option("-S", "scheduler", type=(str, str), multiple=True, hidden=True)  # as Disco's
+@click.option(
+    "-P",
+    "settings",
+    type=(str, str),
+    multiple=True,
+    metavar="NAME VALUE",
+    help="An argument of the job, as in `-P params VALUE`; repeatable.",
+)
+@click.option("--retries", type=int, help="Retries of a failed task.")
+@click.option("--timeout", type=float, help="Time limit of a task, in seconds.")
+@click.option("--memory", metavar="SIZE", help="Memory limit of a task, such as 2G.")
+@click.option(
+    "--max-failed-inputs", type=float, help="Tolerated share of failed inputs, such as 0.01."
+)
+@click.option("--max-cores", type=int, help="Maximum number of tasks at a time.")
+@click.option("--priority", type=int, help="Priority of the job; higher ones go first [0].")
 @click.option("--wait", is_flag=True, help="Show progress, and print the result URLs.")
 @client_command
 def submit(
     program: str,
     inputs: tuple[str, ...],
     name: str | None,
-    partitions: int | None,
+    settings: tuple[tuple[str, str], ...],
     wait: bool,
     cluster: Cluster,
     output: Output,
+    **options: Any,
 ) -> None:
-    """Run the Job class, or map and reduce, of a Python file.
+    """Run the job in a program.
 
-    INPUT is a file on this machine, a tag or a URL. Default: the `input` of the job.
+    PROGRAM is FILE.py, FILE.py:CLASS or MODULE.CLASS. In a file without a Job class, the job is
+    made of the functions map and reduce, or of the pipeline. A job pack of Disco's runs, too, also
+    from standard input.
+
+    INPUT is a file on this machine, a tag or a URL. Default: the `input` of the job, else what
+    standard input lists, one on each line, with URLs of replicas side by side; so does `-`.
     `peerdisco job results NAME --records` prints the results.
     """
-    from peerdisco.cli.program import load
+    from peerdisco.cli.program import load, load_pack
     from peerdisco.client.errors import BadInput
 
-    new = load(program, name, cluster)
-    if not inputs and not hasattr(new, "input"):
-        raise BadInput(f"no input: add files, tags or URLs after {program}")
-    arguments: dict[str, Any] = {"input": list(inputs)} if inputs else {}
-    if partitions is not None:
-        arguments["partitions"] = partitions
+    if (pack := load_pack(program)) is not None:
+        from peerdisco.disco.core import Disco
+
+        packed = Disco(cluster).submit(pack)
+        output.value({"name": packed}, packed)
+        return
+    new, arguments = load(program, name, cluster)
+    if limit := dict(options.pop("scheduler")).get("max_cores"):  # all that had an effect
+        arguments["max_cores"] = _value("max_cores", limit)
+    arguments |= {key: _value(key, text) for key, text in settings}
+    arguments |= {key: value for key, value in options.items() if value is not None}
+    if inputs == ("-",) or not (inputs or "input" in arguments or hasattr(new, "input")):
+        arguments["input"] = _listed_inputs()
+        if not arguments["input"]:
+            raise BadInput(f"no input: add files, tags or URLs after {program}")
+    elif inputs:
+        arguments["input"] = list(inputs)
     with warnings_printed():
         new.run(**arguments)
     if wait:
@@ -62,6 +113,7 @@ def submit(
 @job.command("list")
 @click.argument("prefix", default="")
 @click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True)
+@click.option("-S", is_flag=True, hidden=True, expose_value=False)  # Disco hid the state without it
 @client_command
 def list_jobs(prefix: str, limit: int, cluster: Cluster, output: Output) -> None:
     """List jobs, newest first."""
@@ -94,7 +146,7 @@ def show(name: str, cluster: Cluster, output: Output) -> None:
     from peerdisco.client.errors import JobError
     from peerdisco_webui.present import moment
 
-    view = cluster.job(_resolve(cluster, name))
+    view = cluster.job(resolve_job(cluster, name))
     if output.json:
         output.value(view)
         return
@@ -113,13 +165,74 @@ def show(name: str, cluster: Cluster, output: Output) -> None:
 
 @job.command()
 @click.argument("name")
+@click.argument("stage", required=False)
+@click.option(
+    "--only",
+    type=click.Choice(["all", "running", "failed", "slowest"]),
+    default="all",
+    help="Only running tasks, tasks with failed attempts, or the slowest first.",
+)
+@click.option("--first", type=click.IntRange(0), default=0, help="Number of tasks to skip.")
+@click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True)
 @client_command
-def events(name: str, cluster: Cluster, output: Output) -> None:
+def tasks(
+    name: str,
+    stage: str | None,
+    only: str,
+    first: int,
+    limit: int,
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Show the tasks of a STAGE of a job; default: its first."""
+    from peerdisco_webui.present import many, size, span
+
+    view = cluster.job(resolve_job(cluster, name))
+    names = [one.name for one in view.stages]
+    if stage is not None and stage not in names:
+        raise click.UsageError(f"job {view.name} has no stage {stage!r}: use {', '.join(names)}")
+    number = names.index(stage) if stage is not None else 0
+    page = cluster.tasks(view.name, number, only=only, first=first, limit=limit)
+    rows = [
+        (
+            task.task,
+            task.state.value,
+            task.input,
+            size(task.bytes_in or -1),
+            task.node,
+            span(task.finished_at - task.started_at) if task.finished_at else "",
+            task.attempts,
+            many(task.records_in),
+            many(task.records_out),
+            size(task.bytes_out),
+        )
+        for task in page.tasks
+    ]
+    headers = ("Task", "State", "Input", "Size", "Node", "Duration", "Attempts", "Records in")
+    output.table((*headers, "Records out", "Output"), rows, page)
+    if page.next >= 0:
+        click.echo(f"{many(page.total)} tasks in all; go on with --first {page.next}", err=True)
+
+
+@job.command()
+@click.argument("name")
+@client_command
+def rerun(name: str, cluster: Cluster, output: Output) -> None:
+    """Run a job again, as a new one with the same inputs."""
+    new = cluster.rerun(resolve_job(cluster, name))
+    output.value({"name": new}, new)
+
+
+@job.command()
+@click.argument("name")
+@click.option("-o", "--offset", type=click.IntRange(0), default=0, help="Number of events to skip.")
+@client_command
+def events(name: str, offset: int, cluster: Cluster, output: Output) -> None:
     """Show the events of a job and what its functions printed."""
     from peerdisco.terminal import tame
     from peerdisco_webui.present import moment
 
-    history = cluster.events(_resolve(cluster, name))
+    history = cluster.events(resolve_job(cluster, name), after=offset)
     lines = (f"{moment(event.at)}\t{event.node}\t{tame(event.text)}" for event in history)
     output.value(history, "\n".join(lines))
 
@@ -132,7 +245,7 @@ def wait(name: str, timeout: float | None, cluster: Cluster, output: Output) -> 
     """Wait until a job ends, then print the URLs of its results."""
     from peerdisco.client.job import Job
 
-    waiting = Job(_resolve(cluster, name), cluster)
+    waiting = Job(resolve_job(cluster, name), cluster)
     _print_urls(waiting.wait(show=not output.json, timeout=timeout), output)
 
 
@@ -141,7 +254,7 @@ def wait(name: str, timeout: float | None, cluster: Cluster, output: Output) -> 
 @click.option("--records", is_flag=True, help="Print the records, one key and value per line.")
 @client_command
 def results(name: str, records: bool, cluster: Cluster, output: Output) -> None:
-    """Print the result URLs of a finished job, or the records in them.
+    """Print the result URLs of a finished job, or the records.
 
     With --records and --json, each line is a record as a JSON array. Bytes become base64, and other
     types that JSON lacks become text.
@@ -149,7 +262,7 @@ def results(name: str, records: bool, cluster: Cluster, output: Output) -> None:
     from peerdisco.client.job import Job
     from peerdisco.client.results import records_or_lines, result_iterator
 
-    urls = Job(_resolve(cluster, name), cluster).wait(show=False, timeout=0)
+    urls = Job(resolve_job(cluster, name), cluster).wait(show=False, timeout=0)
     if not records:
         _print_urls(urls, output)
         return
@@ -158,12 +271,93 @@ def results(name: str, records: bool, cluster: Cluster, output: Output) -> None:
 
 
 @job.command()
+@click.argument("name")
+@click.option("-S", "--stage", default="map", show_default=True, help="Name of the stage.")
+@client_command
+def stageresults(name: str, stage: str, cluster: Cluster, output: Output) -> None:
+    """Print the URLs of what a finished stage keeps.
+
+    Another job can read them, also when this one has failed.
+    """
+    from peerdisco.client.job import Job
+
+    _print_urls(Job(resolve_job(cluster, name), cluster).stageresults(stage), output)
+
+
+@job.command()
+@click.argument("name")
+@click.argument("key", required=False)
+@click.argument("job_last", required=False, metavar="")
+@client_command
+def oob(name: str, key: str | None, job_last: str | None, cluster: Cluster, output: Output) -> None:
+    """List the side results of a job, or print that under KEY."""
+    from peerdisco.client.job import Job
+
+    if job_last is not None:
+        if name != "get":  # Disco's `oob get KEY JOB`
+            raise click.UsageError(f"got an unexpected argument: {job_last}")
+        name = job_last
+    found = Job(resolve_job(cluster, name), cluster)
+    if key is not None:
+        click.echo(found.oob_get(key), nl=False)
+        return
+    keys = found.oob_list()
+    output.table(("Key",), [(each,) for each in keys], keys)
+
+
+@job.command()
+@click.argument("name")
+@click.option("-k", "--key", "keys", multiple=True, help="Sort by this column [cumulative].")
+@click.option("-S", "--stage", default="", help="Only the tasks of this stage.")
+@client_command
+def pstats(name: str, keys: tuple[str, ...], stage: str, cluster: Cluster, output: Output) -> None:
+    """Show what a job spent its time on.
+
+    It must have run with `profile=True`.
+    """
+    from peerdisco.client.job import Job
+
+    del output
+    stats = Job(resolve_job(cluster, name), cluster).profile_stats(stage)
+    stats.sort_stats(*(keys or ("cumulative",))).print_stats()
+
+
+@job.command()
+@click.argument("inputs", nargs=-1, metavar="[INPUT]...")
+@client_command
+def deref(inputs: tuple[str, ...], cluster: Cluster, output: Output) -> None:
+    """Print the URLs that inputs stand for.
+
+    Those in tags, and others as they are. Without INPUT, standard input lists them.
+    """
+    from peerdisco.client.tagging.tagnames import default_token
+    from peerdisco.client.tagging.walking import expand
+
+    given = [[url if "://" in url else f"tag://{url}"] for url in inputs] or _listed_inputs()
+    _print_urls(list(expand(cluster, given, token=default_token(write=False))), output)
+
+
+@job.command(hidden=True)  # as Disco's; `show` tells more
+@click.argument("name")
+@client_command
+def jobdict(name: str, cluster: Cluster, output: Output) -> None:
+    """Print what a job was submitted with: its pipeline, inputs and settings."""
+    from peerdisco.disco.core import Disco
+    from peerdisco.terminal import tame_line
+
+    name = resolve_job(cluster, name)
+    described = Disco(cluster).jobpack(name).jobdict
+    lines = (f"\t{key}\t{tame_line(str(value))}" for key, value in described.items())
+    output.value(described, "\n".join([name, *lines]))
+
+
+@job.command()
 @click.argument("names", nargs=-1, required=True)
 @client_command
 def kill(names: tuple[str, ...], cluster: Cluster, output: Output) -> None:
     """Stop jobs."""
     for name in names:
-        found = _resolve(cluster, name)
+        found = resolve_job(cluster, name)
         cluster.kill(found)
         output.value({"killed": found}, f"killed {found}")
 
@@ -174,7 +368,7 @@ def kill(names: tuple[str, ...], cluster: Cluster, output: Output) -> None:
 def purge(names: tuple[str, ...], cluster: Cluster, output: Output) -> None:
     """Stop and delete jobs with their uploaded inputs and results. Saved tags are kept."""
     for name in names:
-        found = cluster.job(_resolve(cluster, name)).name  # a mistyped name shall not look purged
+        found = cluster.job(resolve_job(cluster, name)).name  # a mistyped name must not look purged
         cluster.purge(found)
         output.value({"purged": found}, f"purged {found}")
 
@@ -187,7 +381,8 @@ def _print_urls(urls: list[list[str]], output: Output) -> None:
             click.echo("\t".join(replicas))
 
 
-def _resolve(cluster: Cluster, name: str) -> str:
+def resolve_job(cluster: Cluster, name: str) -> str:
+    """The full name of a job, where `@` is the newest, and `@?TEXT` the newest with that text."""
     if not name.startswith("@"):
         return name
     if name == "@?":  # what `job purge "@?$UNSET"` becomes: it would end whatever is newest
@@ -207,3 +402,22 @@ def _resolve(cluster: Cluster, name: str) -> str:
             if wanted in found.name:
                 return found.name
     raise NotFound(404, f"no job name contains {wanted!r}" if wanted else "no jobs")
+
+
+def _listed_inputs() -> list[Any]:
+    """The inputs that standard input lists, if it is no terminal."""
+    lines = [] if sys.stdin.isatty() else [line.split() for line in sys.stdin]
+    return [urls[0] if len(urls) == 1 else urls for urls in lines if urls]
+
+
+def _value(name: str, text: str) -> Any:
+    """An argument of a job: a Python literal, a function or text; `params` is always text."""
+    if name == "params":
+        return text
+    try:
+        return literal_eval(text)
+    except (SyntaxError, ValueError):
+        from peerdisco.cli.program import load_function
+        from peerdisco.client.submitting.packing import FUNCTIONS_OF_STAGES
+
+        return load_function(text) if name in FUNCTIONS_OF_STAGES else text

@@ -1,15 +1,15 @@
 """A click group whose commands are imported when they are used.
 
 Commands of other packages are found by their entry points (group `peerdisco.commands`), so that
-the simulator can add one without being known here. A PeerdiscoError of any command ends with its
-message on standard error and its exit code, and what the system refuses (a file that is not there)
-with the system's words and 1.
+the simulator can add one without being known here. A PeerdiscoError ends the command with its
+message on standard error and its exit code; an OSError, with the system's message and exit code 1.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from importlib import import_module
+from types import MappingProxyType
 from typing import Any
 
 import click
@@ -17,6 +17,7 @@ import click
 from peerdisco.errors import PeerdiscoError
 
 ENTRY_POINTS = "peerdisco.commands"
+LEADING = ("-M", "--master", "-t", "--token", "--peer")
 
 
 class Failure(click.ClickException):
@@ -28,7 +29,7 @@ class Failure(click.ClickException):
 
     @classmethod
     def of(cls, error: PeerdiscoError | OSError) -> Failure:
-        """What the system refuses is told in its own words."""
+        """The message of an OSError is that of the system."""
         return cls(error if isinstance(error, PeerdiscoError) else PeerdiscoError(_words(error)))
 
     def show(self, file: Any = None) -> None:
@@ -36,11 +37,24 @@ class Failure(click.ClickException):
         click.echo(f"peerdisco: {self.format_message()}", file=file, err=file is None)
 
 
-class LazyGroup(click.Group):
+class Group(click.Group):
+    """A group of commands, whose LEADING options may stand before the command, as in Disco."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Put such options behind the command and its arguments."""
+        rest = args
+        while len(rest) > 2 and rest[0] in LEADING:
+            rest = rest[2:]
+        return super().parse_args(ctx, [*rest, *args[: len(args) - len(rest)]])
+
+
+class LazyGroup(Group):
     """A group of commands given as `module:attribute` and a line of help.
 
     Args:
         lazy: By name, where the command is and what it does.
+        aliases: By other names, which help does not list, a group and the command in it.
+        replaced: By names that are no commands, what to use instead.
         open_to_others: Whether entry points may add commands.
     """
 
@@ -48,13 +62,17 @@ class LazyGroup(click.Group):
         self,
         *args: Any,
         lazy: Mapping[str, tuple[str, str]],
+        aliases: Mapping[str, str] = MappingProxyType({}),
+        replaced: Mapping[str, str] = MappingProxyType({}),
         open_to_others: bool = False,
         **settings: Any,
     ) -> None:
         super().__init__(*args, **settings)
         # click proposes one of these names for a mistyped one; none of these commands is ever run.
-        self.commands = dict.fromkeys(lazy, click.Command(None))
+        self.commands = dict.fromkeys([*lazy, *aliases], click.Command(None))
         self._lazy = lazy
+        self._aliases = aliases
+        self._replaced = replaced
         self._open_to_others = open_to_others
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -64,13 +82,36 @@ class LazyGroup(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import a command."""
-        del ctx
+        if cmd_name in self._aliases:
+            group, name = self._aliases[cmd_name].split()
+            return self._group(ctx, group).get(name)
         if cmd_name in self._lazy:
             module, _, attribute = self._lazy[cmd_name][0].partition(":")
             command: click.Command = getattr(import_module(module), attribute)
             return command
         other = self._others().get(cmd_name)
         return other.load() if other is not None else None
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """The command that is asked for; one that is elsewhere is named."""
+        try:
+            return super().resolve_command(ctx, args)
+        except click.UsageError:
+            name = args[0]
+            found = [
+                f"{ctx.command_path} {group} {name}"
+                for group in self._lazy
+                if name in self._group(ctx, group)
+            ]
+            if instead := self._replaced.get(name) or "` or `".join(found):
+                ctx.fail(f"No such command {name!r}; use `{instead}`.")
+            raise
+
+    def _group(self, ctx: click.Context, name: str) -> Mapping[str, click.Command]:
+        """The commands in one of this group's groups; none of any other command."""
+        return getattr(self.get_command(ctx, name), "commands", {})
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """The list in `--help`, without importing any command: others say it in their package."""
@@ -84,7 +125,7 @@ class LazyGroup(click.Group):
             formatter.write_dl(rows)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command; what a person should know becomes a message and an exit code."""
+        """Run the command; convert errors into messages and exit codes."""
         try:
             return super().invoke(ctx)
         except PeerdiscoError as error:

@@ -1,4 +1,4 @@
-"""How commands speak: a table on a terminal, plain lines in a pipe, JSON when asked.
+"""The output of commands: a table on a terminal, plain lines in a pipe, JSON when asked.
 
 No colour and no drawing characters unless standard output is a terminal and NO_COLOR is not set.
 """
@@ -6,22 +6,23 @@ No colour and no drawing characters unless standard output is a terminal and NO_
 from __future__ import annotations
 
 import os
-import signal
 import sys
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import wraps
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
 
+from peerdisco.cli.signals import ended_in_order
 from peerdisco.terminal import tame_line
 
+if TYPE_CHECKING:
+    from peerdisco.client.job import Job
+
 ID_CELLS_MIN = 8
-ENDS = ("SIGTERM", "SIGHUP")
-"""Signals that end a command from outside; not every system has the second."""
 
 
 class Output:
@@ -52,6 +53,16 @@ class Output:
             seen = line.encode(errors="backslashreplace").decode()
             click.echo(seen if sys.stdout.isatty() else _bytes(line))
 
+    def results(self, job: Job, *, detach: bool) -> None:
+        """The records or lines of a job's results when it is ready; or only its name."""
+        from peerdisco.client.results import records_or_lines, result_iterator
+
+        if detach:
+            self.value({"name": job.name}, job.name)
+            return
+        for record in result_iterator(job.wait(show=not self.json), reader=records_or_lines):
+            self.record(record)
+
     def table(
         self, headers: Sequence[str], rows: Iterable[Sequence[object]], value: object
     ) -> None:
@@ -66,23 +77,8 @@ class Output:
 
 
 @contextmanager
-def ended_in_order() -> Iterator[None]:
-    """Let signals end the block as errors do, so that its temporary files and processes go."""
-    ends = [getattr(signal, name) for name in ENDS if hasattr(signal, name)]
-    # Who was told to ignore one, as by `nohup`, goes on doing so.
-    taken = [number for number in ends if signal.getsignal(number) is signal.SIG_DFL]
-    for number in taken:
-        signal.signal(number, lambda number, _: sys.exit(128 + number))
-    try:
-        yield
-    finally:
-        for number in taken:
-            signal.signal(number, signal.SIG_DFL)
-
-
-@contextmanager
 def warnings_printed() -> Iterator[None]:
-    """Warnings from the block as sentences for a person, without places in the code."""
+    """Print warnings from the block as plain sentences, without code locations."""
     with warnings.catch_warnings():
         warnings.simplefilter("always", UserWarning)
         warnings.showwarning = lambda message, *_, **__: click.echo(f"warning: {message}", err=True)
@@ -118,7 +114,7 @@ def _draw(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     console.print(table)
 
 
-def _widths(lines: Sequence[Sequence[str]], room: int) -> list[int]:
+def _widths(lines: Sequence[Sequence[str]], width: int) -> list[int]:
     """How wide each column is: as its text, or where that is too much, as its longest word.
 
     Only ids may be cut: commands take the names of nodes too, and pipes get whole ids.
@@ -132,7 +128,7 @@ def _widths(lines: Sequence[Sequence[str]], room: int) -> list[int]:
         width - (ID_CELLS_MIN if header == "Id" else word)
         for header, width, word in zip(lines[0], widths, words, strict=True)
     ]
-    excess = sum(widths) - room
+    excess = sum(widths) - width
     for index in sorted(range(len(widths)), key=lambda index: -spare[index]):
         given = max(0, min(excess, spare[index]))
         widths[index] -= given
@@ -148,12 +144,15 @@ def client_command(function: Callable[..., None]) -> Callable[..., None]:
         metavar="PEER",
         help="A node as HOST:PORT, or a client string [$PEERDISCO, else this machine's node].",
     )
+    @click.option("-M", "--master", hidden=True)  # as in Disco
     @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
     @wraps(function)
-    def command(peer: str | None, as_json: bool, *args: Any, **options: Any) -> None:
+    def command(
+        peer: str | None, master: str | None, as_json: bool, *args: Any, **options: Any
+    ) -> None:
         from peerdisco.client.resolve import find
 
-        options.update(cluster=find(peer), output=Output(json=as_json))
+        options.update(cluster=find(peer or master), output=Output(json=as_json))
         with ended_in_order():
             function(*args, **options)
 

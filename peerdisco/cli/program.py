@@ -1,33 +1,62 @@
-"""Finds the job in a Python file: a Job class, or the functions `map` and `reduce`."""
+"""Finds the job in a Python file or module: a Job class, or functions and a pipeline.
+
+Programs that were written for Disco run, too: their imports of `disco` find `peerdisco.disco`.
+"""
 
 from __future__ import annotations
 
 import importlib.util
+import os
 import sys
 import traceback
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
-from peerdisco.client.errors import BadJob
-from peerdisco.client.job import FUNCTIONS, Job
+from peerdisco.client.errors import BadInput, BadJob
+from peerdisco.client.job import Job
+from peerdisco.client.submitting.packing import CLASSIC
+from peerdisco.client.submitting.settings import STREAMS
+from peerdisco.disco.imports import install
+from peerdisco.foreign.packs import is_disco_pack
 from peerdisco.terminal import own_terminal
 
 if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
 
-_SETTINGS = (*FUNCTIONS, "partitions", "input", "save_results")
+_SETTINGS = (
+    *CLASSIC,
+    *STREAMS,
+    "input",
+    "partitions",
+    "params",
+    "save_results",
+    "encoding",
+    "isolated",
+    "pipeline",
+    "required_files",
+    "required_modules",
+)
+"""Arguments of `run` that are looked for in a module without a Job class."""
 
 
-def load(program: str, name: str | None, cluster: Cluster) -> Job:
-    """The job of `FILE.py` or `FILE.py:CLASS`, not yet run. Raises BadJob."""
+def load(program: str, name: str | None, cluster: Cluster) -> tuple[Job, dict[str, Any]]:
+    """The job of a program, not yet run, and what the program says that `run` shall get.
+
+    A program is `FILE.py`, `FILE.py:CLASS` or `MODULE.CLASS`. Raises BadJob.
+    """
+    install()
     path, _, class_name = program.partition(":")
-    module = _import(Path(path))
+    if path.endswith(".py"):
+        module = _import(Path(path))
+    else:
+        path, _, class_name = program.rpartition(".")
+        module = _import_by_name(path, program)
     if class_name:
         found: Any = getattr(module, class_name, None)
         if not (isinstance(found, type) and issubclass(found, Job)):
             raise BadJob(f"{path} has no Job class named {class_name}")
-        return found(name, cluster)
+        return found(name, cluster), {}
     classes = [
         value
         for value in vars(module).values()
@@ -36,7 +65,7 @@ def load(program: str, name: str | None, cluster: Cluster) -> Job:
         and value.__module__ == module.__name__
     ]
     if len(classes) == 1:
-        return classes[0](name, cluster)
+        return classes[0](name, cluster), {}
     if classes:
         names = ", ".join(kind.__name__ for kind in classes)
         raise BadJob(
@@ -44,6 +73,34 @@ def load(program: str, name: str | None, cluster: Cluster) -> Job:
             f"{path}:{classes[0].__name__}"
         )
     return _from_functions(module, name, cluster)
+
+
+def load_pack(program: str) -> bytes | None:
+    """The content of a job pack of Disco's, `-` for standard input; None for any other file."""
+    if program == "-":
+        data = b"" if sys.stdin.isatty() else sys.stdin.buffer.read()
+        if not is_disco_pack(data):
+            raise BadJob("standard input has no job pack: name a PROGRAM, or pass a pack of Disco")
+        return data
+    path = Path(program)
+    if path.suffix == ".py" or not path.is_file():
+        return None
+    data = path.read_bytes()
+    return data if is_disco_pack(data) else None
+
+
+def load_function(text: str) -> Any:
+    """What `module:function` or `module.function` names, importable as from a script here."""
+    install()
+    module, colon, name = text.partition(":")
+    if not colon:
+        module, _, name = text.rpartition(".")
+    if os.getcwd() not in sys.path:
+        sys.path.insert(0, os.getcwd())
+    try:
+        return getattr(importlib.import_module(module), name)
+    except (ImportError, AttributeError, ValueError) as error:
+        raise BadInput(f"cannot load function {text}: {error}; use MODULE:FUNCTION") from error
 
 
 def _import(path: Path) -> ModuleType:
@@ -63,6 +120,24 @@ def _import(path: Path) -> ModuleType:
     return module
 
 
+def _import_by_name(name: str, program: str) -> ModuleType:
+    """Import a module from the working directory, or from where Python finds it."""
+    sys.path.insert(0, os.getcwd())
+    try:
+        if name and importlib.util.find_spec(name) is not None:
+            with own_terminal():
+                return importlib.import_module(name)
+    except ModuleNotFoundError as error:
+        if not name.startswith(error.name or "?"):
+            raise BadJob(f"cannot import {name}: {error}") from error
+    except Exception as error:
+        raise BadJob(f"cannot import {name}:\n{traceback.format_exc().rstrip()}") from error
+    raise BadJob(
+        f"{program} is neither a Python file on this machine nor a class in a module: use "
+        "FILE.py, FILE.py:CLASS or MODULE.CLASS"
+    )
+
+
 def _told(error: Exception, module: ModuleType) -> str:
     """The traceback from the file on: how the file was found is of no interest."""
     trace = error.__traceback__
@@ -71,11 +146,12 @@ def _told(error: Exception, module: ModuleType) -> str:
     return "".join(traceback.format_exception(type(error), error, trace)).rstrip()
 
 
-def _from_functions(module: ModuleType, name: str | None, cluster: Cluster) -> Job:
+def _from_functions(
+    module: ModuleType, name: str | None, cluster: Cluster
+) -> tuple[Job, dict[str, Any]]:
     found = {key: getattr(module, key) for key in _SETTINGS if hasattr(module, key)}
-    if not {"map", "reduce"} & found.keys():
+    if not {"map", "reduce", "pipeline"} & found.keys():
         raise BadJob(f"{module.__file__} has neither a Job class nor functions map and reduce")
-    job = Job(name or module.__name__.replace(".", "_"), cluster)
-    for key, value in found.items():
-        setattr(job, key, value)
-    return job
+    if "pipeline" in found:  # map and reduce may be functions of its stages
+        found = {key: one for key, one in found.items() if key not in (*CLASSIC, *STREAMS)}
+    return Job(name or module.__name__.replace(".", "_"), cluster), found

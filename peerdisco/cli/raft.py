@@ -11,9 +11,7 @@ from peerdisco.cli.output import client_command
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
-    from peerdisco_webui.raft_messages import (
-        GroupDetail,
-    )
+    from peerdisco_webui.raft_messages import GroupDetail
 
 
 @click.group()
@@ -50,14 +48,7 @@ def show(group: str, cluster: Cluster, output: Output) -> None:
             one.role,
             *(
                 "?" if number < 0 else number
-                for number in (
-                    one.term,
-                    one.last,
-                    one.match,
-                    one.commit,
-                    one.applied,
-                    one.snapshot,
-                )
+                for number in (one.term, one.last, one.match, one.commit, one.applied, one.snapshot)
             ),
             one.id,
         )

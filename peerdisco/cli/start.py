@@ -1,4 +1,4 @@
-"""`peerdisco` alone: start a node, or bring it back to its cluster. And the list of commands."""
+"""The command `peerdisco`, which starts or restarts a node, and the list of subcommands."""
 
 from __future__ import annotations
 
@@ -15,8 +15,9 @@ COMMANDS = {
         "peerdisco.cli.cluster:status",
         "Show the cluster's health and which failures it can survive.",
     ),
-    "nodes": ("peerdisco.cli.cluster:nodes", "List the nodes of the cluster."),
+    "nodes": ("peerdisco.cli.nodes:nodes", "List the nodes of the cluster, pause and resume them."),
     "job": ("peerdisco.cli.job:job", "Submit, watch and stop jobs."),
+    "worker": ("peerdisco.cli.worker:worker", "Run and test workers in other languages."),
     "ddfs": ("peerdisco.cli.ddfs:ddfs", "Store files in the cluster and read them back."),
     "layout": ("peerdisco.cli.layout:layout", "Show and change which nodes store data."),
     "dht": ("peerdisco.cli.layout:dht", "Look up keys in the distributed hash table."),
@@ -29,11 +30,49 @@ COMMANDS = {
     ),
     "version": ("peerdisco.cli.cluster:version", "Print the version of this program."),
 }
+DISCO = {
+    "jobs": "job list",
+    "run": "job submit",
+    "submit": "job submit",
+    **{
+        name: f"job {name}"
+        for name in (
+            "wait",
+            "results",
+            "events",
+            "kill",
+            "purge",
+            "stageresults",
+            "oob",
+            "pstats",
+            "deref",
+            "jobdict",
+        )
+    },
+}
+"""Commands that users of Disco know, which work here, too."""
+REPLACED = {
+    "start": "peerdisco",
+    "nodaemon": "peerdisco",
+    "restart": "peerdisco",
+    "stop": "systemctl stop peerdisco` or `kill PID",
+    "test": "python -m peerdisco.disco -m unittest",
+    "debug": "peerdisco raft",
+    "nodeinfo": "peerdisco nodes",
+    "blacklist": "peerdisco nodes pause",
+    "whitelist": "peerdisco nodes resume",
+    "mapresults": "peerdisco stageresults",
+    "client_version": "peerdisco version",
+    "master_version": "peerdisco status",
+}
+"""Other commands of Disco, and what to use instead."""
 
 
 @click.group(
     cls=ConfiguredGroup,
     lazy=COMMANDS,
+    aliases=DISCO,
+    replaced=REPLACED,
     open_to_others=True,
     invoke_without_command=True,
     context_settings={"help_option_names": ["-h", "--help"]},
@@ -62,6 +101,13 @@ COMMANDS = {
     type=click.IntRange(1, 1024),
     help="Number of tasks that run at once [by cores and memory].",
 )
+@click.option(
+    "--policy",
+    type=click.Choice(["priority", "fair", "first-come"]),
+    default="priority",
+    show_default=True,
+    help="Which job gets free slots; the same on all nodes.",
+)
 @click.option("--no-storage", is_flag=True, help="Run tasks, but store no data for the cluster.")
 @click.option(
     "--zone", default="", help="Failure domain of this node, such as its rack [as before]."
@@ -88,6 +134,21 @@ COMMANDS = {
     "node's own user [no; with data that 0.1.0 made, yes].",
 )
 @click.option(
+    "--disco-clients",
+    type=click.Choice(["local", "trusted-network"]),
+    default="local",
+    show_default=True,
+    help="Which programs written for Disco are answered: those of this machine, or all on the "
+    "network, which can then run code on the nodes without a token.",
+)
+@click.option(
+    "--worker-user",
+    default="",
+    metavar="USER",
+    help="Run workers in other languages as this user, who cannot read the node's data; for nodes "
+    "that run as root.",
+)
+@click.option(
     "--log-level",
     type=click.Choice(["debug", "info", "warning", "error"]),
     default="info",
@@ -98,7 +159,7 @@ COMMANDS = {
 def peerdisco(ctx: click.Context, /, **options: Any) -> None:
     """MapReduce and a replicated file system on a cluster of equal peers.
 
-    Without a command: start a node, or bring it back to its cluster.
+    Without a command: start a node, or restart it in its cluster.
     """
     if ctx.invoked_subcommand is not None:
         _refuse_node_options(ctx)

@@ -83,7 +83,7 @@ version_option = click.option(
 
 
 def expanded(files: DDFS, tags: Iterable[str], *, prefix: bool) -> list[str]:
-    """The tags that arguments stand for."""
+    """The tags that the arguments select."""
     if not prefix:
         return list(tags)
     return [name for tag in tags for name in files.list(tag)]

@@ -169,12 +169,14 @@ def chunk(
     Compressed inputs are decompressed, and text is converted to UTF-8. A job reads all lines of all
     files, headers included; with `map_reader=csv_reader` it gets table rows by column name.
     """
+    from peerdisco.cli.program import load_function
+
     with warnings_printed():
         stored = files.chunk(
             tag,
             list(_paths(names, recursive=False)),
             replicas=replicas,
-            reader=_function(reader) if reader and ":" in reader else reader,
+            reader=load_function(reader) if reader and {":", "."} & set(reader) else reader,
             chunk_size=size,
             max_record_size=max_record,
             format=form,
@@ -264,10 +266,11 @@ def xcat(
     output: Output,
 ) -> None:
     """Print the records in tags or URLs, one per line. Tabs separate key and value."""
+    from peerdisco.cli.program import load_function
     from peerdisco.client.results import records_or_lines, result_iterator
 
     urls = _entries(files, names, jobs, ignore_missing, prefix)
-    function = _function(reader) if reader else records_or_lines
+    function = load_function(reader) if reader else records_or_lines
     for record in result_iterator(urls, reader=function, peer=files.cluster):
         output.record(record)
 
@@ -276,6 +279,7 @@ def _entries(
     files: DDFS, names: Iterable[str], jobs: bool, ignore_missing: bool, prefix: bool
 ) -> Iterator[list[str]]:
     """Replica lists of everything that the arguments mean."""
+    from peerdisco.cli.job import resolve_job
     from peerdisco.client.job import Job
     from peerdisco.client.names import TAG_SCHEME, has_scheme
     from peerdisco_webui.disco_urls import blob_of
@@ -284,7 +288,8 @@ def _entries(
     for name in expanded(files, names, prefix=prefix):
         before, last = name, before
         if jobs:
-            yield from Job(name, files.cluster).wait(show=False, timeout=0)
+            job = resolve_job(files.cluster, name)
+            yield from Job(job, files.cluster).wait(show=False, timeout=0)
         elif last and blob_of(name) == last:
             continue  # `ddfs urls` names a blob by both: a shell hands them over one by one
         elif has_scheme(name) and not name.startswith(TAG_SCHEME):
@@ -319,22 +324,6 @@ def _paths(names: Iterable[str], *, recursive: bool) -> Iterator[Any]:
             raise IsADirectoryError(errno.EISDIR, hint, name)
         else:
             yield name
-
-
-def _function(text: str) -> Any:
-    """The function that `module:function` names, importable as from a script here."""
-    from importlib import import_module
-
-    from peerdisco.client.errors import BadInput
-
-    module, _, name = text.partition(":")
-    if str(Path.cwd()) not in sys.path:
-        sys.path.insert(0, str(Path.cwd()))
-    try:
-        found = getattr(import_module(module), name)
-    except (ImportError, AttributeError, ValueError) as error:
-        raise BadInput(f"cannot load reader {text}: {error}; use MODULE:FUNCTION") from error
-    return found
 
 
 COMMANDS = (push, chunk, cat, xcat)

@@ -22,12 +22,16 @@ from peerdisco.client.errors import (
     Unavailable,
 )
 from peerdisco.client.job import Job
+from peerdisco.client.jobs.future import as_completed
 from peerdisco.client.resolve import connect
 from peerdisco.client.results import result_iterator
+from peerdisco.client.submitting.stages import Stage
 from peerdisco.client.tagging.tagnames import InvalidTag
 
 __all__ = [
     "Job",
+    "Stage",
+    "as_completed",
     "result_iterator",
     "DDFS",
     "AsyncDDFS",

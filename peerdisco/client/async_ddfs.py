@@ -1,8 +1,7 @@
 """`AsyncDDFS`: the methods of `DDFS` for programs on asyncio.
 
-There is one implementation, the threaded one. Each method here runs its namesake in a worker thread
-of asyncio's, and what yields there is an asynchronous iterator here, one step ahead of nobody: the
-next item is fetched when it is asked for.
+The threaded implementation is the only one: each method here runs its namesake in one of asyncio's
+worker threads. Generators become asynchronous iterators, which fetch each item on demand.
 """
 
 from __future__ import annotations
@@ -23,14 +22,14 @@ T = TypeVar("T")
 
 
 class _End:
-    """What comes behind the last item."""
+    """Follows the last item."""
 
 
 _END = _End()
 
 
 async def _in_thread(function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
-    import asyncio  # whoever calls this has it already; who only imports it needs none
+    import asyncio  # slow to import, and already loaded where this is called
 
     return await asyncio.to_thread(function, *args, **kwargs)
 
@@ -74,13 +73,13 @@ def _fetched(function: Callable[P, Iterator[T]]) -> Callable[P, AsyncIterator[T]
         while True:
             fetching = loop.run_in_executor(None, copy_context().run, fetch)
             try:
-                await asyncio.wait([fetching])  # who is cancelled here does not cancel the future
+                await asyncio.wait([fetching])  # a cancellation here does not cancel the future
                 item = fetching.result()
                 if isinstance(item, _End):
                     return
                 yield item
             except BaseException:
-                # Who is cancelled does not wait, but the thread is still inside of the generator.
+                # A cancelled caller does not wait, but the thread is still running the generator.
                 fetching.add_done_callback(partial(_abandon, items))
                 raise
 
@@ -92,7 +91,7 @@ def _fetched(function: Callable[P, Iterator[T]]) -> Callable[P, AsyncIterator[T]
 def _abandon(items: Iterator[object], fetched: Future[Any]) -> None:
     """Let a generator that was dropped half-way close what it has open."""
     if not fetched.cancelled():
-        fetched.exception()  # asyncio logs those for which nobody has asked
+        fetched.exception()  # asyncio logs exceptions that are never retrieved
     if isinstance(items, Generator):
         items.close()
 

@@ -9,9 +9,10 @@ import threading
 from collections.abc import Iterator, Sequence
 from urllib.parse import quote
 
-from peerdisco.client.errors import BadInput
-from peerdisco.client.names import owner
+from peerdisco.client.errors import BadInput, NotFound
+from peerdisco.client.names import owner, unique_job_name
 from peerdisco.client.session import Session
+from peerdisco.client.storing.chunks import size_for
 from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.remote_file import RemoteFile
@@ -21,6 +22,8 @@ from peerdisco_webui.job_messages import (
     JobPage,
     JobSummary,
     JobView,
+    OutputList,
+    OutputView,
     Submitted,
 )
 from peerdisco_webui.messages import (
@@ -38,20 +41,17 @@ from peerdisco_webui.messages import (
     LoginLink,
     MemberList,
     MemberView,
+    PauseRequest,
     Replace,
     TagHistory,
     TagPage,
+    TagToken,
     TagTokenKind,
     TagView,
     TokenValue,
 )
-from peerdisco_webui.raft_messages import (
-    GroupDetail,
-    GroupList,
-    GroupView,
-    Recover,
-    Recovery,
-)
+from peerdisco_webui.raft_messages import GroupDetail, GroupList, GroupView, Recover, Recovery
+from peerdisco_webui.tasks.messages import JobTimeline, TaskList
 from peerdisco_webui.upkeep_messages import (
     CollectionAction,
     CollectionRequest,
@@ -98,9 +98,35 @@ class Cluster:
         """The cluster in one value, with the verdict."""
         return self.session.call("GET", "/api/v1/status", ClusterView)
 
+    def python(self) -> str:
+        """The `major.minor` of the jobs that the cluster takes; empty when unknown."""
+        return self.status().facts.python
+
+    def slots(self) -> int:
+        """How many tasks run at the same time."""
+        return self.status().slots
+
+    def chunk_bytes(self, total: int) -> int:
+        """How large the chunks of a job's files should be, which have so many bytes together."""
+        return size_for(total, self.slots())
+
+    @property
+    def real(self) -> Cluster:
+        """The cluster itself, where something else stands for it."""
+        return self
+
     def members(self) -> tuple[MemberView, ...]:
         """All members that the answering node remembers."""
         return self.session.call("GET", "/api/v1/members", MemberList).members
+
+    def pause_node(self, node: str, reason: str = "") -> MemberView:
+        """Give a node, named by name or id, no new tasks."""
+        body = PauseRequest(reason=reason)
+        return self.session.call("POST", f"{_node(node)}/pause", MemberView, value=body)
+
+    def resume_node(self, node: str) -> MemberView:
+        """Give a paused node tasks again."""
+        return self.session.call("POST", f"{_node(node)}/resume", MemberView)
 
     def join_command(self) -> str:
         """What to type on another machine."""
@@ -169,6 +195,47 @@ class Cluster:
         """Events with a number above `after`, oldest first."""
         query = {"after": after, "limit": limit}
         return self.session.call("GET", f"{_job(name)}/events", EventList, query=query).events
+
+    def stage_outputs(self, name: str, stage: int) -> tuple[str, ...]:
+        """The URLs of what a finished stage of a job keeps on the nodes. Raises NotFound."""
+        return self.session.call("GET", f"{_job(name)}/stages/{stage}", OutputList).outputs
+
+    def ready_outputs(self, name: str, stage: int) -> tuple[str, ...]:
+        """The URLs of those outputs of a stage that are there already."""
+        query = {"partial": 1}
+        try:
+            path = f"{_job(name)}/stages/{stage}"
+            return self.session.call("GET", path, OutputList, query=query).outputs
+        except NotFound:  # the job has just ended, or the node tells of finished stages only
+            return ()
+
+    def open_output(self, url: str) -> RemoteFile:
+        """An output that a job keeps, as a binary file."""
+        place = self.session.call("GET", "/api/v1/outputs", OutputView, query={"url": url})
+        return RemoteFile(self.session, place.path, url)
+
+    def tasks(
+        self, name: str, stage: int = 0, *, only: str = "all", first: int = 0, limit: int = 100
+    ) -> TaskList:
+        """Tasks of a stage: `all`, those `running`, those with `failed` attempts, or the `slowest`.
+
+        `first` and `limit` choose a page of them.
+        """
+        query = {"only": only, "first": first, "limit": limit}
+        path = f"{_job(name)}/stages/{stage}/tasks"
+        return self.session.call("GET", path, TaskList, query=query)
+
+    def timeline(self, name: str) -> JobTimeline:
+        """What each node ran of a job, and which of its tasks are slow."""
+        return self.session.call("GET", f"{_job(name)}/timeline", JobTimeline)
+
+    def rerun(self, name: str) -> str:
+        """Submit a job again as a new one, whose name is returned."""
+        query = {"name": unique_job_name(name.partition("@")[0].replace(":", "-")[:100])}
+        path = f"{_job(name)}/rerun"
+        return self.session.call(
+            "POST", path, Submitted, query=query, timeout_s=SUBMIT_TIMEOUT_S
+        ).name
 
     def kill(self, name: str) -> None:
         """Stop a job."""
@@ -246,11 +313,11 @@ class Cluster:
         owner: str = "",
         tag: str = "",
     ) -> BlobView:
-        """Store a blob, for a job if an owner is given: purging it takes the blob along.
+        """Store a blob. With a job as its owner, purging the job deletes it.
 
-        `tag` says where it will be named: a quota may refuse it before it is sent. A body that is
-        not bytes is opened anew for every node that is tried; a connection that breaks costs only
-        what was on its way. `durability` is explained at `DDFS.push`.
+        With `tag`, the tag that will refer to the blob, quotas can refuse it before it is sent. A
+        body that is not bytes is reopened for every attempt; after a broken connection, the upload
+        resumes. `durability` is explained at `DDFS.push`.
         """
         check_durability(durability)
         given = {"replicas": replicas, "durability": durability, "owner": owner, "tag": tag}
@@ -313,21 +380,19 @@ class Cluster:
     ) -> TagView:
         """Put URLs in front of a tag, once, however often the request had to be repeated.
 
-        With `brief` the answer has the tag's name and version only, which is quicker. With
-        `delayed` the append may wait a second for others, which spares the cluster work. `replicas`
-        is explained at `DDFS.push`.
+        With `brief` the answer has the tag's name and version only, which is quicker. `delayed` has
+        no effect: appends are always batched. `replicas` is explained at `DDFS.push`.
         """
+        del delayed
         sequence = self._next()
         change = Append(
             urls=tuple(map(tuple, urls)),
             unique=unique,
-            delayed=delayed,
             if_version=if_version,
             owner=owner,
             brief=brief,
             replicas=replicas or 0,
-            # Overtaken by many others of its session, it would be taken for one long forgotten.
-            session=f"{self._run}-delayed" if delayed else self._run,
+            session=self._run,
             sequence=sequence,
         )
         headers = self._change(token, sequence)
@@ -365,6 +430,11 @@ class Cluster:
         """Delete an attribute of a tag."""
         self.session.command("DELETE", _attribute(name, key), headers=self._change(token))
 
+    def token(self, name: str, kind: TagTokenKind, *, token: str | None = None) -> str | None:
+        """The read or the write token of a tag, None if it is not set."""
+        path = f"{_tag(name)}/tokens/{kind.value}"
+        return self.session.call("GET", path, TagToken, headers=_proof(token)).token
+
     def set_token(
         self, name: str, kind: TagTokenKind, value: str | None, *, token: str | None = None
     ) -> None:
@@ -397,12 +467,16 @@ def check_durability(durability: str | None) -> None:
 
 @functools.cache
 def _user() -> dict[str, str]:
-    """Who this process is; asking the system each time costs more than saying it."""
+    """User and host of this process; read once, since each read costs a system call."""
     return {USER_HEADER: quote(owner(), safe="@")}
 
 
 def _proof(token: str | None) -> dict[str, str]:
     return {} if token is None else {PROOF_HEADER: quote(token, safe="", errors="surrogatepass")}
+
+
+def _node(name: str) -> str:
+    return f"/api/v1/nodes/{quote(name, safe='')}"
 
 
 def _job(name: str) -> str:

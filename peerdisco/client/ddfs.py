@@ -82,28 +82,27 @@ class DDFS(TagMethods):
         token: str | None = None,
         durability: str | None = None,
     ) -> Stored:
-        """Store each file as one blob, as it is, and put all in front of the tag.
+        """Store each file unchanged as one blob, and add the blobs to the front of the tag.
 
         Args:
-            tag: Where to put the blobs.
-            files: Paths, URLs and open binary files, or pairs of one of these and what its blob
-                shall be called; else it is called like the file, without directories. Any name
-                is kept as it is; Disco's programs see `safe_name` of it.
-            replicas: Copies of each blob, 1 to 7. A new tag, or one with fewer copies, keeps the
-                number as its attribute `ddfs:replicas`, which holds for all that it names. None for
-                the tag's number, or else the cluster's own.
-            forceon: No effect, for Disco's programs: its content says where a blob lies.
-            retries: No effect, for Disco's programs: every call tries other nodes for a while.
+            tag: The tag to extend.
+            files: Paths, URLs and open binary files, or pairs of one of these and a name for its
+                blob. The default name is that of the file, without directories. Disco's programs
+                see the `safe_name` of it.
+            replicas: Copies of each blob, 1 to 7. A new tag, or one with fewer copies, stores the
+                number as its attribute `ddfs:replicas`, which applies to all its blobs. Default:
+                the number of the tag, else that of the cluster.
+            forceon: Ignored; accepted for Disco's programs.
+            retries: Ignored; accepted for Disco's programs. Every call tries other nodes.
             delayed: See `tag`.
-            update: Leave out files of whose names the tag has a blob, whatever is in them; the
-                result names them as `left_out`. Raises BadInput when two of the files have the same
+            update: Skip files if the tag has a blob of the same name, whatever its content; the
+                result lists them as `left_out`. Raises BadInput if two of the files have the same
                 name.
             token: See TagMethods.
-            durability: What is promised when this returns; the other copies follow. `local`: the
-                node that took a blob has it on disk, enough for what can be made again. `quorum`:
-                two nodes have it on disk, so any one may be lost. `all`: every node that shall
-                keep a copy has it on disk, and while one of them is away this fails. None for the
-                tag's attribute `ddfs:durability`, else `quorum`.
+            durability: What is guaranteed when this returns; the other copies follow. `local`: one
+                node has stored the data, enough for what can be recreated. `quorum`: two nodes
+                have, so any one may be lost. `all`: every replica has; fails while one is down.
+                Default: the tag's attribute `ddfs:durability`, else `quorum`.
         """
         del forceon, retries
         check_durability(durability)
@@ -123,7 +122,7 @@ class DDFS(TagMethods):
     def _push_some(
         self, sources: Iterator[Source], put: Callable[[list[Piece]], list[BlobView]]
     ) -> list[list[str]]:
-        """Store the next few; when this returns, nobody here holds their files open any more."""
+        """Store the next few files, and close them."""
         some = list(islice(sources, FILES_AT_ONCE))
         with ExitStack() as spools:
             blobs = put([spools.enter_context(source.piece(self.cluster)) for source in some])
@@ -146,29 +145,29 @@ class DDFS(TagMethods):
         durability: str | None = None,
         encoding: str | None = None,
     ) -> Stored:
-        """Cut inputs into chunks of about `chunk_size` bytes and put all in front of the tag.
+        """Split inputs into chunks of about `chunk_size` bytes, and prepend these to a tag.
 
-        Each chunk becomes a map task of its own; no record is ever split. Inputs may be compressed
-        and are read as what is in them. A text is stored as UTF-8; what is not in its encoding is
-        kept, and comes as a warning.
+        Each chunk becomes one map task; no record is split. Compressed inputs are decompressed.
+        Texts are stored as UTF-8; bytes that are invalid in their encoding are kept, with a
+        warning.
 
         Args:
-            tag: Where to put the chunks.
+            tag: The tag to extend.
             files: Paths, URLs (blob:, tag://, http://, https://, file://) and open binary files.
-                A tag stands for the blobs in it.
+                A tag means all its blobs.
             replicas: See `push`.
             forceon: See `push`.
             retries: See `push`.
             delayed: See `tag`.
-            update: Leave out chunks that the tag has already, by whatever name; the result names
-                the files of which it has all as `left_out`.
+            update: Skip chunks that the tag already has, under any name; the result lists files
+                without new chunks as `left_out`.
             token: See TagMethods.
             chunk_size: In bytes before compression; of format `disco` after it, as in Disco.
             max_record_size: A longer record is an error, which says where it is.
-            reader: Yields records, as a map_reader does. `csv` cuts a text only where rows of a
-                table end, which may hold line ends in quotes; `lines` at any line end; None does
-                the first for files named .csv or .tsv, compressed or not. The text stays the same,
-                and `csv_reader`, as a job's map_reader, gives its rows by the header of their file.
+            reader: A function that yields records, like a map_reader; or where to split a text:
+                `csv` after table rows, which may contain line ends in quotes, `lines` after any
+                line. Default: `csv` for files named .csv or .tsv, compressed or not. The text is
+                not changed; a job with `map_reader=csv_reader` gets the rows by column name.
             format: `zstd`, `plain` or `disco`; see `peerdisco.client.storing.chunk_writers`.
             durability: See `push`.
             encoding: Of the text; None for UTF-8, or as a byte order mark says.
@@ -211,14 +210,14 @@ class DDFS(TagMethods):
         blobfilter: Callable[[str], bool] = lambda _: True,
         token: str | None = None,
     ) -> Iterator[RemoteFile]:
-        """Each blob of a tag as an open binary file; closed when the next is taken.
+        """Each blob of a tag as an open binary file, which is closed when the next one is taken.
 
-        `name` of a file is what it was called when it was pushed, and nothing of it is fetched
-        before it is read. The filter gets `safe_name` of that, as Disco's programs expect, and says
-        whether the blob is wanted.
+        The `name` of a file is the one that it was pushed with. Its contents are fetched when they
+        are read. `blobfilter` gets the `safe_name` of it, as Disco's programs expect, and selects
+        blobs.
 
-        The bytes are those that were stored: of a chunk, `peerdisco.dataflow.read_records` reads
-        the records.
+        The bytes are those that were stored; `peerdisco.dataflow.read_records` reads the records of
+        a chunk.
         """
         proof = self.read_token(parse_tag(tag), token)
         for replicas in self.blobs_of(self.get(tag, proof), token=proof):
@@ -281,7 +280,7 @@ class DDFS(TagMethods):
             safe_names: Whether names are made `safe_name`s, as Disco's programs expect. Different
                 ones may become the same by that.
 
-        Raises BadInput for a file that is no archive, and where one is damaged or cut short.
+        Raises BadInput for a file that is not an archive, or is damaged or truncated.
         """
         import tarfile
 
@@ -339,7 +338,7 @@ def _sources(files: File | Iterable[File | NamedFile], *, distinct: bool) -> Ite
 
 
 def _distinct(sources: Iterable[Source]) -> Iterator[Source]:
-    """Of two files with one name the second would be left out, and nobody told."""
+    """Check names: the second of two files with one name would be skipped silently."""
     seen: dict[str, str] = {}
     for source in sources:
         if source.blob_name in seen:
@@ -354,9 +353,9 @@ def _distinct(sources: Iterable[Source]) -> Iterator[Source]:
 
 
 def _remote(url: str, tag: str) -> str:
-    """A URL that stands in a tag, unless it means a file of this machine.
+    """A URL in a tag, unless it refers to a file on this machine.
 
-    Whoever may change the tag could otherwise have any file of ours stored where they can read it.
+    Otherwise anyone who may change the tag could make us upload any file that we can read.
     """
     if url.startswith(REMOTE_SCHEMES):
         return url

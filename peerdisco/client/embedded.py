@@ -1,7 +1,7 @@
 """A one-node cluster inside the client's process, for programs that find no other.
 
 The node has its own thread, its own event loop and a temporary data directory; it is stopped, and
-its data deleted, when the process exits. It can never survive anything, and says that it is there.
+its data deleted, when the process exits. It survives no failure, and prints a notice at its start.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from peerdisco.process.platforms import require_node_platform
 def start() -> Address:
     """Start the node; where it answers. Raises PeerdiscoError when it does not start."""
     require_node_platform("an embedded node")
-    # The daemon brings the whole product along; programs that have a cluster never load it.
+    # Importing the daemon loads the whole product; programs that use a cluster never do.
     from peerdisco.process.daemon import start_embedded
 
     node = start_embedded()
@@ -35,8 +35,8 @@ def start() -> Address:
 def _at_exit(close: Callable[[], object]) -> None:
     """Call when the program ends, while the threads that the node needs can still work.
 
-    `atexit` is too late for that: thread pools refuse work by then. What they use themselves has no
-    public name; without it the node ends amid its work, which its data does not outlive anyway.
+    `atexit` is too late: thread pools refuse work by then. The hook that they use themselves is
+    private; without it the node is cut off, which is harmless, since its data is deleted anyway.
     """
     process = os.getpid()
 

@@ -1,4 +1,4 @@
-"""What can go wrong for a client, in words for its user.
+"""The exceptions that clients raise.
 
 The base class and the exit codes are in `peerdisco.errors`.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from peerdisco.errors import NoCluster, PeerdiscoError, TimedOut
+from peerdisco.errors import CommError, NoCluster, PeerdiscoError, TimedOut
 from peerdisco.terminal import tame
 
 if TYPE_CHECKING:
@@ -38,31 +38,34 @@ class JobError(PeerdiscoError):
         heading = f"Job {self.job} failed: {self.message}"
         if self.error is None:
             return heading
-        lines = [heading, *_circumstances(self.error)]
+        lines = [heading, *self.circumstances()]
         if "No module named" in self.message + self.error.traceback:
             lines.append(
-                "  Your own modules are sent with the job if they are imported at the "
-                "top of its file, not inside a function; all others must be installed on "
-                "every node."
+                "  Your own modules are sent with the job if the program that submits it can "
+                "import them; name those that no import statement mentions in "
+                "required_modules. Installed packages must be installed on every node."
             )
         if self.error.traceback:
             lines += ["", self.error.traceback.rstrip()]
         return "\n".join(lines)
 
+    def circumstances(self) -> list[str]:
+        """Where it happened, in lines for people: the task, the node, the input and the record."""
+        error = self.error
+        if error is None:
+            return []
+        where = [f"in {error.stage} task {error.task}"] if error.stage else []
+        if error.node:
+            where.append(f"on node {error.node}")
+        # From 1, as editors and `sed -n` count lines.
+        record = f"record {error.record + 1} of " if error.record >= 0 else ""
+        lines = ["  " + " ".join(where)] if where else []
+        if error.input or record:
+            lines.append(f"  at {record}{error.input or 'its input'}")
+        return lines
 
-def _circumstances(error: ErrorView) -> list[str]:
-    where = [f"in {error.stage} task {error.task}"] if error.stage else []
-    if error.node:
-        where.append(f"on node {error.node}")
-    # From 1, as editors and `sed -n` count lines.
-    record = f"record {error.record + 1} of " if error.record >= 0 else ""
-    lines = ["  " + " ".join(where)] if where else []
-    if error.input or record:
-        lines.append(f"  at {record}{error.input or 'its input'}")
-    return lines
 
-
-class Refused(PeerdiscoError):
+class Refused(CommError):
     """A node understood the request and refused it; repeating it elsewhere will not help.
 
     Attributes:
@@ -70,7 +73,8 @@ class Refused(PeerdiscoError):
     """
 
     def __init__(self, status: int, message: str) -> None:
-        super().__init__(status, message)
+        super().__init__(message, code=status)
+        self.args = (status, message)  # what a copy is made of
         self.status = status
         self.message = message
 
@@ -91,7 +95,7 @@ class TokenNeeded(Refused):
         return f"{super().__str__()}; set DDFS_READ_TOKEN or DDFS_WRITE_TOKEN"
 
 
-class Unavailable(PeerdiscoError):
+class Unavailable(CommError):
     """Nodes answer, but too few of them; whether a change happened is unknown."""
 
 

@@ -57,14 +57,14 @@ class _OfOneCluster(type(AbstractFileSystem)):  # type: ignore[misc]  # fsspec h
         options = apply_config(cls, {key: it for key, it in given.items() if it is not None})
         options["peer"] = options.get("peer") or _default_peer()
         made = super().__call__(**options)
-        if made.ddfs.cluster.session.is_replaced:  # who asks anew means the one that is there
+        if made.ddfs.cluster.session.is_replaced:  # new objects use the cluster that is there now
             cls.clear_instance_cache()
             made = super().__call__(**options)
         return made
 
 
 def _default_peer() -> str:
-    """What `connect` finds when it is told nothing, as an address."""
+    """The address of the default cluster."""
     return configured_peer() or ",".join(map(format_address, connect().session.target.addresses))
 
 
@@ -283,9 +283,9 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_OfOneCluster):  # type: igno
     _rm = rm_file
 
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
-        """Delete tags; a directory goes with what is in it, and only if that is asked for.
+        """Delete tags; directories only with `recursive`.
 
-        All tags of a cluster are none: who asks for that has most likely an empty variable.
+        Deleting every tag is refused: that is most likely an empty variable.
         """
         paths = self._strip_protocol(path)
         if not paths or ("" in paths and isinstance(paths, list)):
@@ -389,7 +389,7 @@ class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
     def close(self) -> None:
         """Let the tag hold what was written, unless an error ends the writing.
 
-        `with` blocks of fsspec and pandas, and files of text, tell only by closing in its wake.
+        `with` blocks of fsspec and pandas, and text files, only close the file while it is raised.
         """
         error = sys.exception()
         if error is not None and error is not self._earlier_error:
@@ -399,12 +399,12 @@ class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
         super().close()
 
     def __del__(self) -> None:
-        """What nobody closed may be half of what was meant."""
+        """Discard a file that was never closed: it may be incomplete."""
         self._give_up("it was not closed")
         super().__del__()
 
     def _dealloc_warn(self, _source: object) -> None:
-        """`io` calls this before it writes the rest of a text that nobody closed, and closes it."""
+        """`io` calls this before it flushes and closes a text file that was never closed."""
         self._is_forgotten = True
 
     def _give_up(self, reason: str) -> None:

@@ -1,26 +1,28 @@
 """What the inputs of a job mean.
 
-A name without a scheme is a file of this machine if there is one, which is pushed under a tag of
-the job; else it is a tag of the cluster; else it is a mistake, and the error names both places.
-`file://` is a file on each node. A list is one input in several places.
+A name without a scheme is a file on this machine, which is uploaded under a tag of the job, or else
+a tag of the cluster, or a pattern such as `logs/*.gz`. `file://` is a file on each node. A list
+contains the replicas of one input.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
+from glob import glob
 from pathlib import Path
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
-from peerdisco.client.names import TAG_SCHEME, has_scheme
-from peerdisco.client.storing.chunks import size_for
+from peerdisco.client.names import NODE_SCHEMES, TAG_SCHEME, has_scheme, is_foreign, served
 from peerdisco.client.storing.sources import FILES_AT_ONCE, is_plain, sources_of
 from peerdisco.client.storing.upload import upload
 from peerdisco.client.tagging.blobnames import entry_of
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.client.tagging.walking import expand
+from peerdisco.client.telling import did_you_mean
+from peerdisco_webui.disco_urls import blob_of
 from peerdisco_webui.file_names import Part, file_name, readable, spelt_out
 from peerdisco_webui.messages import BlobView
 
@@ -28,6 +30,12 @@ Input = str | Path | Sequence[str]
 """One input: a name or URL, or the URLs of its replicas."""
 
 BAD_REQUEST = 400
+FILES_PER_SLOT = 4
+"""Of so many tables none is split."""
+LIKE, MISTYPED = 0.6, 0.7
+"""How like a known scheme an unknown one must be for a hint, and to be a mistake for sure."""
+INDEX_SCHEME = "dir://"
+INDEX_TIMEOUT_S = 30.0
 
 Found = Path | tuple[str, ...]
 """A file of this machine, or the URLs of an input elsewhere."""
@@ -35,9 +43,9 @@ Found = Path | tuple[str, ...]
 
 @dataclass(frozen=True, slots=True)
 class Resolved:
-    """Inputs as they stand in a job pack, and those of them that were pushed for it.
+    """The inputs of a job pack, and those of them that were uploaded for it.
 
-    `origins` are the names by which people know them, in the same order.
+    `origins` are their display names, in the same order.
     """
 
     inputs: tuple[tuple[str, ...], ...]
@@ -45,9 +53,18 @@ class Resolved:
     pushed: tuple[tuple[str, ...], ...] = ()
 
 
-def find_inputs(cluster: Cluster, inputs: Iterable[Input]) -> list[Found]:
-    """Where each input is; nothing is pushed yet. Raises BadInput and TokenNeeded."""
-    return [place for entry in _as_list(inputs) for place in _find(cluster, entry)]
+def find_inputs(
+    cluster: Cluster, inputs: Iterable[Input], schemes: Iterable[str] = ()
+) -> list[Found]:
+    """Where each input is; nothing is pushed yet. Raises BadInput and TokenNeeded.
+
+    `schemes` are those that functions of the job open.
+    """
+    found = [place for entry in _as_list(inputs) for place in _find(cluster, entry)]
+    urls = [url for entry in found if isinstance(entry, tuple) for url in entry]
+    if foreign := {url.partition(":")[0]: url for url in urls if is_foreign(url)}:
+        _check_schemes(foreign, tuple(schemes))
+    return found
 
 
 def count_inputs(found: Sequence[Found], *, split: bool) -> int:
@@ -62,17 +79,22 @@ def push_inputs(
     found: Sequence[Found],
     *,
     split: bool,
+    rows: bool = False,
     encoding: str | None = None,
 ) -> Resolved:
     """Push what is on this machine, in the order of the inputs; no tag names it yet.
 
-    With `split` files are chunked by lines, as `DDFS.chunk` does, one task for each chunk;
-    without, a reader of the user's own gets them whole. `encoding` is that of the text in them.
+    With `split` files are chunked by lines, or by `rows`, as `DDFS.chunk` does, one task for each
+    chunk; without, a reader of the user's own gets them whole. `encoding` is that of their text.
     """
     paths = [entry for entry in found if isinstance(entry, Path)]
+    if rows and len(paths) >= FILES_PER_SLOT * cluster.slots():
+        split = False  # there are enough tasks, and to look for the ends of rows takes a while
     blobs: Pushed = []
     if paths:
-        blobs = _chunked(cluster, job, paths, encoding) if split else _whole(cluster, job, paths)
+        blobs = (
+            _chunked(cluster, job, paths, encoding, rows) if split else _whole(cluster, job, paths)
+        )
     pushed = iter(blobs)
     resolved: list[tuple[tuple[str, ...], str]] = []
     files: list[tuple[str, ...]] = []
@@ -101,15 +123,35 @@ def _whole(cluster: Cluster, job: str, paths: Sequence[Path]) -> Pushed:
     return [[(blob, None)] for blob in blobs]
 
 
-def _chunked(cluster: Cluster, job: str, paths: Sequence[Path], encoding: str | None) -> Pushed:
+def _chunked(
+    cluster: Cluster, job: str, paths: Sequence[Path], encoding: str | None, rows: bool
+) -> Pushed:
     from peerdisco.client.storing.chunk_contents import Chunking  # these load what compresses
     from peerdisco.client.storing.chunking import store
 
     total = sum(path.stat().st_size for path in paths)
-    size = size_for(total, cluster.status().slots)
-    chunking = Chunking(chunk_bytes=size, encoding=encoding, for_job=True)
+    chunking = Chunking(
+        chunk_bytes=cluster.chunk_bytes(total), encoding=encoding, rows=rows, for_job=True
+    )
     stored = store(cluster, sources_of(paths), chunking, owner=job)
     return [[(chunk.blob, chunk.part) for chunk in chunks] for chunks in stored]
+
+
+def _check_schemes(urls: Mapping[str, str], own: tuple[str, ...]) -> None:
+    """Raises BadInput for a URL whose scheme nothing reads."""
+    known, likeness = own, MISTYPED
+    try:
+        from fsspec import available_protocols
+    except ImportError:  # the nodes may have it: only what looks like a mistake is refused
+        is_complete = False
+    else:
+        known, likeness, is_complete = (*own, *available_protocols()), LIKE, True
+    for scheme, url in urls.items():
+        hint = did_you_mean(scheme, (*NODE_SCHEMES, *known), likeness)
+        if scheme not in known and (hint or is_complete):
+            raise BadInput(
+                f"cannot read {url}: unknown scheme {scheme}{hint or '; `schemes` can open it'}"
+            )
 
 
 def _as_list(inputs: Iterable[Input]) -> list[Input]:
@@ -131,20 +173,59 @@ def _find(cluster: Cluster, entry: Input) -> list[Found]:
         urls = tuple(entry)
         if not urls or not all(isinstance(url, str) and has_scheme(url) for url in urls):
             raise BadInput(f"a nested input list must contain replica URLs; got {urls!r}")
-        return _find_tag(cluster, urls[0]) if istag(urls[0]) else [urls]
+        if istag(urls[0]) or urls[0].startswith(INDEX_SCHEME):
+            return _find(cluster, urls[0])
+        return [tuple(map(_readable_by_nodes, urls))]
     if istag(entry):
         return _find_tag(cluster, entry)
+    if entry.startswith(INDEX_SCHEME):
+        return _indexed(entry)
+    if is_foreign(entry) and "*" in entry:
+        return _matching(entry)
     if has_scheme(entry):
-        return [(entry,)]
+        return [(_readable_by_nodes(entry),)]
     if Path(entry).exists():
         return [_local_file(Path(entry))]
     if "/" not in entry and _tag_exists(cluster, entry):
         return _find_tag(cluster, entry)
+    if found := sorted(glob(entry, recursive=True)):
+        return [_local_file(Path(one)) for one in found]
     raise BadInput(
         f"input {entry!r} not found: neither a file on this machine "
         f"({Path(entry).absolute()}) nor a tag of the cluster. For a file that exists on "
         "every node, use file:///path."
     )
+
+
+def _indexed(url: str) -> list[Found]:
+    """The results that an index of Disco's lists: a line for each, with label, URL and size."""
+    from peerdisco.client.web import open_web  # few jobs need what reads the web
+
+    try:
+        with open_web(served(url), INDEX_TIMEOUT_S) as answer:
+            lines = answer.read().decode().splitlines()
+        return [(served(line.split()[1]),) for line in lines if line]
+    except (OSError, ValueError, IndexError) as error:
+        raise BadInput(f"cannot read the index {url}: {error}") from error
+
+
+def _readable_by_nodes(url: str) -> str:
+    """The URL of an input as nodes take it; that of a blob stays, for it contains the file name."""
+    return url if blob_of(url) else served(url)
+
+
+def _matching(pattern: str) -> list[Found]:
+    """The files that a URL with asterisks means, as fsspec finds them."""
+    try:
+        from fsspec.core import url_to_fs
+
+        files, path = url_to_fs(pattern)
+        found = sorted(files.glob(path))
+    except Exception as error:  # those of fsspec's file systems have no common base
+        raise BadInput(f"cannot list {pattern}: {type(error).__name__}: {error}") from error
+    if not found:
+        raise BadInput(f"no file matches {pattern}")
+    return [(str(files.unstrip_protocol(one)),) for one in found]
 
 
 def _find_tag(cluster: Cluster, text: str) -> list[Found]:

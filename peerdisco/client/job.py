@@ -1,87 +1,79 @@
 """`Job`: functions and inputs go in, result URLs come out.
 
 A job may be sent to any node and asked after at any other; the client names it, so repeating the
-submission is harmless. Parameters may be given to `run` or be attributes of a subclass.
+submission is harmless. Parameters are given to `run`; those that Disco had may be attributes of a
+subclass.
 """
 
 from __future__ import annotations
 
 import math
+import re
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from pathlib import Path
-from typing import Any, Self
-
-import msgspec
+from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import (
     BadJob,
     JobError,
     NoCluster,
+    NotFound,
     PeerdiscoError,
     Refused,
     TimedOut,
     Unavailable,
 )
-from peerdisco.client.inputs import Input, count_inputs, find_inputs, push_inputs
-from peerdisco.client.names import input_tag, owner, unique_job_name
+from peerdisco.client.inputs import Input
+from peerdisco.client.jobs.arguments import or_attributes
+from peerdisco.client.jobs.future import VERSION_NEVER, Future
+from peerdisco.client.jobs.records import Records
+from peerdisco.client.names import input_tag, unique_job_name
 from peerdisco.client.progress import Show, display
 from peerdisco.client.resolve import Peer, connect
-from peerdisco.client.results import ResultUrls
-from peerdisco.client.transport.forking import ModuleLock
-from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec, Stage
+from peerdisco.client.results import Replicas, ResultUrls, result_iterator
+from peerdisco.client.submitting.packing import packed
+from peerdisco.client.submitting.stages import Pipeline
+from peerdisco.foreign import DISCO_PACK
 from peerdisco_webui.job_messages import JobState, JobView
+
+if TYPE_CHECKING:
+    import pstats
+    from pathlib import Path
 
 POLL_S = 10.0
 """Longest wait for one answer; a change is answered at once."""
 POLL_MAX_S = 30.0
 """Nodes answer after this time at the latest: one that does not is dead."""
 PATIENCE_FIRST_S = 6.0
-"""What the cluster has to say how a job stands, also to who does not want to wait for its end: long
-enough to leave a node that has vanished, and to ask another one."""
+"""Minimum time for the first status request, also with `timeout=0`: long enough to fail over from a
+node that has disappeared."""
+FIRST_WAIT_S = 1.0
+"""How long the first status request waits for the end: most small jobs need no second one."""
 PATIENCE_MIN_S = 2.0
 """What it has for an answer that is asked for when the time is nearly over."""
 PAUSE_S = 0.05
 """Between two looks at a job that changes all the time."""
 REFUSALS = range(400, 500)
 """HTTP answers after which there is certainly no job; after any other there may be one."""
-VERSION_NEVER = 1 << 53
-"""Larger than any version: asks for the end of a job only."""
-
-_UNSET: Any = object()
-_PICKLING = ModuleLock()
-"""Which modules travel is registered with cloudpickle for all threads of a program alike."""
-
-FUNCTIONS = (
-    "map",
-    "reduce",
-    "combiner",
-    "partition",
-    "map_init",
-    "reduce_init",
-    "map_reader",
-    "reduce_reader",
-    "sort",
-    "params",
-    "encoding",
-    "isolated",
-)
-"""Parameters that travel to the workers."""
-
-SINCE_WIRE_2 = ("encoding", "isolated")
-"""Nodes of the first release would ignore these, so they refuse such a job, or are left out."""
+NO_SUCH_THING = 404
+Streams = Callable[..., Any] | Sequence[Callable[..., Any]]
 
 
-class Job:
-    """A MapReduce job.
+class Job(Future):
+    """A MapReduce job, which is a future of its results.
 
     Args:
         name: Of an existing job, or the prefix of a new one; the class's name when left out.
         peer: `host:port` of any node, or a client string; see `peerdisco.client.resolve`.
     """
+
+    _inline: Cluster | None = None
+    """Knows a job that ran in this process."""
+    _arguments: dict[str, Any] | None = None
+    """Those of a job that this object has submitted."""
 
     def __init__(self, name: str | None = None, peer: Peer = None) -> None:
         self.name = name or type(self).__name__
@@ -90,34 +82,57 @@ class Job:
     @property
     def cluster(self) -> Cluster:
         """The cluster that the job belongs to."""
+        if self._inline is not None:
+            return self._inline
         self._peer = connect(self._peer)
         return self._peer
 
+    @or_attributes
     def run(  # noqa: PLR0913, RUF100 - the parameters of a Disco job
         self,
         *,
-        input: Iterable[Input] = _UNSET,  # noqa: A002 - Disco's name
-        map: Callable[..., Any] | None = _UNSET,  # noqa: A002 - Disco's name
-        reduce: Callable[..., Any] | None = _UNSET,
-        partitions: int | None = _UNSET,
-        params: Any = _UNSET,
-        combiner: Callable[..., Any] | None = _UNSET,
-        partition: Callable[..., int] | None = _UNSET,
-        sort: bool = _UNSET,
-        map_reader: Callable[..., Any] | None = _UNSET,
-        map_init: Callable[..., Any] | None = _UNSET,
-        reduce_reader: Callable[..., Any] | None = _UNSET,
-        reduce_init: Callable[..., Any] | None = _UNSET,
-        save_results: bool = _UNSET,
-        save: bool = _UNSET,
-        owner: str = _UNSET,
+        input: Iterable[Input] = (),  # noqa: A002 - Disco's name
+        map: Callable[..., Any] | None = None,  # noqa: A002 - Disco's name
+        reduce: Callable[..., Any] | None = None,
+        partitions: int | None = 1,
+        params: Any = None,
+        combiner: Callable[..., Any] | None = None,
+        partition: Callable[..., int] | None = None,
+        sort: bool = False,
+        map_reader: Callable[..., Any] | None = None,
+        map_init: Callable[..., Any] | None = None,
+        reduce_reader: Callable[..., Any] | None = None,
+        reduce_init: Callable[..., Any] | None = None,
+        save_results: bool = False,
+        save: bool = False,
+        owner: str = "",
         encoding: str | None = None,
         isolated: bool = False,
+        pipeline: Pipeline | None = None,
+        map_input_stream: Streams = (),
+        map_output_stream: Streams = (),
+        reduce_input_stream: Streams = (),
+        reduce_output_stream: Streams = (),
+        required_files: Iterable[str] | Mapping[str, bytes] = (),
+        required_modules: Iterable[str] = (),
+        profile: bool = False,
+        status_interval: int = 0,
+        temporary: bool = False,
+        schemes: Mapping[str, Callable[[str], BinaryIO]] | None = None,
+        runner: Literal["inline"] | None = None,
+        retries: int | None = None,
+        retry_on: Iterable[type[Exception]] = (),
+        timeout: float | None = None,
+        memory: int | str | None = None,
+        max_failed_inputs: float | None = None,
+        max_cores: int | None = None,
+        priority: int | None = None,
     ) -> Self:
         """Submit the job under a new unique name; returns when it is safe in the cluster.
 
-        A parameter that is not given is taken from the attribute of that name, if there is one;
-        `encoding` and `isolated` are not.
+        A parameter that is not given is taken from the attribute of that name, if there is one.
+        Attributes named `encoding`, `isolated`, `temporary`, `schemes`, `runner` or as one from
+        `retries` on are the program's own, and not read.
 
         Args:
             input: Files of this machine, tags, URLs, or lists of URLs of replicas.
@@ -134,20 +149,86 @@ class Job:
             reduce_init: Like map_init.
             save_results: Keep the results under the tag `disco:results:<job>`.
             save: The same.
-            owner: Who asks, for people; `user@host` when left out.
+            owner: Displayed owner of the job; `user@host` when left out.
             encoding: Of the text in the inputs; when left out, UTF-8 or as a byte order mark says.
+                With `bytes`, lines are not decoded.
             isolated: Whether each task, however short, has a process of its own.
+            pipeline: The stages of a job that is more than a map and a reduce: a list of
+                (grouping, Stage) pairs.
+            map_input_stream: Functions that turn an input file into what `map_reader` gets, or
+                into entries; see `peerdisco.functions.streams`.
+            map_output_stream: Functions that turn an output file into something with `add`.
+            reduce_input_stream: Like map_input_stream.
+            reduce_output_stream: Like map_output_stream.
+            required_files: Files that each task finds in `lib/`, or contents by their paths in its
+                working directory.
+            required_modules: Own modules that are imported by names which no code mentions.
+            profile: Whether to measure the functions, for `profile_stats`.
+            status_interval: A task reports its progress after this many entries.
+            temporary: Whether the results stay where they were made, for jobs that read them
+                next. Lost ones are made again until the job is killed or purged.
+            schemes: Functions that open inputs: `{"db": open_row}` for `db://...`, where
+                `open_row(url)` returns a binary file. fsspec opens all others that nodes do not.
+            runner: With `inline` all tasks run in this process, one after the other, for a
+                debugger: exceptions come from here. There are at least two maps, if the input can
+                be split, and two reduces; `partitions=None` keeps to one.
+            retries: How often a task is tried again after a failure that may pass.
+            retry_on: Exceptions of the functions that may pass, beside those of the system.
+            timeout: Seconds that a task may take; then it is ended and tried again.
+            memory: What the process of a task may take, in bytes or such as '2G'.
+            max_failed_inputs: The share of the inputs that may fail without ending the job, whose
+                results lack them.
+            max_cores: Maximum number of tasks at a time.
+            priority: Jobs of a higher one get free slots first; 0 is usual.
+
+        The cluster's configuration has defaults for `retries` to `max_failed_inputs`.
 
         Raises:
-            BadInput, BadJob: Nothing was submitted.
+            BadInput, BadJob, TypeError: Nothing was submitted.
             NoCluster, Unavailable, Refused: Submitting failed.
         """
-        given = {
-            name: value for name, value in locals().items() if name not in ("self", "__class__")
-        }
-        arguments = {name: self._argument(name, value) for name, value in given.items()}
+        return self._submit({name: value for name, value in locals().items() if name != "self"})
+
+    def run_worker(
+        self,
+        program: str | Path,
+        *,
+        input: Iterable[Input],  # noqa: A002 - as of run
+        stages: Mapping[str, str] = {"map": "split", "reduce": "group_label"},
+        files: Iterable[str | Path] = (),
+        environment: Mapping[str, str] = {},
+        save_results: bool = False,
+    ) -> Self:
+        """Submit a job whose tasks a program in any language runs; see `docs/worker-protocol.md`.
+
+        Args:
+            program: Speaks Disco's worker protocol.
+            input: As of `run`.
+            stages: The grouping of each stage by its name.
+            files: What the program finds in its directory.
+            environment: Variables for the program.
+            save_results: As of `run`.
+
+        Raises what `run` raises.
+        """
+        from peerdisco.client.submitting.programs import worker_pack
+
+        pack = worker_pack(program, stages, files, environment)
+        given = {"input": input, "save_results": save_results, DISCO_PACK: pack}
+        return self._submit({**given, **dict.fromkeys(("owner", "save", "temporary", "encoding"))})
+
+    def _submit(self, arguments: dict[str, Any]) -> Self:
+        """Submit a job with all the arguments of `run`."""
         name = unique_job_name(self.name.partition("@")[0])
-        pack, pushed = _pack(self.cluster, name, arguments)
+        runner, self._inline = arguments.pop("runner", None), None
+        if runner is not None:
+            if runner != "inline":
+                raise BadJob(f"runner must be 'inline' or None; got {runner!r:.100}")
+            from peerdisco.client.jobs.inline import run_inline  # loads what runs tasks
+
+            self._inline, self.name = run_inline(self._peer, name, arguments), name
+            return self
+        pack, pushed = packed(self.cluster, name, arguments)
         is_sent = False
         try:
             if pushed:
@@ -161,7 +242,7 @@ class Job:
                 with suppress(PeerdiscoError):
                     self.cluster.delete_tag(input_tag(name), now=True)
             raise
-        self.name = name
+        self.name, self._arguments = name, arguments
         return self
 
     def wait(
@@ -177,18 +258,32 @@ class Job:
         Raises:
             JobError: The job died; the error holds the traceback from the node.
             TimedOut: The job still runs.
-            NoCluster, Unavailable: From the first question on, or when the time is over. Between
-                these, it waits until the cluster is back.
+            NoCluster, Unavailable: When the time is over, or at the first question about a job that
+                was submitted elsewhere. Otherwise it waits until the cluster is back.
         """
         deadline = math.inf if timeout is None else time.monotonic() + timeout
+        job: JobView | None = None
         told = False
         with self._watched(), display(show) as shown:
             patience_s = max(_patience(deadline), PATIENCE_FIRST_S)
-            job = self.cluster.job(self.name, patience_s=patience_s)
+            wait_s = max(0.0, min(FIRST_WAIT_S, deadline - time.monotonic()))
+            wait_s = 0.0 if shown is not None else wait_s
             while True:
-                if shown is not None:
+                since = VERSION_NEVER if shown is None or job is None else job.version
+                try:
+                    job = self.cluster.job(
+                        self.name, since=since, wait_s=wait_s, patience_s=patience_s
+                    )
+                except (NoCluster, Unavailable) as error:
+                    is_known = job is not None or self._arguments is not None
+                    if not is_known or time.monotonic() >= deadline:
+                        raise
+                    if not told:
+                        sys.stderr.write(f"peerdisco: still waiting for job {self.name}: {error}\n")
+                    told = True
+                if shown is not None and job is not None:
                     shown.update(job)
-                if job.state.is_final:
+                if job is not None and job.state.is_final:
                     return self._finish(job)
                 left = deadline - time.monotonic()
                 if left <= 0:
@@ -196,18 +291,8 @@ class Job:
                     raise TimedOut(f"job {self.name} is still running{waited}")
                 if shown is not None:
                     time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
-                since = job.version if shown is not None else VERSION_NEVER
                 wait_s = max(min(left, poll_interval, POLL_MAX_S), PAUSE_S)
-                try:
-                    job = self.cluster.job(
-                        self.name, since=since, wait_s=wait_s, patience_s=_patience(deadline)
-                    )
-                except (NoCluster, Unavailable) as error:
-                    if time.monotonic() >= deadline:
-                        raise
-                    if not told:
-                        sys.stderr.write(f"peerdisco: still waiting for job {self.name}: {error}\n")
-                    told = True
+                patience_s = _patience(deadline)
 
     def status(self) -> JobView:
         """All that the cluster knows of the job now. Raises NotFound."""
@@ -240,6 +325,65 @@ class Job:
             "results": [replicas[0] for replicas in job.results],
         }
 
+    def stageresults(self, stage: str = "map") -> ResultUrls:
+        """The URLs of a finished stage's outputs, for another job or `result_iterator`.
+
+        Raises NotFound: The stage is not finished, or its outputs are gone with the job's end.
+        """
+        names = [one.name for one in self.status().stages]
+        if stage not in names:
+            raise NotFound(
+                NO_SUCH_THING, f"job {self.name} has no stage {stage!r}: it has {', '.join(names)}"
+            )
+        urls = self.cluster.stage_outputs(self.name, names.index(stage))
+        return ResultUrls([[url] for url in urls], self.cluster)
+
+    def oob_list(self) -> list[str]:
+        """The keys under which tasks have `put` side results."""
+        return list(dict(self.status().side_results))
+
+    def oob_get(self, key: str) -> bytes:
+        """The side result under a key. Raises NotFound."""
+        blob = dict(self.status().side_results).get(key)
+        if blob is None:
+            raise _missing(f"job {self.name} has no side result {key!r}")
+        kept: dict[str, bytes] = dict(result_iterator(Replicas([blob], self.cluster)))
+        return kept[key]
+
+    def profile_stats(self, mode: str = "") -> pstats.Stats:
+        """What a job with `profile=True` spent its time on, in all tasks or those of one stage.
+
+        Raises NotFound: No task has left a profile.
+        """
+        from peerdisco.client.submitting.profiles import merged
+
+        stage = re.compile(rf"profile-{re.escape(mode) or '.*'}-\d+")
+        keys = [key for key in self.oob_list() if stage.fullmatch(key)]
+        if not keys:
+            raise NotFound(
+                NO_SUCH_THING, f"job {self.name} has no profile: run it with profile=True"
+            )
+        return merged(map(self.oob_get, keys))
+
+    def debug(self, task: str = "", *, trusted: bool = False) -> Records:
+        """Run one task again in this process, on the input that it had; the records that it makes.
+
+        What its functions raise comes from here, so a debugger stops there. The outputs that a
+        reduce reads stay for an hour after a job has failed.
+
+        Args:
+            task: Such as `map:113`; when left out, the one that fails the job, for which it waits.
+            trusted: Load the functions from the cluster, if another program has submitted the job.
+
+        Raises BadJob for what is no task, and NotFound when its input is gone.
+        """
+        from peerdisco.client.jobs.debugging import run_again  # loads what runs tasks
+
+        if not task:
+            self.exception()
+        urls = run_again(self.cluster, self.name, task, self._arguments, trusted=trusted)
+        return Records.at(urls, self.cluster)
+
     def kill(self) -> None:
         """Stop the job."""
         self.cluster.kill(self.name)
@@ -254,17 +398,12 @@ class Job:
 
     def __getstate__(self) -> dict[str, Any]:
         """A job travels when its methods are the job's functions; its connections stay here."""
-        return {**self.__dict__, "_peer": None}
-
-    def _argument(self, name: str, given: Any) -> Any:
-        if given is not _UNSET:
-            return given
-        default = {"partitions": 1, "input": ()}.get(name)
-        return getattr(self, name, default)
+        here = ("_peer", "_inline", "_arguments", "_end")
+        return {**self.__dict__, **dict.fromkeys(here)}
 
     @contextmanager
     def _watched(self) -> Iterator[None]:
-        """Whoever stops waiting by Ctrl-C learns that the job does not stop."""
+        """On Ctrl-C, say that the job continues."""
         try:
             yield
         except KeyboardInterrupt as interrupt:
@@ -281,97 +420,10 @@ class Job:
         return ResultUrls(job.results, self.cluster)
 
 
+def _missing(what: str) -> NotFound:
+    return NotFound(NO_SUCH_THING, what)
+
+
 def _patience(deadline: float) -> float:
     """How long an answer is waited for: until then, but long enough to get one at all."""
     return max(deadline - time.monotonic(), PATIENCE_MIN_S)
-
-
-def _pack(
-    cluster: Cluster, name: str, arguments: dict[str, Any]
-) -> tuple[bytes, tuple[tuple[str, ...], ...]]:
-    """The job pack, and the files that were pushed for it.
-
-    What cannot be packed, or would not be taken, is refused before any file is pushed.
-    """
-    # Packing loads cloudpickle; programs that only look at jobs do without.
-    from peerdisco import jobpack
-
-    functions = {key: arguments[key] for key in FUNCTIONS if arguments[key] is not None}
-    _check_encoding(arguments["encoding"])
-    spec = JobSpec(
-        name=name,
-        owner=arguments["owner"] or owner(),
-        stages=pipeline(arguments),
-        inputs=(),
-        partitions=_partitions(arguments["partitions"]),
-        python=jobpack.PYTHON,
-        submitted_at=time.time_ns() / 1e9,
-        save_results=bool(arguments["save_results"] or arguments["save"]),
-        wire=2 if any(arguments[name] for name in SINCE_WIRE_2) else 1,
-    )
-    found = find_inputs(cluster, arguments["input"])
-    try:
-        split = arguments["map_reader"] is None and arguments["map"] is not None
-        if any(isinstance(entry, Path) for entry in found):
-            _check(cluster, _build(spec, functions), count_inputs(found, split=split))
-        pushed = push_inputs(cluster, name, found, split=split, encoding=arguments["encoding"])
-        spec = msgspec.structs.replace(
-            spec,
-            inputs=pushed.inputs,
-            origins=pushed.origins,
-            temporary_tag=input_tag(name) if pushed.pushed else "",
-        )
-        return _build(spec, functions), pushed.pushed
-    except (jobpack.Unpicklable, jobpack.BadPack) as error:
-        raise BadJob(str(error)) from error
-
-
-def _check(cluster: Cluster, pack: bytes, inputs: int) -> None:
-    """Raise BadJob or BadPack for what the nodes would refuse once all files are there."""
-    from peerdisco import jobpack
-
-    if len(pack) > jobpack.PACK_BYTES_MAX:
-        raise BadJob(
-            f"the job's functions and parameters take {len(pack) >> 20} MiB; the limit is "
-            f"{jobpack.PACK_BYTES_MAX >> 20} MiB: put large data into a file that the "
-            "tasks read"
-        )
-    if inputs > INPUTS_MAX:
-        raise BadJob(f"the job has {inputs} inputs; the limit is {INPUTS_MAX}: join small files")
-    jobpack.parse(pack, python=cluster.status().facts.python or None)
-
-
-def _build(spec: JobSpec, functions: dict[str, Any]) -> bytes:
-    from peerdisco import jobpack
-
-    with _PICKLING:
-        return jobpack.build(spec, functions)
-
-
-def pipeline(arguments: dict[str, Any]) -> tuple[Stage, ...]:
-    """The stages of a classic job (Disco's translation, without the shuffle stages)."""
-    mapping, reducing = arguments["map"] is not None, arguments["reduce"] is not None
-    if not mapping and not reducing:
-        raise BadJob("a job needs a map or a reduce function")
-    stages = [Stage("map", Grouping.SPLIT)] if mapping else []
-    if reducing:
-        many = mapping and _partitions(arguments["partitions"]) > 1
-        stages.append(Stage("reduce", Grouping.GROUP_LABEL if many else Grouping.GROUP_ALL))
-    return tuple(stages)
-
-
-def _check_encoding(name: object) -> None:
-    try:
-        if name is None or (isinstance(name, str) and "".encode(name) is not None):
-            return
-    except LookupError:
-        pass
-    raise BadJob(f"unknown text encoding {name!r}: use one that Python supports, such as 'latin-1'")
-
-
-def _partitions(value: object) -> int:
-    if value is None:
-        return 0
-    if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        raise BadJob(f"partitions must be an integer or None; got {value!r}")
-    return value

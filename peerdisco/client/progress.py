@@ -1,4 +1,4 @@
-"""Showing how a job gets on: bars on a terminal, one line for each change elsewhere.
+"""Showing how a job gets on: bars in a terminal and a notebook, elsewhere a line for each change.
 
 Everything goes to standard error, so that a program's output stays its own; only `json` writes to
 standard output, one job status a line.
@@ -10,7 +10,7 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
@@ -19,10 +19,11 @@ from peerdisco.terminal import tame_line
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
 
-    from peerdisco_webui.job_messages import JobView
+    from peerdisco_webui.job_messages import JobView, StageView
 
 Show = bool | str | None
-"""False: nothing. True: text. "nocolor": lines. "json": JSON. None: as PEERDISCO_SHOW says."""
+"""False: nothing. True: text. "nocolor": lines. "json": JSON. None: as PEERDISCO_SHOW says,
+or else Disco's DISCO_EVENTS."""
 
 
 class Display(Protocol):
@@ -35,11 +36,14 @@ class Display(Protocol):
 @contextmanager
 def display(show: Show) -> Iterator[Display | None]:
     """The display that was asked for; None for none."""
-    wanted = os.environ.get("PEERDISCO_SHOW", "") if show is None else show
+    told = os.environ.get("PEERDISCO_SHOW", os.environ.get("DISCO_EVENTS", ""))
+    wanted = told if show is None else show
     if not wanted:
         yield None
     elif wanted == "json":
         yield JsonLines()
+    elif wanted != "nocolor" and _in_notebook():
+        yield Notebook()
     elif wanted == "nocolor" or not sys.stderr.isatty() or "NO_COLOR" in os.environ:
         yield Lines()
     else:
@@ -119,8 +123,51 @@ class Bars:
             )
 
 
+class Notebook:
+    """The same bars below the cell of a notebook."""
+
+    def __init__(self) -> None:
+        from IPython.display import display  # every notebook has it
+
+        self._display: Any = display
+        self._shown: Any = None
+
+    def update(self, job: JobView) -> None:
+        """See Display."""
+        from html import escape
+
+        text = f"{job.name}: {job.state.value}"
+        rows = "".join(map(_row, job.stages))
+        content = {
+            "text/plain": text,
+            "text/html": f"<div>{escape(text)}<br>{escape(_hint(job))}<table>{rows}</table></div>",
+        }
+        if self._shown is None:
+            self._shown = self._display(content, raw=True, display_id=True)
+        else:
+            self._shown.update(content, raw=True)
+
+
+def _row(stage: StageView) -> str:
+    """A stage in a table of HTML."""
+    from html import escape
+
+    counts = f"{stage.done}/{stage.total}" + f", {stage.running} running" * bool(stage.running)
+    counts += f", {stage.failed} failed" * bool(stage.failed)
+    return (
+        f"<tr><td>{escape(tame_line(stage.name))}</td><td><progress value={stage.done} "
+        f"max={stage.total or 1}></progress></td><td>{counts}</td></tr>"
+    )
+
+
+def _in_notebook() -> bool:
+    """Whether this process is the kernel of a notebook."""
+    shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
+    return hasattr(shell, "kernel")
+
+
 def _hint(job: JobView) -> str:
-    """How to learn why a job goes on no faster; empty while nothing failed."""
+    """A pointer to the events of a job with failed attempts; else empty."""
     if job.state.is_final or not any(stage.failed for stage in job.stages):
         return ""
     return f"Some attempts failed and are being retried; see `peerdisco job events {job.name}`."

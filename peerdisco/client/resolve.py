@@ -1,8 +1,8 @@
 """Which cluster a client talks to.
 
-`peer=`, else the environment variable PEERDISCO, else `peer` in a configuration file, else this
-machine's node on 127.0.0.1:8989, else an embedded one-node cluster that ends with this process. One
-value is one shared `Cluster`.
+`peer=`, else the environment variable PEERDISCO, else `peer` in a configuration file, else Disco's
+variable DISCO_MASTER, else this machine's node on 127.0.0.1:8989, else an embedded one-node cluster
+that ends with this process. One value is one shared `Cluster`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from peerdisco.host.streams import open_standard_streams
 if TYPE_CHECKING:
     import ssl
 
-VARIABLE = "PEERDISCO"
+VARIABLE, DISCO_VARIABLE = "PEERDISCO", "DISCO_MASTER"
 PROBE_TIMEOUT_S = 10.0
 """So long a node may be busy: what a program stores in an embedded one meanwhile would be lost."""
 CLUSTERS_MAX = 16
@@ -51,7 +51,7 @@ def connect(peer: Peer = None) -> Cluster:
     with _starting:
         find_one = partial(_cluster, parse_target(text)) if text else _default
         if find_one().session.is_replaced:
-            # Who had that cluster is refused for good; who asks anew means the one that is there.
+            # Objects of the old cluster keep failing; new ones use the cluster that is there now.
             _cluster.cache_clear()
             if not text:
                 _default.cache_clear()
@@ -71,7 +71,7 @@ def configured_peer() -> str:
     named = os.environ.get(VARIABLE)
     if named is None:
         entry = read_configuration().get(PEER)
-        named = str(entry.value) if entry is not None else ""
+        named = os.environ.get(DISCO_VARIABLE, "") if entry is None else str(entry.value)
     return named.strip()
 
 

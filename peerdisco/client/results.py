@@ -16,7 +16,7 @@ from urllib.parse import unquote, urlsplit
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, PeerdiscoError
-from peerdisco.client.names import BLOB_SCHEME
+from peerdisco.client.names import BLOB_SCHEME, JOB_SCHEME, served
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tagging.walking import expand
@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
 BUFFER_BYTES = 256 * 1024
 OPEN_TIMEOUT_S = 30.0
+RAW_SCHEME = "raw://"
+"""Of URLs that are their own content."""
 
 Reader = Callable[..., Iterable[Any]]
 """Like a map_reader: gets a binary file, its size and its URL, and yields records."""
@@ -67,7 +69,7 @@ def result_iterator(
 ) -> Iterator[Any]:
     """Stream the records of results, one output after the other.
 
-    When the node that it reads from dies, it goes on at another one with the next record.
+    If the node that it reads from dies, it continues at another one with the next record.
 
     Args:
         urls: What `Job.wait` returned, or a part of it, or a finished job, or any URLs; tags are
@@ -119,9 +121,17 @@ def records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
 def open_url(cluster: Cluster, url: str) -> tuple[IO[bytes], int]:
     """A binary file over what a URL names, and its size (0 when it is not known)."""
     url = blob_of(url) or url
+    if url.startswith("disco://"):
+        url = served(url)
     if url.startswith(BLOB_SCHEME):
         blob = cluster.open_blob(url.removeprefix(BLOB_SCHEME))
         return blob, len(blob)
+    if url.startswith(JOB_SCHEME):
+        output = cluster.open_output(url)
+        return output, len(output)
+    if url.startswith(RAW_SCHEME):
+        data = unquote(url.removeprefix(RAW_SCHEME)).encode()
+        return io.BytesIO(data), len(data)
     if url.startswith("file://"):
         path = unquote(urlsplit(url).path)
         return Path(path).open("rb"), Path(path).stat().st_size
@@ -132,7 +142,8 @@ def open_url(cluster: Cluster, url: str) -> tuple[IO[bytes], int]:
         size = int(answer.headers.get("Content-Length") or 0)
         return io.BufferedReader(_Download(answer, url), BUFFER_BYTES), size
     raise BadInput(
-        f"cannot read {url}: results must have blob:, tag://, file:// or http(s):// URLs"
+        f"cannot read {url}: results must have blob:, job://, tag://, file://, raw:// or "
+        "http(s):// URLs"
     )
 
 

@@ -1,10 +1,9 @@
-"""Requests to a cluster: any node will do, and the next one when it dies.
+"""Requests to a cluster through any of its nodes, with failover to the next.
 
-The session starts with the addresses it was given and learns the others from the cluster itself.
-Every request may be repeated at another node, since each is idempotent: reads, blobs named by
-their content, and changes that the client itself has named. A node that answers for another
-cluster than before (a port that was taken over) is passed over, and one that has vanished from the
-network is left within seconds (`silence.py`).
+The session starts with the given addresses and learns the others from the cluster. Every request
+can be repeated at another node, since all are idempotent: reads, blobs named by their content, and
+changes with an operation id. Nodes of another cluster, which may have taken over a port, are
+skipped, and a node that disappeared from the network is abandoned within seconds (`silence.py`).
 """
 
 from __future__ import annotations
@@ -67,6 +66,8 @@ PEERS_MAX = 64
 IDLE_CONNECTIONS_MAX = 8
 STATUS_BUSY, STATUS_FULL = 503, 507
 CLUSTER_HEADER = "X-Peerdisco-Cluster"
+TEXT_BYTES_MAX = 1000
+"""Of a refusal that is no JSON."""
 
 
 class _Foreign(ConnectionError):
@@ -105,7 +106,7 @@ class Session:
 
     Args:
         target: Where to start.
-        patience_s: How long to go on trying once the cluster is known.
+        patience_s: How long to retry once the cluster has responded.
 
     Attributes:
         is_replaced: Whether another cluster answered when this one was asked last.
@@ -153,7 +154,7 @@ class Session:
     ) -> T:
         """One request whose answer is a Struct; `value` is sent as JSON, `body` as it is.
 
-        Whoever has less patience than the session says how much. A `resumable` request puts a blob,
+        `patience_s` can shorten that of the session. A `resumable` request puts a blob,
         see `resuming.py`.
 
         Raises NoCluster, Unavailable, NotFound or Refused.
@@ -281,6 +282,7 @@ class Session:
                     self._succeeded(address)
                     return connection, response
                 refusal = _refusal(response)
+                refusal.url = f"http://{format_address(address)}{request.path}"
                 connection.close()
                 if response.status == STATUS_BUSY:
                     busy = last = refusal
@@ -312,7 +314,7 @@ class Session:
                     "PEERDISCO to the address of one."
                 )
             if _Silent in kinds:
-                request = replace(request, fresh=True)  # others may go on keeping dead ones
+                request = replace(request, fresh=True)  # other threads may keep dead ones
             self._interrupt.wait(min(pause, ends - now))
             pause = min(pause * 2, PAUSE_MAX_S)
 
@@ -415,7 +417,7 @@ class Session:
         connection.close()
 
     def _succeeded(self, address: Address) -> None:
-        """Prefer this node from now on, and learn the others while somebody answers."""
+        """Prefer this node from now on, and update the list of nodes."""
         self.is_replaced = self._is_wait_told = False
         now = time.monotonic()
         with self._lock:
@@ -484,5 +486,7 @@ def _refusal(response: HTTPResponse) -> Refused:
         message = problem.detail or problem.title
         kind = TokenNeeded if problem.type == PROTECTED_TAG else kind
     except msgspec.MsgspecError:
-        message = f"HTTP {response.status} {response.reason}"
+        is_text = response.headers.get("Content-Type", "").startswith("text/plain")
+        text = data[:TEXT_BYTES_MAX].decode(errors="replace").strip() if is_text else ""
+        message = text or f"HTTP {response.status} {response.reason}"
     return kind(response.status, message)

@@ -40,7 +40,7 @@ class Target:
 
 
 def parse_target(text: str) -> Target:
-    """The target in a peer value. Raises BadPeer that says what is wrong with it."""
+    """Parse a peer value. Raises BadPeer, which explains the problem."""
     text = text.strip()
     if text.startswith("pdc1."):
         return _parse_client_string(text)

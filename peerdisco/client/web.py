@@ -20,7 +20,8 @@ def open_web(url: str, timeout_s: float) -> HTTPResponse:
     try:
         return cast("HTTPResponse", opener.open(str(place), timeout=timeout_s))
     except urllib.error.URLError as error:
-        is_answer = isinstance(error, urllib.error.HTTPError)
+        if is_answer := isinstance(error, urllib.error.HTTPError):
+            error.close()
         cause = error if is_answer or isinstance(error.reason, str) else error.reason
         raise OSError(reason_of(cause) + by_way_of(proxy_for(place))) from error
 

@@ -1,12 +1,14 @@
 """`Agent`: gives this node's free slots to the jobs that it has been offered.
 
-For each job it knows, a *courier* exchanges with the job's coordinator: how attempts ended, which
-still run, how many it can take. There is one exchange per job at a time, so what a coordinator
-assigned and the next exchange does not mention is known to be lost. Attempts outlive their
-coordinator: they run on, and the courier finds whoever leads now.
+It sends *heartbeats* to each job's coordinator: how attempts ended, which still run, how many more
+it can take. One per job is in transit at a time, so an attempt that a coordinator assigned and the
+next heartbeat does not mention is lost. Attempts outlive their coordinator: they continue, and the
+heartbeats find the new leader.
 
 Slots are bound late: a slot belongs to no job until an assignment for it arrives, and the policy
-decides which job may ask for it. The agent does not know what an attempt does (`execution`).
+decides which job may ask for it (`shares.py`). While a job's attempts are short, a slot takes
+several at a time and runs them one after the other, so that they share a heartbeat and a commit.
+The agent does not know what an attempt does (`execution`).
 """
 
 from __future__ import annotations
@@ -16,96 +18,114 @@ import logging
 import random
 from collections import OrderedDict
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from peerdisco.codec import BadMessage, decode, encode
 from peerdisco.coordination.background import Spawn, background
-from peerdisco.coordination.leader_client import Asker, Route
-from peerdisco.coordination.pointers import JobPointers
+from peerdisco.coordination.job_records import JobRecords
+from peerdisco.coordination.leader_client import LeaderClient, Route
+from peerdisco.coordination.outputs import OutputReader
 from peerdisco.coordination.ports import Ports
-from peerdisco.coordination.state.config import CoordinationConfig, Policy
+from peerdisco.coordination.shares import Claim, Shares
+from peerdisco.coordination.slot_queue import SlotQueue
+from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
-from peerdisco.coordination.state.facts import Printed
 from peerdisco.coordination.state.history import PRINTED_MAX
+from peerdisco.coordination.state.log_events import Printed
 from peerdisco.coordination.state.messages import (
-    Exchange,
-    ExchangeAnswer,
+    Heartbeat,
+    HeartbeatResponse,
+    InputsRequest,
     Offer,
-    PointerState,
+    RecordState,
     Report,
 )
-from peerdisco.coordination.state.wires import PRINTING_WIRE
-from peerdisco.messages import Assignment, ErrorKind, Failed, Outcome, TaskError
+from peerdisco.coordination.state.wire_versions import PRINTING_WIRE
+from peerdisco.messages import (
+    Assignment,
+    ErrorKind,
+    Failed,
+    Finished,
+    MoreInputs,
+    Outcome,
+    TaskError,
+)
 
 logger = logging.getLogger(__name__)
 
 JOBS_MAX = 1000
-"""Jobs known at a time; offers of more are ignored until one is over."""
+"""Jobs known at a time; when there are more, one that has nothing to do here is dropped."""
 OVER_REMEMBERED_MAX = 1000
+WIDTH_MAX = 64
+"""Attempts that one slot takes at a time."""
 
 
-@dataclass(slots=True)
-class _Job:
+class _Ended(NamedTuple):
+    """An attempt that has ended, and its times on the loop's clock."""
+
+    outcome: Outcome
+    began_at: float
+    ended_at: float
+
+
+@dataclass(slots=True, kw_only=True)
+class _Job(Claim):
     """A job as this node knows it.
 
     Attributes:
         route: To its coordinator.
-        submitted: Wall time of its submission.
-        running: Tasks of its attempts on this node.
+        heard_at: Time of the last response.
         reports: Outcomes that no coordinator has acknowledged.
-        told: Those of them that one knows and will acknowledge later.
-        wire: The job's wire version, as its tasks say.
+        uncommitted: Those of them that the coordinator has received and will acknowledge later.
+        wire: The job's wire version, from its assignments.
         printed: For each attempt the lines that no coordinator has acknowledged.
-        listened_at: When it was last asked what its attempts print.
-        has_work: Whether its coordinator may have something for another slot.
-        poked: Whether an exchange is due even if there is nothing to say or to ask.
-        lost: Whether the last exchange found no coordinator.
-        faults: Attempts in a row that failed without being the user's fault.
-        resting: Whether it waits for a moment after such a failure.
-        asking: Slots that the exchange on its way has asked for.
-        heard_at: Time of the last answer.
-        wake: Something above changed.
-        call: The exchange on its way.
+        listened_at: When the lines that its attempts print were last collected.
+        is_due: Whether a heartbeat is due even without reports or free slots.
+        stage: The latest stage of which it had a task here.
+        faults: Consecutive attempts that failed without being the user's fault.
+        wake: Set when any of this changes.
+        call: The heartbeat in transit.
+        heartbeats: The task that sends them.
     """
 
-    name: str
     route: Route
-    submitted: float
     heard_at: float
-    running: dict[int, asyncio.Future[None]] = field(default_factory=dict)
-    reports: dict[int, Outcome] = field(default_factory=dict)
-    told: dict[int, None] = field(default_factory=dict)
+    reports: dict[int, _Ended] = field(default_factory=dict)
+    uncommitted: dict[int, None] = field(default_factory=dict)
     wire: int = 1
     printed: dict[int, Printed] = field(default_factory=dict)
     listened_at: float = float("-inf")
-    has_work: bool = True
-    poked: bool = True
-    lost: bool = False
+    is_due: bool = True
+    stage: int = 0
     faults: int = 0
-    resting: bool = False
-    asking: int = 0
     wake: asyncio.Event = field(default_factory=asyncio.Event)
     call: asyncio.Future[None] | None = None
-    courier: asyncio.Future[None] | None = None
+    heartbeats: asyncio.Future[None] | None = None
 
     @property
-    def may_ask(self) -> bool:
-        """Whether it may have slots; else other jobs could have them."""
-        return not (self.lost or self.resting)
+    def has_news(self) -> bool:
+        """Whether reports are due; those of short attempts wait for others while more run here."""
+        news = len(self.reports) - len(self.uncommitted)
+        return news > 0 and (not self.running or 2 * news >= self.width)
 
 
 class Agent:
-    """Pulls work for one node."""
+    """Requests attempts for this node's slots, and runs them."""
 
-    def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
+    def __init__(self, ports: Ports, config: CoordinationConfig, outputs: OutputReader) -> None:
         self._ports = ports
+        self._outputs = outputs
         self._config = config
-        self._asker = Asker(ports, config)
-        self._pointers = JobPointers(ports.registers, config.wire)
+        self._leader_client = LeaderClient(ports, config)
+        self._job_records = JobRecords(ports.registers, config.wire)
         self._session = _session(ports.rng)
         self._number = 0
+        self._slot_queue = SlotQueue(ports.execution.slots, config.policy)
+        self._shares = Shares(ports.execution.slots, config.policy)
         self._jobs: dict[str, _Job] = {}
         self._over: OrderedDict[str, None] = OrderedDict()
         self._spawn: Spawn | None = None
+        ports.pauses.subscribe(self._resumed)
 
     async def run(self) -> None:
         """Take offers and run attempts until cancelled."""
@@ -118,31 +138,62 @@ class Agent:
         """Attempts that run on this node now."""
         return sum(len(job.running) for job in self._jobs.values())
 
+    async def more_inputs(self, assignment: Assignment) -> MoreInputs:
+        """What an attempt lacked when it began, or why it must give way to others.
+
+        It waits in a slot that nothing else wants, and like all attempts outlives its coordinator.
+        """
+        name, missing = assignment.job, assignment.missing
+        request = encode(InputsRequest(name, assignment.stage, assignment.task, missing))
+        call_timeout_s = self._config.inputs_wait_s + self._config.commit_timeout_s
+        while (job := self._jobs.get(name)) is not None:
+            try:
+                body = await self._leader_client.call(
+                    name,
+                    "job/inputs",
+                    lambda: request,
+                    job.route,
+                    timeout_s=self._config.ask_timeout_s,
+                    call_timeout_s=call_timeout_s,
+                )
+                found = decode(body, MoreInputs)
+                if found.missing != missing or found.gives_way:
+                    return found
+            except (JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
+                await asyncio.sleep(self._config.pause_max_s)  # heartbeats find out about the job
+            if self._shares.has_others(job):
+                self._rest(job, self._config.inputs_wait_s)  # else its next task takes the slot
+                break
+            if not self._slot_queue.is_empty:
+                break
+        return MoreInputs((), missing, gives_way=True)
+
     def over(self, name: str) -> None:
-        """A job is over: stop its attempts and delete what they left."""
+        """A job is over: stop its attempts and delete their files."""
         self._over[name] = None
         if len(self._over) > OVER_REMEMBERED_MAX:
             self._over.popitem(last=False)
         self._forget(name)
 
     def _forget(self, name: str) -> None:
-        """Do so without remembering that it is over: it may be offered again."""
+        """The same, but the job may be offered again."""
         job = self._jobs.pop(name, None)
         if job is not None:
             for task in list(job.running.values()):
                 task.cancel()
-            if job.courier is not None:
-                job.courier.cancel()
-            self._kick()
+            if job.heartbeats is not None:
+                job.heartbeats.cancel()
+            self._shares.remove(job)
+            self._wake_next(job)
         if self._spawn is not None:
             self._spawn(self._delete(name))
 
     async def _delete(self, name: str) -> None:
-        """Delete what a job left here; what the disk refuses to delete now is for the sweep."""
+        """Delete a job's files on this node; after a failure, the sweep tries again."""
         try:
             await self._ports.execution.forget(name)
         except OSError as error:
-            logger.warning("event=leftovers_stay job=%s error=%s", name, error)
+            logger.warning("event=cleanup_failed job=%s error=%s", name, error)
 
     # Offers.
 
@@ -156,119 +207,114 @@ class Agent:
             return
         job = self._jobs.get(offer.job)
         if job is None:
-            if len(self._jobs) >= JOBS_MAX:
+            if len(self._jobs) >= JOBS_MAX and not self._make_room():
                 return
             now = asyncio.get_running_loop().time()
             route = Route(offer.leader, offer.voters)
-            job = self._jobs[offer.job] = _Job(offer.job, route, offer.submitted, now)
-            job.courier = self._spawn(self._courier(job))
+            job = self._jobs[offer.job] = _Job(
+                name=offer.job,
+                submitted=offer.submitted,
+                priority=offer.priority,
+                route=route,
+                heard_at=now,
+            )
+            job.heartbeats = self._spawn(self._send_heartbeats(job))
         elif job.route.leader != offer.leader:
-            # Whatever is on its way to the old leader will not be answered, or too late.
+            # The old leader will not respond to the heartbeat in transit, or too late.
             job.route.leader, job.route.voters = offer.leader, offer.voters
             if job.call is not None:
                 job.call.cancel()
-        job.has_work, job.poked, job.lost = True, True, False
+        job.has_work, job.is_due, job.lost = True, True, False
         job.wake.set()
-        self._kick()
+        self._wake_next(job)
+
+    def _make_room(self) -> bool:
+        """Drop an idle job, such as one that only keeps outputs: it is offered again with work."""
+        for job in self._jobs.values():
+            if not (job.running or job.reports or job.asking or job.has_work):
+                del self._jobs[job.name]
+                if job.heartbeats is not None:
+                    job.heartbeats.cancel()
+                self._shares.remove(job)
+                return True
+        return False
 
     async def _sweep(self) -> None:
-        """Delete what jobs left here whose end this node was not told of."""
+        """Delete the files of jobs that ended without a notice to this node."""
         while True:
             await asyncio.sleep(self._config.garbage_interval_s)
             try:
                 names = await self._ports.execution.jobs()
             except OSError as error:
-                logger.warning("event=leftovers_unknown error=%s", error)
+                logger.warning("event=cleanup_scan_failed error=%s", error)
                 continue
             for name in names:
                 if name in self._jobs:
                     continue
                 try:
-                    pointer = await self._pointers.read(name)
+                    record = await self._job_records.read(name)
                 except self._ports.failures.storage as error:
-                    logger.debug("event=pointer_unreadable job=%s error=%s", name, error)
+                    logger.debug("event=job_record_unreadable job=%s error=%s", name, error)
                     continue
-                if pointer is None or pointer.state is not PointerState.ACTIVE:
+                if record is None or record.state is not RecordState.ACTIVE:
                     await self._delete(name)
 
     # Slots.
 
-    def _kick(self) -> None:
-        """Something about slots changed: wake the couriers whose turn it is.
+    def _wake_next(self, changed: _Job) -> None:
+        """A job's claim has changed: wake the jobs whose turn it is to ask for slots."""
+        if self._jobs.get(changed.name) is changed:
+            self._shares.update(changed)
+        for claim in self._shares.next():
+            self._jobs[claim.name].wake.set()
 
-        Where there are fewer slots than jobs that want some, that is one, and the next when it has
-        asked. If all looked, each would look at all others whenever a task ends.
-        """
-        free, waiting = self._free(), self._waiting()
-        if free <= 0 or not waiting:
-            return
-        is_scarce = self._config.policy is Policy.FIFO or free < len(waiting)
-        for job in [min(waiting, key=self._rank)] if is_scarce else waiting:
+    def _resumed(self) -> None:
+        """This node was resumed or paused."""
+        for job in self._jobs.values():
             job.wake.set()
 
-    def _free(self) -> int:
-        """Slots that no job has, nor has asked for."""
-        taken = sum(len(job.running) + job.asking for job in self._jobs.values())
-        return self._ports.execution.slots - taken
-
-    def _waiting(self, besides: _Job | None = None) -> list[_Job]:
-        """Jobs that want slots and have not asked yet, and the one that is given."""
-        return [
-            job
-            for job in self._jobs.values()
-            if job is besides or (job.has_work and job.may_ask and not job.asking)
-        ]
-
     def _share(self, job: _Job) -> int:
-        """How many slots a job may ask for now, so that all that are hungry get some."""
-        if not job.may_ask:
-            return 0
-        free = self._free()
-        if free <= 0:
-            return 0
-        waiting = self._waiting(job)
-        best = min(waiting, key=self._rank)
-        if self._config.policy is Policy.FIFO:
-            return free if best is job else 0
-        return -(-free // len(waiting)) if best is job else free // len(waiting)
+        """How many attempts a job may ask for now."""
+        slots = 0 if self._ports.pauses.own else self._shares.free_for(job)
+        return (job.slots + slots) * job.width - len(job.running) if slots else 0
 
-    def _rank(self, job: _Job) -> tuple[int, float, str]:
-        """Jobs in the order of the policy: the smallest is next."""
-        mine = len(job.running) if self._config.policy is Policy.FAIR else 0
-        return (mine, job.submitted, job.name)
+    # Heartbeats.
 
-    # The courier.
-
-    async def _courier(self, job: _Job) -> None:
-        """Exchange with the job's coordinator whenever there is a reason, until it is over."""
+    async def _send_heartbeats(self, job: _Job) -> None:
+        """Send heartbeats to the job's coordinator until the job is over."""
         loop = asyncio.get_running_loop()
         while True:
-            slots = await self._reason(job)
-            job.asking, job.poked = slots, False
+            slots = await self._next_heartbeat(job)
+            job.asking, job.is_due = slots, False
             if slots:
-                self._kick()
+                self._wake_next(job)
             assert self._spawn is not None
-            call = job.call = self._spawn(self._exchange(job, slots))
+            call = job.call = self._spawn(self._heartbeat(job, slots))
             try:
                 await asyncio.wait([call])
             finally:
                 call.cancel()
                 job.asking, job.call = 0, None
+                if self._jobs.get(job.name) is job:
+                    self._shares.update(job)
             if loop.time() - job.heard_at > self._config.give_up_s:
                 self._forget(job.name)
                 return
 
-    async def _reason(self, job: _Job) -> int:
-        """Wait for a reason to exchange; the number of slots to ask for."""
+    async def _next_heartbeat(self, job: _Job) -> int:
+        """Wait until a heartbeat is due; the number of attempts to ask for."""
         loop = asyncio.get_running_loop()
         while True:
             job.wake.clear()
             slots = self._share(job)
-            news = len(job.reports) > len(job.told)
-            if self._listen(job) or news or job.poked or (job.has_work and slots > 0):
+            if (
+                self._collect_printed(job)
+                or job.has_news
+                or job.is_due
+                or (job.has_work and slots > 0)
+            ):
                 return slots
-            busy = job.running or job.reports
-            interval = self._config.keepalive_s if busy else self._config.idle_check_s
+            interval = self._interval(job)
             due = job.heard_at + interval
             if job.wire >= PRINTING_WIRE and (job.running or job.printed):
                 due = min(due, job.listened_at + self._config.listen_s)
@@ -279,10 +325,18 @@ class Agent:
                 if loop.time() >= job.heard_at + interval:
                     return self._share(job)
 
-    def _listen(self, job: _Job) -> bool:
-        """Now and then, ask what the job's attempts have printed; whether there is some to tell.
+    def _interval(self, job: _Job) -> float:
+        """How long after the last response a heartbeat is due without any other reason."""
+        if len(job.reports) > len(job.uncommitted):
+            return self._config.gather_s
+        busy = job.running or job.reports
+        return self._config.keepalive_s if busy else self._config.idle_check_s
 
-        While nobody takes them, the latest lines are kept; the first one's number tells the rest.
+    def _collect_printed(self, job: _Job) -> bool:
+        """Collect at intervals what the job's attempts print; whether there is any to report.
+
+        Until a coordinator acknowledges them, the latest lines are kept; the number of the first
+        one says how many were omitted.
         """
         now = asyncio.get_running_loop().time()
         if job.wire < PRINTING_WIRE or now < job.listened_at + self._config.listen_s:
@@ -295,54 +349,66 @@ class Agent:
             job.printed[number] = Printed(number, first, lines[-PRINTED_MAX:])
         return any(one.lines for one in job.printed.values())
 
-    async def _exchange(self, job: _Job, slots: int) -> None:
-        sent: dict[int, Outcome] = {}
+    async def _heartbeat(self, job: _Job, slots: int) -> None:
+        sent: dict[int, _Ended] = {}
 
-        def question() -> bytes:
+        def request() -> bytes:
             self._number += 1
             sent.clear()
             sent.update(job.reports)
-            reports = tuple(Report(number, outcome) for number, outcome in sent.items())
+            now = asyncio.get_running_loop().time()
+            reports = tuple(
+                Report(number, one.outcome, now - one.began_at, now - one.ended_at)
+                for number, one in sent.items()
+            )
             running = tuple(job.running)
             printed = tuple(one for one in job.printed.values() if one.lines)
             wire = self._config.wire
             return encode(
-                Exchange(
-                    job.name, self._session, self._number, slots, running, reports, wire, printed
+                Heartbeat(
+                    job.name,
+                    self._session,
+                    self._number,
+                    slots,
+                    running,
+                    reports,
+                    wire,
+                    printed,
+                    job.width,
                 )
             )
 
         try:
-            body = await self._asker.ask(
+            body = await self._leader_client.call(
                 job.name,
                 "job/exchange",
-                question,
+                request,
                 job.route,
-                patience_s=self._config.ask_timeout_s,
-                call_s=2 * self._config.commit_timeout_s,
+                timeout_s=self._config.ask_timeout_s,
+                call_timeout_s=2 * self._config.commit_timeout_s,
             )
-            answer = decode(body, ExchangeAnswer)
+            answer = decode(body, HeartbeatResponse)
         except (JobOver, NoSuchJob):
             self.over(job.name)
             return
         except (JobUnreachable, JobRefused, BadMessage) as error:
             logger.info("event=coordinator_unreachable job=%s error=%s", job.name, error)
             job.lost, job.asking = True, 0
-            self._kick()
+            self._wake_next(job)
             await asyncio.sleep(self._config.pause_max_s)
-            job.poked = True
+            job.is_due = True
             return
         self._answered(job, slots, sent, answer)
 
     def _answered(
-        self, job: _Job, slots: int, sent: dict[int, Outcome], answer: ExchangeAnswer
+        self, job: _Job, slots: int, sent: dict[int, _Ended], answer: HeartbeatResponse
     ) -> None:
         job.heard_at, job.lost = asyncio.get_running_loop().time(), False
-        job.told = dict.fromkeys(sent) if answer.keep else {}
+        job.uncommitted = dict.fromkeys(sent) if answer.keep else {}
         if not answer.keep:
             for number in sent:
                 job.reports.pop(number, None)
-            # Nobody has added any since the question was asked.
+            # Lines are only collected between heartbeats, so these are the ones that were sent.
             job.printed = {
                 number: Printed(number, one.first + len(one.lines), ())
                 for number, one in job.printed.items()
@@ -355,56 +421,78 @@ class Agent:
             if number in job.running:
                 job.running[number].cancel()
         if slots:
-            job.has_work = len(answer.assignments) == slots or job.poked
+            job.has_work = len(answer.assignments) == slots or job.is_due
         job.asking = 0
         assert self._spawn is not None
         for assignment in answer.assignments:
             job.wire = assignment.wire
+            if assignment.stage > job.stage:  # whose tasks may take long
+                job.stage, job.width = assignment.stage, 1
             if assignment.attempt not in job.running:
                 job.running[assignment.attempt] = self._spawn(self._run(job, assignment))
-        self._kick()
+        self._wake_next(job)
 
     async def _run(self, job: _Job, assignment: Assignment) -> None:
-        """Run one attempt. Its report takes the attempt's place in the same step of the loop."""
+        """Run one attempt. Its report replaces it in the same step of the event loop."""
         number = assignment.attempt
         outcome: Outcome | None = None
+        loop = asyncio.get_running_loop()
+        began = loop.time()
         try:
-            outcome = await self._ports.execution.run(assignment)
+            async with self._slot_queue.slot(job):
+                began = loop.time()
+                outcome = await self._outputs.run(assignment)
+                self._set_width(job, outcome, loop.time() - began)
         except Exception as error:
-            # A bug in execution must cost an attempt, not the node.
-            logger.exception("event=attempt_broke job=%s attempt=%d", job.name, number)
+            # A bug in execution must fail an attempt, not the node.
+            logger.exception("event=attempt_crashed job=%s attempt=%d", job.name, number)
             outcome = Failed(TaskError(ErrorKind.NODE, f"{type(error).__name__}: {error}"))
         finally:
             job.running.pop(number, None)
             if outcome is not None:
-                job.reports[number] = outcome
-                self._judge(job, outcome)
+                job.reports[number] = _Ended(outcome, began, loop.time())
+                self._back_off(job, outcome)
             job.wake.set()
-            self._kick()
+            self._wake_next(job)
 
-    def _judge(self, job: _Job, outcome: Outcome) -> None:
-        """Ask for none of a job's work for a moment after a failure here, ever longer.
+    def _set_width(self, job: _Job, outcome: Outcome, took_s: float) -> None:
+        """Set how many attempts of the job a slot takes, by the duration of the last one.
 
-        A full disk fails tasks faster than others do them: it would soon have had them all. Other
-        jobs are asked: this one may need a server or an amount of memory that they do not need.
+        A slow one delays those that wait after it; idle nodes get backups of these.
         """
+        fitting = self._config.slot_work_s / max(took_s, self._config.slot_work_s / WIDTH_MAX)
+        is_good = isinstance(outcome, Finished)
+        job.width = max(1, min(2 * job.width, int(fitting))) if is_good else 1
+
+    def _back_off(self, job: _Job, outcome: Outcome) -> None:
+        """After a failure of this node, request no work of the job for a while, with backoff.
+
+        A node with a full disk fails tasks faster than others finish them, and would soon have
+        failed them all. Other jobs continue: they may not need what is missing here.
+        """
+        if isinstance(outcome, Finished):
+            self._ports.pauses.did_well()
         if not isinstance(outcome, Failed):
             job.faults = 0
         elif outcome.error.kind is ErrorKind.NODE:
             job.faults += 1
-            if not job.resting:
-                assert self._spawn is not None
-                job.resting = True
-                pause_s = self._config.pause_min_s * 2.0 ** min(job.faults, 16)
-                self._spawn(self._rest(job, min(pause_s, self._config.rest_max_s)))
+            pause_s = self._config.pause_min_s * 2.0 ** min(job.faults, 16)
+            self._rest(job, min(pause_s, self._config.rest_max_s))
 
-    async def _rest(self, job: _Job, pause_s: float) -> None:
+    def _rest(self, job: _Job, pause_s: float) -> None:
+        """Request no work of a job for a while, so that others get the free slots."""
+        if not job.is_paused:
+            assert self._spawn is not None
+            job.is_paused = True
+            self._spawn(self._pause(job, pause_s))
+
+    async def _pause(self, job: _Job, pause_s: float) -> None:
         await asyncio.sleep(pause_s)
-        job.resting = False
+        job.is_paused = False
         job.wake.set()
-        self._kick()
+        self._wake_next(job)
 
 
 def _session(rng: random.Random) -> str:
-    """A name for this run of the node."""
+    """A random name for this run of the daemon."""
     return f"{rng.getrandbits(64):016x}"

@@ -1,10 +1,11 @@
-"""Where a job goes when it has ended: a record in DDFS, under a tag that any node can read.
+"""The archive of ended jobs: an `ArchivedJob` in DDFS, under a tag that any node can read.
 
-The tag `disco:job:<name>` names the record first, then the pack and the results, so that garbage
-collection keeps all of them for as long as the tag is there; until then it does so because the
-job owns them and its pointer says that it is active. A purge drops the job's claims, and the bytes
-go at once unless somebody else has a claim. A job that asked for it also leaves its results under
-Disco's `disco:results:<name>`, which is such a claim, so a purge does not delete them.
+The tag `disco:job:<name>` lists the blob of the `ArchivedJob` first, then the pack and the results,
+so that garbage collection keeps them for as long as the tag exists; before that it keeps them
+because the job owns them and its job record says that it is active. A purge releases the job's
+ownership, and the blobs are deleted at once unless another owner or tag refers to them. If a job
+asked for it, its results are also listed by Disco's `disco:results:<name>`, so that a purge does
+not delete them.
 """
 
 from __future__ import annotations
@@ -14,56 +15,73 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import suppress
 
+import msgspec
+
 from peerdisco.codec import decode, encode
 from peerdisco.coordination.background import each
 from peerdisco.coordination.inputs import BLOB
 from peerdisco.coordination.ports import Blobs, Tags
-from peerdisco.coordination.state.messages import JobRecord
+from peerdisco.coordination.state.messages import ArchivedJob
 
 JOB_TAG = "disco:job:"
 RESULTS_TAG = "disco:results:"
 INPUT_TAG = "disco:input:"
 """Where clients put the files that they push for a job."""
+OOB = "oob:"
+"""Goes before a job's name in the tag where `save_oob` of Disco's programs puts values."""
+NO_JOBS = (OOB, "results:")
+"""What such tags have in place of a job's name."""
 RECORD_BYTES_MAX = 64 * 1024 * 1024
+TASKS_BYTES_MAX = 64 * 1024
+"""Task details up to this size are part of the `ArchivedJob`; larger ones have their own blob."""
 NAMES_PER_PAGE = 1000
 NAME_PAGES_MAX = 100
-"""Pages of names looked through; of more jobs some are lacking."""
+"""Pages of names that are read; jobs beyond them are missing in lists."""
 ORDERED_MAX = 16_384
-"""Names of jobs whose place in the order is remembered."""
+"""Sort keys of job names that stay cached."""
 
 
 class Archive:
-    """Writes and reads job records, and keeps a few. Failures are those of blobs and tags."""
+    """Writes and reads archived jobs, and caches a few. Failures are those of blobs and tags."""
 
     def __init__(self, blobs: Blobs, tags: Tags, records_cached_max: int) -> None:
         self._blobs = blobs
         self._tags = tags
         self._cached_max = records_cached_max
-        self._cache: OrderedDict[str, JobRecord] = OrderedDict()
+        self._cache: OrderedDict[str, ArchivedJob] = OrderedDict()
 
-    async def write(self, record: JobRecord) -> None:
-        """Archive a job, durably. Repeating it changes nothing."""
-        name, results = record.status.name, record.status.results
-        if _saves_results(record):
-            await self._tags.replace(RESULTS_TAG + name, results)
-        stored = await self._blobs.put_bytes(encode(record), owner=name, vital=True)
-        urls = [(BLOB + stored.id,), *results]
-        if record.pack:
-            urls.insert(1, (BLOB + record.pack,))
+    async def save_results(self, job: ArchivedJob) -> None:
+        """List a ready job's results in a tag of their own. Idempotent."""
+        if job.status.results:
+            await self._tags.replace(RESULTS_TAG + job.status.name, job.status.results)
+
+    async def write(self, job: ArchivedJob) -> None:
+        """Archive a job, durably. Idempotent."""
+        name, results = job.status.name, job.status.results
+        if len(job.tasks) > TASKS_BYTES_MAX:  # so that reading a status stays fast
+            tasks = await self._blobs.put_bytes(job.tasks, owner=name)
+            job = msgspec.structs.replace(job, tasks=b"", tasks_blob=tasks.id)
+        stored = await self._blobs.put_bytes(encode(job), owner=name, vital=True)
+        side_results = [(one.url,) for one in job.status.side_results]
+        urls = [(BLOB + stored.id,), *results, *side_results]
+        if job.pack:
+            urls.insert(1, (BLOB + job.pack,))
+        if job.tasks_blob:
+            urls.append((BLOB + job.tasks_blob,))
         await self._tags.record(JOB_TAG + name, urls, owner=name)
 
-    async def read(self, name: str) -> JobRecord:
-        """The record of a job. Raises LookupError when there is none."""
+    async def read(self, name: str) -> ArchivedJob:
+        """An archived job. Raises LookupError when there is none of that name."""
         if name in self._cache:
             self._cache.move_to_end(name)
             return self._cache[name]
         tag = await self._tags.get(JOB_TAG + name)
         blob = tag.urls[0][0].removeprefix(BLOB)
         data = await self._blobs.read(blob, limit_bytes=RECORD_BYTES_MAX)
-        record = self._cache[name] = decode(data, JobRecord)
+        job = self._cache[name] = decode(data, ArchivedJob)
         if len(self._cache) > self._cached_max:
             self._cache.popitem(last=False)
-        return record
+        return job
 
     async def names(self, prefix: str) -> tuple[list[str], bool]:
         """The archived jobs whose names begin with the prefix, and whether those are all."""
@@ -72,7 +90,8 @@ class Archive:
         after = ""
         for _ in range(NAME_PAGES_MAX):
             page = await self._tags.list(JOB_TAG + prefix, after=after, limit=NAMES_PER_PAGE)
-            found += [name.removeprefix(JOB_TAG) for name in page.names]
+            names = [name.removeprefix(JOB_TAG) for name in page.names]
+            found += [name for name in names if not name.startswith(NO_JOBS)]
             whole = whole and not page.missing
             if page.next is None:
                 return found, whole
@@ -80,25 +99,27 @@ class Archive:
         return found, False
 
     async def delete(self, name: str) -> None:
-        """Forget a job, with the bytes of its record, its results and what its client pushed.
+        """Delete a job from the archive, with its results and what clients have put beside it.
 
-        Results that were saved under a tag stay, as does whatever another owner or a tag of
-        somebody else names. Repeating it after a failure takes up the rest.
+        Blobs that another owner or tag refers to stay, such as saved results. After a failure, call
+        it again to delete the rest.
         """
-        pushed = INPUT_TAG + name  # also of a job that was given up before anybody had its pack
+        pushed = INPUT_TAG + name  # also of a job that was abandoned before its pack was stored
         with suppress(LookupError):
             spec = (await self.read(name)).spec
             pushed = pushed if spec is None else spec.temporary_tag
         if pushed:
             await self._forget_tag(pushed, name)
+        with suppress(LookupError, PermissionError):  # it may have a token
+            await self._tags.delete(JOB_TAG + OOB + name, now=True)
         await self._forget_tag(JOB_TAG + name, name, last=1)
         self._cache.pop(name, None)
 
     async def _forget_tag(self, name: str, owner: str, *, last: int = 0) -> None:
-        """Delete a tag with the owner's claims to what it names.
+        """Delete a tag, and release the owner's claims to the blobs that it lists.
 
-        The first `last` entries go after the tag: a repetition needs them for as long as the tag
-        is there. If it comes to no end then, garbage collection takes what a purged job claims.
+        The first `last` entries are released after the tag is deleted, since a retry needs them
+        while the tag exists. If that fails, garbage collection deletes what a purged job owned.
         """
         try:
             urls = (await self._tags.get(name)).urls
@@ -107,7 +128,7 @@ class Archive:
             await self._release(urls[:last], owner)
         except LookupError:
             with suppress(LookupError):
-                await self._tags.delete(name, now=True)  # what could be brought back goes too
+                await self._tags.delete(name, now=True)  # a deleted tag that could be restored, too
 
     async def _release(self, entries: Sequence[Sequence[str]], owner: str) -> None:
         async def release(url: str) -> None:
@@ -117,13 +138,9 @@ class Archive:
         await each([url for url in urls if url.startswith(BLOB)], release)
 
 
-def _saves_results(record: JobRecord) -> bool:
-    return record.spec is not None and record.spec.save_results and bool(record.status.results)
-
-
-@functools.lru_cache(ORDERED_MAX)  # the same names are sorted whenever somebody looks
+@functools.lru_cache(ORDERED_MAX)  # the same names are sorted for every list
 def newest_first(job: str) -> tuple[bool, tuple[int, ...], str]:
-    """Orders names of jobs by when clients made them, `<prefix>@<hex>:<hex>:<hex>`; others last."""
+    """Sort key for names of jobs: newest first by their `@<hex>:<hex>:<hex>`, other names last."""
     try:
         return False, tuple(-int(part, 16) for part in job.rpartition("@")[2].split(":")), job
     except ValueError:

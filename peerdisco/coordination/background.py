@@ -58,7 +58,7 @@ async def both(first: Coroutine[None, None, A], second: Coroutine[None, None, B]
 
 
 async def each(items: Sequence[A], work: Callable[[A], Coroutine[None, None, None]]) -> None:
-    """Do some work for each item, a few at a time: one that takes long holds up nobody.
+    """Do some work for each item, a few at a time: a slow one does not delay the others.
 
     The first error is raised as it is, and ends the rest.
     """
@@ -95,7 +95,7 @@ async def outliving(spawn: Spawn, work: Coroutine[None, None, A]) -> A:
 
 
 class Bell:
-    """Wakes everybody who waits; unlike an Event it does not stay rung."""
+    """Wakes all tasks that wait for it; unlike an Event it does not stay set."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()

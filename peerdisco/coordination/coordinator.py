@@ -1,10 +1,9 @@
 """`Coordinator`: drives a job while this node leads its group.
 
-It feeds the calls that arrive to its `CoordinatorCore`, commits what the core decides, and answers
-once that is committed: everything that arrives during a commit goes into the next one. Beside that
-it resolves the job's inputs, sends offers and keeps the group at its size (`upkeep.py`). When the
-job has ended it archives it. It ends when the job is archived or when the node does not lead any
-more, and leaves nothing behind: its successor starts from the log.
+It passes incoming calls to its `CoordinatorCore`, commits what the core decides, and responds once
+that is committed. What arrives during a commit goes into the next one. It also resolves the job's
+inputs, sends offers and maintains the group's voters (`voters.py`). It ends when it has archived
+the ended job, or when the node is no longer the leader: its successor starts from the log.
 """
 
 from __future__ import annotations
@@ -12,72 +11,77 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
-from peerdisco.codec import encode
+import msgspec
+
 from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.background import Bell, Spawn, background
+from peerdisco.coordination.details.live import archived_tasks
+from peerdisco.coordination.input_lister import InputLister
 from peerdisco.coordination.input_pins import InputPins
-from peerdisco.coordination.inputs import (
-    Unresolvable,
-    locator,
-    named_inputs,
-    names_tag,
-    places,
-    resolve,
-)
-from peerdisco.coordination.pointers import JobPointers
+from peerdisco.coordination.inputs import locator, named_inputs, names_tag
+from peerdisco.coordination.job_records import JobRecords
+from peerdisco.coordination.notices import Notices
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.replica import JobGroup, command, commands
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.core import Answer, CoordinatorCore, abandoned
-from peerdisco.coordination.state.facts import CoordinatorElected, JobPhase
+from peerdisco.coordination.state.core import Answer, CoordinatorCore
+from peerdisco.coordination.state.giving_up import abandoned
+from peerdisco.coordination.state.input_list import PIECE_INPUTS
+from peerdisco.coordination.state.kept_outputs import KeptOutputs, OutputsRequest
+from peerdisco.coordination.state.log_events import CoordinatorElected, JobPhase
 from peerdisco.coordination.state.messages import (
-    Exchange,
-    ExchangeAnswer,
-    JobRecord,
+    ArchivedJob,
+    Heartbeat,
+    HeartbeatResponse,
+    InputsRequest,
     JobStatus,
-    Offer,
-    PointerState,
+    RecordState,
 )
 from peerdisco.coordination.state.view import job_status
-from peerdisco.coordination.state.wires import speakers
+from peerdisco.coordination.state.wire_versions import supporting_nodes
 from peerdisco.coordination.voters import VoterUpkeep
-from peerdisco.messages import ErrorKind, Input, JobSpec, TaskError
+from peerdisco.messages import JobSpec, MoreInputs, TaskError
 
 logger = logging.getLogger(__name__)
 
 FIRST_TERM = 1
 PACED_TASKS = 10_000
-"""A job of more tasks is described less often in proportion, as that takes longer too."""
+"""The status of a larger job is sent less often in proportion, since it takes longer to make."""
+PACED_ATTEMPTS = 20
+"""Likewise the inputs for attempts that wait, when more run."""
+OWN_STEPS_MAX = 50
+"""Steps of the event loop in which this node may request work of a new job."""
 FAILED = float("-inf")
-"""Instead of a time: the turn's facts may or may not be committed, so its draft is worthless."""
+"""Instead of a time: the turn's events may or may not be committed, so the draft is invalid."""
 
 
 class Deposed(Exception):
-    """This node does not lead the job any more; what was asked for may have happened."""
+    """This node does not lead the job any more; the request may have taken effect."""
 
 
 @dataclass(slots=True)
-class _Asking:
-    """A node whose exchange waits for its answer."""
+class _Pending:
+    """A heartbeat that waits for its response."""
 
     session: str
     number: int
-    answer: asyncio.Future[ExchangeAnswer]
+    answer: asyncio.Future[HeartbeatResponse]
 
 
 class Coordinator:
-    """Leads one job. Its calls may be used as soon as it exists and raise Deposed at its end.
+    """Leads one job. Its methods can be called at once, and raise Deposed when it has ended.
 
-    `is_first` says that this node has not led the group before, since it began to host it.
+    `is_first` says that this node has not led the group since it joined or reopened it.
     """
 
     def __init__(
         self,
         group: JobGroup,
         ports: Ports,
-        pointers: JobPointers,
+        job_records: JobRecords,
         config: CoordinationConfig,
         *,
         is_first: bool = False,
@@ -88,58 +92,106 @@ class Coordinator:
         self._replica = group.replica
         self._config = config
         self._wire = group.wire
-        self._locate = locator(ports.blobs.home)
-        self._pointers = pointers
+        self._locate = locator(ports.blobs.replica_set)
+        self._lister = InputLister(group.job, ports, config, group.wire, self._locate)
+        self._job_records = job_records
+        self._notices = Notices(group.job, ports, config.call_timeout_s)
         self._archive = Archive(ports.blobs, ports.tags, config.records_cached_max)
         self._core: CoordinatorCore | None = None
         self._work = asyncio.Event()
         self._changed = Bell()
         self._over = asyncio.Event()
-        self._asking: dict[str, _Asking] = {}
+        self._pending: dict[str, _Pending] = {}
         self._commits: list[asyncio.Future[None]] = []
         self._unfit: list[str] = []
         """Living nodes that cannot run this job."""
         self._unfit_until = float("-inf")
-        """When to find them out anew: a node tells its Python a moment after it has joined."""
+        """When to update that: a node announces its Python version shortly after it has joined."""
+        self._has_saved = False
+        """Whether the results are saved under a tag, if the job asks for that."""
         self._closed = False
+        self._released = asyncio.Event()
+        """The job was killed or purged."""
         self._is_first = is_first
         self._is_new = False
 
     # Calls.
 
     async def start(self, spec: JobSpec, pack: str) -> None:
-        """Take the job over; returns when that is committed.
+        """Accept the job; returns when that is committed.
 
-        Raises Deposed, also when the job was given up before it came: its pointer will say so.
+        Raises Deposed, also when the job was abandoned before: the job record will say so.
         """
         core = await self._ready()
         if core.ended and not core.submitted:
             raise Deposed
         if not core.submitted:
             core.start(spec, pack, self._ports.wall_time(), wire=self._wire)
-            if not any(names_tag(urls) for urls in spec.inputs):
-                self._resolved(core, named_inputs(spec))
+            if len(spec.inputs) <= PIECE_INPUTS and not any(map(names_tag, spec.inputs)):
+                self._lister.list_some(core, named_inputs(spec), is_last=True)
             self._changed.ring()
+            await self._offer_own(core)
+            await self._ready()  # it may have been deposed meanwhile
         await self._committed()
 
+    async def _offer_own(self, core: CoordinatorCore) -> None:
+        """Offer a new job to this node first: its assignments are committed together with the job.
+
+        So a small job needs no other node, and one disk sync less.
+        """
+        me = self._ports.me
+        await self._notices.offer(me, self._group.voters, core)
+        for _ in range(OWN_STEPS_MAX):
+            if me in self._pending:
+                return
+            await asyncio.sleep(0)
+
     async def kill(self) -> None:
-        """End the job as killed; returns when that is committed. Raises Deposed."""
+        """End the job as killed; returns when that is committed. Raises Deposed.
+
+        A job that has ended stays as it is, but its kept outputs are released.
+        """
+        self._released.set()
         core = await self._ready()
         core.end(JobPhase.KILLED, None, self._ports.wall_time())
         await self._committed()
 
-    async def exchange(self, node: str, request: Exchange) -> ExchangeAnswer:
-        """Take a node's reports and give it work; both are committed. Raises Deposed."""
+    async def heartbeat(self, node: str, request: Heartbeat) -> HeartbeatResponse:
+        """Process a node's reports and assign work to it; both are committed. Raises Deposed."""
         core = await self._ready()
-        if not core.exchange(node, request, asyncio.get_running_loop().time()):
-            return ExchangeAnswer()
-        answer: asyncio.Future[ExchangeAnswer] = asyncio.get_running_loop().create_future()
-        older = self._asking.get(node)
+        if not core.heartbeat(node, request, asyncio.get_running_loop().time()):
+            return HeartbeatResponse()
+        answer: asyncio.Future[HeartbeatResponse] = asyncio.get_running_loop().create_future()
+        older = self._pending.get(node)
         if older is not None and not older.answer.done():
-            older.answer.set_result(ExchangeAnswer())
-        self._asking[node] = _Asking(request.session, request.number, answer)
+            older.answer.set_result(HeartbeatResponse())
+        self._pending[node] = _Pending(request.session, request.number, answer)
         self._work.set()
         return await answer
+
+    async def outputs(self, request: OutputsRequest) -> KeptOutputs:
+        """The outputs that a stage keeps; lost ones are recomputed. Raises Deposed."""
+        core = await self._ready()
+        if request.lost:
+            core.outputs_lost(request.stage, request.tasks, request.lost)
+            await self._committed()
+        return self._replica.state.kept_outputs(request.stage, request.tasks)
+
+    async def more_inputs(self, node: str, request: InputsRequest) -> MoreInputs:
+        """The inputs that an attempt on a node waits for, once there are any. Raises Deposed."""
+        core = await self._ready()
+        state, now = self._replica.state, asyncio.get_running_loop().time()
+        wait_s = self._config.inputs_wait_s
+        # Collect some, so that a thousand attempts do not ask at every commit.
+        pace_s = min(wait_s, self._config.status_pace_s * len(state.attempts) / PACED_ATTEMPTS)
+        await self._until(lambda: not state.unmade(request), now + pace_s)
+        await self._until(lambda: state.unmade(request) < len(request.missing), now + wait_s)
+        await self._ready()  # it may have been deposed meanwhile
+        found = state.more_inputs(request)
+        if found.missing != request.missing:
+            return found
+        is_needed = core.needs_slot(node, request.stage, asyncio.get_running_loop().time())
+        return msgspec.structs.replace(found, gives_way=found.gives_way or is_needed)
 
     async def status(self, since: int, timeout_s: float) -> JobStatus:
         """The committed status, once it is newer than `since` or after so many seconds.
@@ -149,26 +201,39 @@ class Coordinator:
         timeout_s = min(timeout_s, self._config.status_wait_max_s)
         now = asyncio.get_running_loop().time()
         deadline = now + timeout_s
-        # A leader that has committed nothing yet may lack what its predecessor committed last.
+        # A leader that has committed nothing yet may lack its predecessor's last commit.
         await self._until(self._has_committed, max(deadline, now + self._config.settle_s))
         if not self._has_committed():
             raise Deposed
-        await self._until(lambda: self._replica.state.version > since, deadline)
-        # Let changes gather, so that a large job does not describe itself at every commit.
+        await self._until(
+            lambda: self._has_visibly_ended() or self._replica.state.version > since, deadline
+        )
+        # Wait for further changes, so that a large job does not send its status at every commit.
         tasks = sum(len(stage.tasks) for stage in self._replica.state.stages)
         pace_s = self._config.status_pace_s * max(1.0, tasks / PACED_TASKS)
         pace = asyncio.get_running_loop().time() + pace_s
-        await self._until(lambda: self._replica.state.ended, min(pace, deadline))
+        await self._until(self._has_visibly_ended, min(pace, deadline))
         if not self._replica.state.ended:
             await self._confirm()
         return self.view()
 
     async def _confirm(self) -> None:
-        """Make sure that no newer leader has committed more, as the end. Raises Deposed."""
+        """Make sure that no newer leader has committed more. Raises Deposed."""
         try:
             await self._group.read_index(timeout=self._config.settle_s)
         except self._ports.failures.election:
             raise Deposed from None
+
+    def _has_visibly_ended(self) -> bool:
+        """Whether clients may see that the job has ended."""
+        state = self._replica.state
+        return state.is_kept or (state.ended and not self._is_saving())
+
+    def _is_saving(self) -> bool:
+        """Whether the job is ready, but its results are not saved under their tag yet."""
+        state = self._replica.state
+        saves = state.spec is not None and state.spec.save_results
+        return saves and state.phase is JobPhase.READY and not self._has_saved
 
     def _has_committed(self) -> bool:
         return self._core is not None and self._replica.state.version > 0
@@ -182,28 +247,28 @@ class Coordinator:
                 return
 
     def view(self) -> JobStatus:
-        """The committed status now."""
-        group = self._group
-        return job_status(
-            self._job,
-            self._replica.state,
-            coordinator=self._ports.me,
-            term=group.term,
-            voters=group.voters,
-        )
+        """The committed status now; a job is ready when its results can be found."""
+        status = self._committed_status()
+        if not self._is_saving():
+            return status
+        return msgspec.structs.replace(status, status=JobPhase.ACTIVE, ended=0.0, results=())
+
+    def _committed_status(self) -> JobStatus:
+        me, group, state = self._ports.me, self._group, self._replica.state
+        return job_status(self._job, state, coordinator=me, term=group.term, voters=group.voters)
 
     def may_concern(self, node: str) -> bool:
-        """Whether a node may know of the job. Only the first leader can tell who does not."""
+        """Whether a node may know of the job. Only the first leader can rule that out."""
         return not self._is_new or self._core is None or self._core.knows(node)
 
-    # From the outside.
+    # Notifications.
 
     def state_changed(self) -> None:
         """The replica applied an entry."""
         self._changed.ring()
 
     def members_changed(self) -> None:
-        """Somebody joined, is suspected, died or left."""
+        """A node joined, is suspected, died or left."""
         self._unfit_until = float("-inf")
         self._work.set()
 
@@ -216,7 +281,7 @@ class Coordinator:
     # The loop.
 
     async def run(self) -> bool:
-        """Lead. True when the job has ended and its pointer says so, False when deposed."""
+        """Lead the job. True when it is archived and its job record says so, False when deposed."""
         try:
             async with background() as spawn:
                 return await self._lead(spawn)
@@ -224,12 +289,14 @@ class Coordinator:
             self._release()
 
     async def _lead(self, spawn: Spawn) -> bool:
-        """Coordinate until the job has ended; False when that is somebody else's task now."""
-        # Before anything can be committed: it may be what lets the voters join that this needs.
-        upkeep = VoterUpkeep(self._job, self._ports, self._group, self._config, self._wire)
-        spawn(upkeep.run())
-        # Nobody can have proposed anything before the leader of the first term does.
+        """Coordinate until the job is archived; False when another node leads now."""
+        # Before the leader of the first term, no node can have proposed anything.
         is_new = self._is_new = self._is_first and self._group.term == FIRST_TERM
+        # First: until this has asked missing voters to join, there may be no majority to commit.
+        upkeep = VoterUpkeep(
+            self._job, self._ports, self._group, self._config, self._wire, is_new=is_new
+        )
+        spawn(upkeep.run())
         while not is_new and not await self._begin():
             if self._over.is_set() or not self._group.is_leader:
                 return False
@@ -241,19 +308,19 @@ class Coordinator:
             core.elected(self._elected())
         self._core = core
         self._changed.ring()
-        spawn(self._resolve(core))
-        keeper = InputPins(self._job, self._ports.tags, is_new=is_new)
-        spawn(self._keep_inputs(keeper))
-        spawn(self._bury_abandoned(core))
+        spawn(self._list_inputs(core))
+        pins = InputPins(self._job, self._ports, is_new=is_new)
+        spawn(pins.keep(self._replica, self._config.keep_inputs_after_s))
+        spawn(self._end_abandoned(core))
         logger.info("event=coordinating job=%s term=%d", self._job, self._group.term)
-        return await self._turns(core, keeper, spawn)
+        return await self._turns(core, pins, spawn)
 
     async def _begin(self) -> bool:
         """Commit that this node coordinates now; False when that failed.
 
-        The log may end with facts that an earlier coordinator, on this node too, gave up waiting
-        for. Once this entry is applied so are those, and nobody else adds any: a draft that is
-        made now misses none.
+        The log may end with events whose commit timed out for an earlier coordinator, on this node
+        or another. Once this entry is applied, so are those, and no other node adds any: a draft
+        that is made now is complete.
         """
         entry = command([self._elected()])
         try:
@@ -266,8 +333,8 @@ class Coordinator:
     def _elected(self) -> CoordinatorElected:
         return CoordinatorElected(self._ports.me, self._group.term, self._ports.wall_time())
 
-    async def _turns(self, core: CoordinatorCore, keeper: InputPins, spawn: Spawn) -> bool:
-        """Turn after turn. Calls are still answered while an ended job is archived."""
+    async def _turns(self, core: CoordinatorCore, pins: InputPins, spawn: Spawn) -> bool:
+        """Run turns until the end. Calls are still served while an ended job is archived."""
         closing: asyncio.Future[None] | None = None
         while not self._over.is_set():
             self._work.clear()
@@ -275,14 +342,14 @@ class Coordinator:
             if again_at == FAILED:
                 return False
             if closing is None and self._replica.state.ended:
-                closing = spawn(self._close(keeper))
+                closing = spawn(self._close(pins))
             if self._closed:
                 return True
             await self._wait(again_at)
         return self._closed
 
     async def _turn(self, core: CoordinatorCore, spawn: Spawn) -> float | None:
-        """Decide, offer, commit, answer. When the next turn is due; FAILED if a commit failed."""
+        """Decide, offer, commit, respond. When the next turn is due; FAILED if a commit failed."""
         commits, self._commits = self._commits, []
         now = asyncio.get_running_loop().time()
         alive, wall = self._ports.members.alive(), self._ports.wall_time()
@@ -291,28 +358,32 @@ class Coordinator:
             self._unfit_until = now + self._config.offer_interval_s
         turn = core.turn(alive, now, wall, unfit=self._unfit)
         for node in turn.offers:
-            # Before the commit: who answers an offer is served by the turn after it anyway.
-            spawn(self._offer(node, core.submitted_at))
-        if turn.facts:
+            # Before the commit: a response to an offer is processed by the next turn anyway.
+            spawn(self._notices.offer(node, self._group.voters, core))
+        for node in turn.faulty:
+            spawn(self._notices.report_fault(node))
+        if turn.events:
             try:
-                for entry in commands(turn.facts):
+                for entry in commands(turn.events):
                     await self._group.propose(entry, timeout=self._config.commit_timeout_s)
             except self._ports.failures.election as error:
                 logger.info("event=commit_failed job=%s error=%s", self._job, error)
                 self._commits.extend(commits)
                 return FAILED
         for committed in commits:
-            _settle(committed)
+            if not committed.done():
+                committed.set_result(None)
         for answer in turn.answers:
             self._answer(answer)
         return turn.again_at
 
     def _find_unfit(self, python: str, alive: Sequence[str]) -> list[str]:
-        """Who speaks another wire or runs another Python; if that is all, some must say why."""
-        able = speakers(alive, self._ports.members.wires(), self._wire)
+        """Nodes that are paused, or lack the job's wire version or a Python that others have."""
+        able = supporting_nodes(alive, self._ports.members.wires(), self._wire)
         foreign = self._ports.members.unfit(python)
         fit = [node for node in able if node not in foreign] or able
-        return [node for node in alive if node not in fit]
+        paused = self._ports.members.paused()
+        return [node for node in alive if node not in fit or node in paused]
 
     async def _wait(self, until: float | None) -> None:
         if until is None:
@@ -325,12 +396,12 @@ class Coordinator:
             pass
 
     def _answer(self, answer: Answer) -> None:
-        asking = self._asking.get(answer.node)
-        if asking is None or (asking.session, asking.number) != (answer.session, answer.number):
+        pending = self._pending.get(answer.node)
+        if pending is None or (pending.session, pending.number) != (answer.session, answer.number):
             return
-        del self._asking[answer.node]
-        if not asking.answer.done():
-            asking.answer.set_result(answer.answer)
+        del self._pending[answer.node]
+        if not pending.answer.done():
+            pending.answer.set_result(answer.answer)
 
     async def _ready(self) -> CoordinatorCore:
         """The core, once the log is known to be applied. Raises Deposed."""
@@ -341,118 +412,80 @@ class Coordinator:
         return self._core
 
     async def _committed(self) -> None:
-        """Return when what was put into the core before is committed. Raises Deposed."""
+        """Return when everything that the core has recorded so far is committed. Raises Deposed."""
         committed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._commits.append(committed)
         self._work.set()
         await committed
 
     def _release(self) -> None:
-        """Tell all who wait that this coordinator is no more."""
+        """Fail all calls that wait for this coordinator."""
         self.depose()
         for commit in self._commits:
             if not commit.done():
                 commit.set_exception(Deposed())
-        for asking in self._asking.values():
-            if not asking.answer.done():
-                asking.answer.set_exception(Deposed())
+        for pending in self._pending.values():
+            if not pending.answer.done():
+                pending.answer.set_exception(Deposed())
         self._commits.clear()
-        self._asking.clear()
-
-    async def _offer(self, node: str, submitted: float) -> None:
-        offer = Offer(self._job, self._ports.me, self._group.voters, submitted)
-        timeout = self._config.call_timeout_s
-        try:
-            await self._ports.rpc.call(node, "job/offer", encode(offer), timeout=timeout)
-        except OSError as error:
-            logger.debug("event=offer_failed job=%s node=%s error=%s", self._job, node, error)
+        self._pending.clear()
 
     # Inputs.
 
-    async def _resolve(self, core: CoordinatorCore) -> None:
-        """Find out what the job reads, as soon as it is known and while its tags can be read."""
+    async def _list_inputs(self, core: CoordinatorCore) -> None:
+        """Resolve and list the job's inputs, as soon as the job is known."""
         while (spec := core.wants_inputs) is None:
             if core.submitted:
                 return
             await self._changed.wait(self._config.upkeep_interval_s)
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self._config.resolve_timeout_s
-        pause = self._config.pause_min_s
-        while True:
-            try:
-                inputs = await resolve(
-                    named_inputs(spec), self._ports.tags, self._ports.failures.storage
-                )
-            except Unresolvable as unresolvable:
-                self._dead(core, unresolvable.error)
-                return
-            except self._ports.failures.storage as error:
-                if loop.time() >= deadline:
-                    self._dead(core, TaskError(ErrorKind.INPUT, f"reading tags failed: {error}"))
-                    return
-                logger.info("event=tags_unavailable job=%s error=%s", self._job, error)
-                await asyncio.sleep(pause)
-                pause = min(2 * pause, self._config.pause_max_s)
-            else:
-                self._resolved(core, inputs)
-                return
-
-    def _resolved(self, core: CoordinatorCore, inputs: list[Input]) -> None:
-        core.resolved(inputs, places(inputs, self._locate), self._ports.wall_time())
-        self._work.set()
+        error = await self._lister.list_all(core, spec, self._committed)
+        if error is not None:
+            self._dead(core, error)
 
     def _dead(self, core: CoordinatorCore, error: TaskError) -> None:
         core.end(JobPhase.DEAD, error, self._ports.wall_time())
         self._work.set()
 
-    async def _keep_inputs(self, keeper: InputPins) -> None:
-        """Keep what the job reads from garbage collection, unless it ends soon."""
-        await asyncio.sleep(self._config.keep_inputs_after_s)
-        while True:
-            inputs = self._replica.state.inputs
-            try:
-                if inputs is not None:
-                    await keeper.keep(inputs)
-                    return
-            except LookupError as error:  # who reads it tells the user, if anybody still does
-                logger.warning("event=input_missing job=%s error=%s", self._job, error)
-                return
-            except self._ports.failures.storage as error:
-                logger.info("event=inputs_not_kept job=%s error=%s", self._job, error)
-            await asyncio.sleep(self._config.keep_inputs_after_s)
-
-    async def _bury_abandoned(self, core: CoordinatorCore) -> None:
-        """End a job whose submitter died before it could hand the job over."""
+    async def _end_abandoned(self, core: CoordinatorCore) -> None:
+        """End a job whose submitting node died before it had sent the job."""
         await asyncio.sleep(self._config.abandoned_s)
         if not core.submitted:
             self._dead(core, abandoned())
 
     # The end.
 
-    async def _close(self, keeper: InputPins) -> None:
-        """Archive the job and say so in its pointer, however long DDFS takes to let us."""
+    async def _close(self, pins: InputPins) -> None:
+        """Archive the job and update the job record, with retries while DDFS is unavailable."""
         state = self._replica.state
-        record = JobRecord(self.view(), state.spec, state.pack)
+        tasks = await archived_tasks(state)
+        record = ArchivedJob(self._committed_status(), state.spec, state.pack, tasks)
         logger.info("event=job_ended job=%s phase=%s", self._job, state.phase)
+        if state.keeps_stages and state.spec is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(state.spec.keep_s):
+                    await self._released.wait()
         while not self._closed:
             try:
                 if self._is_new or await self._is_active():
+                    if self._is_saving():
+                        await self._archive.save_results(record)
+                        self._results_saved()
                     await self._archive.write(record)
-                    await keeper.release()
-                    if not await self._pointers.finish(self._job, PointerState.DONE):
-                        await self._archive.delete(self._job)  # somebody purged it meanwhile
+                    await pins.release()
+                    if not await self._job_records.finish(self._job, RecordState.DONE):
+                        await self._archive.delete(self._job)  # it was purged meanwhile
+                self._results_saved()
                 self._closed = True
             except self._ports.failures.storage as error:
                 logger.warning("event=archive_failed job=%s error=%s", self._job, error)
                 await asyncio.sleep(self._config.archive_pause_s)
         self._work.set()
 
+    def _results_saved(self) -> None:
+        self._has_saved = True
+        self._changed.ring()
+
     async def _is_active(self) -> bool:
-        """Whether no earlier coordinator has archived the job: then it may be purged already."""
-        pointer = await self._pointers.read(self._job)
-        return pointer is not None and pointer.state is PointerState.ACTIVE
-
-
-def _settle(committed: asyncio.Future[None]) -> None:
-    if not committed.done():
-        committed.set_result(None)
+        """Whether the job record is active. Otherwise the job is archived, and maybe purged."""
+        record = await self._job_records.read(self._job)
+        return record is not None and record.state is RecordState.ACTIVE

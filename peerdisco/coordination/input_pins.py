@@ -1,38 +1,60 @@
 """`InputPins`: what a long job reads stays in DDFS until the job has ended.
 
-A job that names a tag reads what the tag listed at that moment. Whoever replaces or deletes the tag
-later gives up its blobs, and garbage collection takes them a day or so after that. So a job that is
-not over soon lists them in a tag of its own.
+A job that names a tag reads what the tag listed at that moment. If the tag is replaced or deleted
+later, garbage collection deletes its blobs after a day or so. So a job that runs for longer lists
+them in a tag of its own.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Sequence
 from contextlib import suppress
 
 from peerdisco.coordination.inputs import BLOB
-from peerdisco.coordination.ports import Tags
+from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.replica import JobReplica
 from peerdisco.messages import Input
+
+logger = logging.getLogger(__name__)
 
 INPUTS_TAG = "disco:inputs:"
 
 
 class InputPins:
-    """Keeps the inputs of one job. Failures are those of tags; repeating a call is harmless.
+    """Pins the inputs of one job.
 
-    `is_new` says that no earlier coordinator can have kept them.
+    `is_new` says that no earlier coordinator can have pinned them.
     """
 
-    def __init__(self, job: str, tags: Tags, *, is_new: bool) -> None:
+    def __init__(self, job: str, ports: Ports, *, is_new: bool) -> None:
+        self._job = job
         self._name = INPUTS_TAG + job
-        self._tags = tags
+        self._tags = ports.tags
+        self._failures = ports.failures
         self._may_exist = not is_new
         self._is_over = False
         self._turn = asyncio.Lock()
 
-    async def keep(self, inputs: Sequence[Input]) -> None:
-        """Name all blobs among the inputs. Raises LookupError when one is gone already."""
+    async def keep(self, replica: JobReplica, after_s: float) -> None:
+        """Pin the inputs, unless the job ends before that time; it is also the pause of retries."""
+        await asyncio.sleep(after_s)
+        while True:
+            state = replica.state
+            try:
+                if state.inputs is not None and not state.lacks_inputs:
+                    await self._name_blobs(state.inputs)
+                    return
+            except LookupError as error:  # an attempt that reads it reports the error
+                logger.warning("event=input_missing job=%s error=%s", self._job, error)
+                return
+            except self._failures.storage as error:
+                logger.info("event=pinning_inputs_failed job=%s error=%s", self._job, error)
+            await asyncio.sleep(after_s)
+
+    async def _name_blobs(self, inputs: Sequence[Input]) -> None:
+        """Raises LookupError when one is gone already, and storage failures."""
         entries = [one.urls for one in inputs if any(url.startswith(BLOB) for url in one.urls)]
         async with self._turn:
             if entries and not self._is_over:
@@ -40,7 +62,7 @@ class InputPins:
                 await self._tags.replace(self._name, entries)
 
     async def release(self) -> None:
-        """The job has ended: leave them to whoever else names them."""
+        """The job has ended: delete the tag. Raises storage failures, and can be repeated."""
         self._is_over = True
         async with self._turn:
             if self._may_exist:

@@ -1,4 +1,4 @@
-"""What a job reads: tags expanded to blobs, and where an input counts as lying.
+"""What a job reads: tags expanded to blobs, and the nodes that hold each input.
 
 A tag may name other tags; each is read once, so a cycle ends. Everything else passes unchanged.
 """
@@ -6,12 +6,13 @@ A tag may name other tags; each is read once, so a cycle ends. Everything else p
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain, repeat
 from urllib.parse import urlsplit
 
 from peerdisco.coordination.ports import Tags
+from peerdisco.coordination.state.kept_outputs import SCHEME
 from peerdisco.coordination.state.tasks import SEGMENT
 from peerdisco.messages import INPUTS_MAX, ErrorKind, Input, JobSpec, TaskError
 from peerdisco_webui.file_names import file_name, readable
@@ -20,13 +21,17 @@ TAG = "tag://"
 BLOB = "blob:"
 INPUTS_BYTES_MAX = 12 << 20
 """Of their URLs and origins together: a job's log names each twice, in entries of limited size."""
+RESOLVED_MAX = 5_000_000
+"""Inputs of a job, tags expanded. Each takes up to a kilobyte of its coordinator's memory."""
 TAGS_MAX = 10_000
 TAG_READS_MAX = 16
-LISTED_AT_A_TIME = 4096
+LISTED_AT_A_TIME = 50_000
+_Contents = Mapping[str, Sequence[Sequence[str]]]
+"""What each of some tags lists."""
 
 
 class Unresolvable(Exception):
-    """An input does not exist, and no waiting will help."""
+    """An input does not exist, and retrying will not help."""
 
     def __init__(self, error: TaskError) -> None:
         super().__init__(error.message)
@@ -39,55 +44,82 @@ def names_tag(urls: Sequence[str]) -> bool:
 
 
 def named_inputs(spec: JobSpec) -> list[Input]:
-    """A job's inputs as they were asked for, by the names that people know."""
-    origins = chain(spec.origins, repeat(""))
+    """A job's inputs as submitted, with the names that users know as their origins."""
+    origins, labels = chain(spec.origins, repeat("")), chain(spec.labels, repeat(0))
     return _affordable(
-        [Input(urls, origin=origin) for urls, origin in zip(spec.inputs, origins, strict=False)]
+        [
+            Input(urls, label, origin=origin)
+            for urls, label, origin in zip(spec.inputs, labels, origins, strict=False)
+        ]
     )
 
 
 async def resolve(
     inputs: Sequence[Input], tags: Tags, failures: tuple[type[Exception], ...]
-) -> list[Input]:
-    """Expand all tags, level by level, in the order of the inputs and of each tag.
+) -> Iterator[Input]:
+    """The inputs with all tags expanded, in the order of the inputs and of each tag.
 
-    What a tag lists has the file as its origin, or else the tag, so that people recognise it.
-    Raises Unresolvable when a tag is missing or the limits are passed, and one of `failures` when
-    the tags cannot be read now.
+    The tags are read before this returns, level by level. The origin of what a tag lists is the
+    file, or else the tag, so that users recognise it. Raises Unresolvable when a tag is missing or
+    there are too many, and one of `failures` when the tags cannot be read now.
     """
-    found = list(inputs)
+    contents: list[_Contents] = []
     seen: dict[str, None] = {}
-    while any(names_tag(one.urls) for one in found):
-        tagged = (one.urls[0] for one in found if names_tag(one.urls))
+    tagged = [one.urls[0] for one in inputs if names_tag(one.urls)]
+    count = len(inputs)
+    while tagged:
         names = dict.fromkeys(url for url in tagged if url not in seen)
         seen.update(names)
         if len(seen) > TAGS_MAX:
             raise _unresolvable(f"too many tags in the inputs: at most {TAGS_MAX} are allowed", "")
-        contents = await _read(list(names), tags, failures)
-        expanded: list[Input] = []
-        for one in found:
-            if not names_tag(one.urls):
-                expanded.append(one)
-                continue
-            # The second mention of a tag on one level counts; a deeper one is a repetition.
-            origin, listed = one.origin or one.urls[0], contents.get(one.urls[0], [])
+        contents.append(await _read(list(names), tags, failures))
+        tagged = []
+        for listed in contents[-1].values():
+            count += len(listed)
             for start in range(0, len(listed), LISTED_AT_A_TIME):
                 some = listed[start : start + LISTED_AT_A_TIME]
-                expanded.extend(_listed(urls, origin) for urls in some)
-                await asyncio.sleep(0)  # a long tag takes a second, for which others wait
-        found = _affordable(expanded)
-        check_limits(found)
-    return found
+                tagged += [urls[0] for urls in some if names_tag(urls)]
+                await asyncio.sleep(0)  # a long tag must not block the event loop
+        if count > RESOLVED_MAX:
+            reason = f"too many inputs: a job can have at most {RESOLVED_MAX}"
+            raise _unresolvable(reason, "")
+    return _expanded(inputs, contents)
+
+
+def _expanded(inputs: Iterable[Input], contents: Sequence[_Contents]) -> Iterator[Input]:
+    """Inputs with what their tags list; `contents` has the tags of this level and the deeper ones.
+
+    The second mention of a tag on one level counts; a deeper one is a repetition.
+    """
+    for one in inputs:
+        if names_tag(one.urls):
+            origin, listed = one.origin or one.urls[0], contents[0].get(one.urls[0], ())
+            yield from _expanded((_listed(urls, origin) for urls in listed), contents[1:])
+        else:
+            yield one
 
 
 def _listed(urls: Sequence[str], tag: str) -> Input:
+    if len(urls) == 1 and urls[0].startswith(BLOB):
+        return Input(tuple(urls), origin=tag)
     file = file_name(urls)
     return Input(readable(urls), origin=str(file) if file is not None else tag)
 
 
+def in_one_entry(inputs: Sequence[Input]) -> list[Input]:
+    """The inputs of a job of wire 1, which go into one log entry. Raises Unresolvable."""
+    affordable = _affordable(list(inputs))
+    check_limits(affordable)
+    return affordable
+
+
 def _affordable(inputs: list[Input]) -> list[Input]:
-    """The same, without origins where they are too long: no job fails for what people read."""
-    return inputs if _size(inputs) <= INPUTS_BYTES_MAX else [Input(one.urls) for one in inputs]
+    """The same, without origins if these are too long: they are only for display."""
+    return (
+        inputs
+        if _size(inputs) <= INPUTS_BYTES_MAX
+        else [Input(one.urls, one.label) for one in inputs]
+    )
 
 
 def check_limits(inputs: Sequence[Input]) -> None:
@@ -110,14 +142,14 @@ def _size(inputs: Sequence[Input]) -> int:
 
 async def _read(
     urls: Sequence[str], tags: Tags, failures: tuple[type[Exception], ...]
-) -> dict[str, list[tuple[str, ...]]]:
-    turns = asyncio.Semaphore(TAG_READS_MAX)
-    contents: dict[str, list[tuple[str, ...]]] = {}
+) -> _Contents:
+    semaphore = asyncio.Semaphore(TAG_READS_MAX)
+    contents: dict[str, Sequence[Sequence[str]]] = {}
     failed: dict[str, Exception] = {}
 
     async def read(url: str) -> None:
         name = url.removeprefix(TAG)
-        async with turns:
+        async with semaphore:
             try:
                 tag = await tags.get(name)
             except LookupError:
@@ -133,7 +165,7 @@ async def _read(
             except failures as error:
                 failed[url] = error
             else:
-                contents[url] = [tuple(replicas) for replicas in tag.urls]
+                contents[url] = tag.urls
 
     async with asyncio.TaskGroup() as group:
         for url in urls:
@@ -148,10 +180,10 @@ def _unresolvable(message: str, url: str) -> Unresolvable:
     return Unresolvable(TaskError(ErrorKind.INPUT, message, input=url))
 
 
-def locator(home: Callable[[str], Sequence[str]]) -> Callable[[Input], Sequence[str]]:
-    """A function that names the nodes that hold an input; `home` knows those of a blob.
+def locator(replica_set: Callable[[str], Sequence[str]]) -> Callable[[Input], Sequence[str]]:
+    """A function that returns the nodes that hold an input; `replica_set` returns those of a blob.
 
-    An URL that names nothing lies on no node. The attempt that reads it tells what is wrong.
+    An invalid URL is on no node. The attempt that reads it reports the error.
     """
 
     def locate(item: Input) -> Sequence[str]:
@@ -159,8 +191,8 @@ def locator(home: Callable[[str], Sequence[str]]) -> Callable[[Input], Sequence[
         for url in item.urls:
             with suppress(ValueError):
                 if url.startswith(BLOB):
-                    nodes.update(dict.fromkeys(home(url.removeprefix(BLOB).lstrip("/"))))
-                elif url.startswith(SEGMENT):
+                    nodes.update(dict.fromkeys(replica_set(url.removeprefix(BLOB).lstrip("/"))))
+                elif url.startswith((SEGMENT, SCHEME)):
                     nodes[urlsplit(url).netloc] = None
         return list(nodes)
 
@@ -168,10 +200,10 @@ def locator(home: Callable[[str], Sequence[str]]) -> Callable[[Input], Sequence[
 
 
 def places(inputs: Sequence[Input], locate: Callable[[Input], Sequence[str]]) -> list[str]:
-    """For each input the node it counts as lying on when a stage groups by node.
+    """For each input the node that it belongs to when a stage groups by node.
 
-    Replicas take turns, so that such stages spread. What lies on no node of ours counts as lying
-    on its own host, as in Disco.
+    Replicas take turns, so that such stages use all nodes. An input outside the cluster belongs to
+    the host in its URL, as in Disco.
     """
     chosen = []
     for number, item in enumerate(inputs):

@@ -1,9 +1,9 @@
-"""`JobGroups`: the groups of jobs on this node, and the coordinators of those that it leads.
+"""`JobGroups`: the Raft groups of jobs on this node, and the coordinators of those that it leads.
 
-It joins a group when asked (`job/form`), leads when elected, forgets a job when told or when the
-job's pointer says that it is over (`job/over`, and a sweep for those that were not told), and after
-a restart reads each pointer before it lets a group take part again. Calls that only a coordinator
-can serve are answered here too: by it, or with where to look.
+It joins a group on request (`job/form`), and runs a coordinator while this node leads. It deletes a
+group when the job is over: on a notice (`job/over`), or when a sweep finds that the job record says
+so. After a restart it reads each job record before it reopens the group. It also receives the calls
+that only a coordinator can serve, and responds with the leader if that is another node.
 """
 
 from __future__ import annotations
@@ -18,53 +18,58 @@ from dataclasses import dataclass, field
 from peerdisco.codec import decode, encode
 from peerdisco.coordination.background import Bell, Spawn, background, each
 from peerdisco.coordination.coordinator import Coordinator, Deposed
-from peerdisco.coordination.pointers import PREFIX, JobPointers
+from peerdisco.coordination.details.live import LiveDetails
+from peerdisco.coordination.details.messages import TasksRequest
+from peerdisco.coordination.job_records import PREFIX, JobRecords
 from peerdisco.coordination.ports import Group, Ports
 from peerdisco.coordination.replica import JobGroup, JobReplica, command
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.facts import JobEnded, JobPhase
+from peerdisco.coordination.state.kept_outputs import OutputsRequest
+from peerdisco.coordination.state.log_events import JobEnded, JobPhase
 from peerdisco.coordination.state.messages import (
-    Exchange,
     Form,
-    JobPointer,
+    Heartbeat,
+    InputsRequest,
+    JobRecord,
     JobRequest,
     JobStatus,
     JobSummaries,
     JobSummary,
-    PointerState,
+    RecordState,
     Reply,
     ReplyCode,
     Start,
     StatusRequest,
 )
 from peerdisco.coordination.state.view import job_status, job_summary
-from peerdisco.coordination.state.wires import form_method
+from peerdisco.coordination.state.wire_versions import form_method
 from peerdisco.messages import ErrorKind, TaskError
 
 logger = logging.getLogger(__name__)
 
 FAULTS_MAX = 3
-"""A job is given up when so many coordinators in turn have ended by a bug."""
+"""A job ends when so many of its coordinators on this node have crashed."""
 OVER_REMEMBERED_MAX = 4096
-"""Jobs that are over and whose late messages must not bring them back."""
+"""Ended jobs that stay known, so that a late message does not start them again."""
 
 
-class _Place(enum.Enum):
-    """What a node is to a job: a voter of its group, a stranger to it, or the job is over."""
+class _Role(enum.Enum):
+    """A node's role in a job: a voter of its group, or not; or the job is over."""
 
     VOTER = enum.auto()
-    STRANGER = enum.auto()
+    NON_VOTER = enum.auto()
     OVER = enum.auto()
 
 
 @dataclass(slots=True)
 class _Hosted(JobGroup):
-    """`moved` rings when the leader or the coordinator changes.
+    """A group on this node.
 
-    `faults` counts the coordinators here that ended by a bug.
+    `moved` rings when the leader or the coordinator changes; `faults` counts crashed coordinators.
     """
 
     moved: Bell = field(default_factory=Bell)
+    details: LiveDetails = field(default_factory=LiveDetails)
     coordinator: Coordinator | None = None
     has_led: bool = False
     task: asyncio.Future[None] | None = None
@@ -73,22 +78,22 @@ class _Hosted(JobGroup):
 
 
 class JobGroups:
-    """All groups of jobs on this node. `on_over` is called when a job is known to be over."""
+    """All groups of jobs on this node. `on_over` is called when a job is over."""
 
     def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
         self._ports = ports
         self._config = config
-        self.pointers = JobPointers(ports.registers, config.wire)
+        self.job_records = JobRecords(ports.registers, config.wire)
         self._hosted: dict[str, _Hosted] = {}
         self._waiting: dict[str, None] = {}
-        """Groups in the store that were not opened again yet."""
+        """Groups in the store that are not reopened yet."""
         self._forming: dict[str, asyncio.Lock] = {}
         self._over: OrderedDict[str, None] = OrderedDict()
         self._spawn: Spawn | None = None
         self.on_over: Callable[[str], None] = lambda _job: None
 
     async def run(self) -> None:
-        """JobGroups groups until cancelled."""
+        """Maintain the groups until cancelled."""
         async with background() as spawn:
             self._spawn = spawn
             self._serve_calls()
@@ -101,10 +106,10 @@ class JobGroups:
         hosted = self._hosted.get(job)
         return None if hosted is None else (hosted.group.leader or "", hosted.group.voters)
 
-    # Groups come and go.
+    # Joining and leaving groups.
 
     async def form(self, request: Form) -> Reply:
-        """Join a group, unless it is there already or over."""
+        """Join a group, unless it exists here already or its job is over."""
         job = request.job
         if job in self._over:
             return Reply(ReplyCode.UNKNOWN)
@@ -116,7 +121,7 @@ class JobGroups:
             async with self._forming.setdefault(job, asyncio.Lock()):
                 await self._join(request)
         except self._ports.failures.damaged as error:
-            # A voter that began anew would have forgotten its votes.
+            # A voter with a new log would have forgotten its votes.
             return Reply(ReplyCode.DAMAGED, reason=str(error))
         finally:
             self._forming.pop(job, None)
@@ -128,7 +133,9 @@ class JobGroups:
     async def _join(self, request: Form) -> None:
         job = request.job
         known = self._hosted.get(job)
-        if known is not None and (known.group.superseded or known.group.era < request.era):
+        if known is not None and (
+            known.group.superseded or known.group.recoveries < request.recoveries
+        ):
             await self._leave(job)
         if job not in self._hosted:
             replica = JobReplica()
@@ -137,7 +144,8 @@ class JobGroups:
                 request.voters,
                 replica,
                 campaign=request.campaign,
-                era=request.era,
+                candidate=request.candidate,
+                recoveries=request.recoveries,
                 floor=request.floor,
             )
             if job not in self._hosted:
@@ -151,7 +159,7 @@ class JobGroups:
         hosted.task = self._spawn(self._lead(hosted))
 
     async def over(self, job: str) -> None:
-        """Forget a job: its group here, and through `on_over` its attempts and segments."""
+        """Delete a job's group here, and through `on_over` its attempts and segments."""
         self._over[job] = None
         if len(self._over) > OVER_REMEMBERED_MAX:
             self._over.popitem(last=False)
@@ -159,7 +167,7 @@ class JobGroups:
         self.on_over(job)
 
     async def _leave(self, job: str) -> None:
-        """Forget a group, not the job: somebody else may go on with it."""
+        """Delete a group, but not the job: other nodes may continue it."""
         hosted = self._hosted.pop(job, None)
         if hosted is not None:
             if hosted.task is not None and hosted.task is not asyncio.current_task():
@@ -167,7 +175,7 @@ class JobGroups:
             await self._ports.groups.dissolve(PREFIX + job)
 
     async def _reopen(self) -> None:
-        """Go on with the groups in the store, each once its pointer says that it still is one."""
+        """Reopen the groups in the store, each once its job record says that it is active."""
         names = (name for name in self._ports.groups.names() if name.startswith(PREFIX))
         waiting = self._waiting = dict.fromkeys(names)
 
@@ -183,92 +191,92 @@ class JobGroups:
                 pause = min(2 * pause, self._config.pause_max_s)
 
     async def _reopened(self, name: str) -> bool:
-        """Whether a group of the store is settled: opened again, or dissolved."""
+        """Whether a group of the store was handled: reopened or deleted."""
         job = name.removeprefix(PREFIX)
         if job in self._hosted:
             return True
         try:
-            pointer = await self.pointers.read(job)
+            record = await self.job_records.read(job)
         except self._ports.failures.storage:
             return False
         if job in self._forming:
             return False
         if job in self._hosted or name not in self._ports.groups.names():
-            return True  # it was formed anew meanwhile, and may be over already
-        if pointer is not None and self._place(pointer) is _Place.VOTER:
+            return True  # it was formed again meanwhile, and may be over already
+        if record is not None and self._role(record) is _Role.VOTER:
             replica = JobReplica()
             try:
                 group = self._ports.groups.open(name, replica)
             except self._ports.failures.election as error:
-                # The other voters have the log too. It is kept: what it tells may yet be of use.
+                # The other voters have the log too. The damaged one stays for an operator.
                 logger.warning("event=group_unreadable job=%s error=%s", job, error)
                 return True
-            self._host(job, group, replica, pointer.wire)
+            self._host(job, group, replica, record.wire)
         else:
             await self._ports.groups.dissolve(name)
         return True
 
-    def _place(self, pointer: JobPointer | None) -> _Place:
-        """What this node is to a job, by its pointer."""
-        if pointer is None or pointer.state is not PointerState.ACTIVE:
-            return _Place.OVER
-        return _Place.VOTER if self._ports.me in pointer.voters else _Place.STRANGER
+    def _role(self, record: JobRecord | None) -> _Role:
+        """This node's role in a job, by the job record."""
+        if record is None or record.state is not RecordState.ACTIVE:
+            return _Role.OVER
+        return _Role.VOTER if self._ports.me in record.voters else _Role.NON_VOTER
 
     async def _sweep(self) -> None:
-        """Forget groups that have had no leader for long because they are over, or moved away."""
+        """Delete groups without a leader whose jobs are over, or which moved to other nodes."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(self._config.sweep_interval_s)
-            lonely = []
+            leaderless = []
             for hosted in self._hosted.values():
-                # A voter gives up a leader that it does not hear; who is none believes for ever.
+                # A voter notices that its leader is gone; a node that is no voter never does.
                 if hosted.group.leader is not None and self._ports.me in hosted.group.voters:
                     hosted.leaderless_since = None
                 elif hosted.leaderless_since is None:
                     hosted.leaderless_since = loop.time()
                 else:
-                    lonely.append(hosted)
-            await each(lonely, self._check)
+                    leaderless.append(hosted)
+            await each(leaderless, self._check)
 
     async def _check(self, hosted: _Hosted) -> None:
         try:
-            place = self._place(await self.pointers.read(hosted.job))
-            if place is _Place.VOTER and hosted.group.leader is None:
+            role = self._role(await self.job_records.read(hosted.job))
+            if role is _Role.VOTER and hosted.group.leader is None:
                 await self._complete(hosted)
         except self._ports.failures.storage as error:
-            logger.debug("event=pointer_unreadable job=%s error=%s", hosted.job, error)
+            logger.debug("event=job_record_unreadable job=%s error=%s", hosted.job, error)
             return
-        if place is _Place.OVER:
+        if role is _Role.OVER:
             await self.over(hosted.job)
-        elif place is _Place.STRANGER and hosted.group.leader is None:
+        elif role is _Role.NON_VOTER and hosted.group.leader is None:
             await self._leave(hosted.job)
 
     async def _complete(self, hosted: _Hosted) -> None:
-        """Let the other voters join a group that cannot elect.
+        """Ask the other voters to join a group that cannot elect a leader.
 
-        Its founder may have asked a bare majority, of which one is gone for good. Only while the
-        pointer names all voters of the group and never left one of them out: then whoever has not
-        joined has never voted in it. That a change of voters is under way does not matter: half of
-        one may be all that the founder got done.
+        It may have been formed by a bare majority, of which one node is lost for good. This is safe
+        only while the job record lists all voters of the group and none of them was ever removed:
+        then a node that has not joined has never voted in the group. A change of voters may be in
+        progress: the first leader may have died during it.
         """
-        pointer = await self.pointers.read(hosted.job)
+        record = await self.job_records.read(hosted.job)
         group = hosted.group
-        if pointer is None:
+        if record is None:
             return
-        if any(n in pointer.left_out or n not in pointer.voters for n in group.electorate):
+        if any(n in record.left_out or n not in record.voters for n in group.electorate):
             return
-        founders = await self.pointers.founders(hosted.job)
+        founders = await self.job_records.founders(hosted.job)
         form = Form(
             hosted.job,
             founders,
             campaign=False,
-            era=group.era,
+            recoveries=group.recoveries,
             floor=group.known_commit,
             wire=hosted.wire,
         )
         for node in group.electorate:
             if node != self._ports.me and group.leader is None:
-                await self._tell(node, form_method(hosted.wire), encode(form))
+                await self._notify(node, form_method(hosted.wire), encode(form))
 
     # Leading.
 
@@ -279,7 +287,7 @@ class JobGroups:
             while not hosted.group.is_leader:
                 await hosted.moved.wait(self._config.sweep_interval_s)
             coordinator = Coordinator(
-                hosted, self._ports, self.pointers, self._config, is_first=not hosted.has_led
+                hosted, self._ports, self.job_records, self._config, is_first=not hosted.has_led
             )
             hosted.coordinator, hosted.has_led = coordinator, True
             hosted.moved.ring()
@@ -287,21 +295,21 @@ class JobGroups:
             try:
                 closed = await coordinator.run()
             except Exception as error:
-                # A bug in coordination must cost a job, not its voters one after the other.
-                logger.exception("event=coordination_broke job=%s", hosted.job)
+                # A bug in coordination must fail one job, not its voters one after the other.
+                logger.exception("event=coordinator_crashed job=%s", hosted.job)
                 hosted.faults += 1
                 pause = min(hosted.faults * self._config.pause_max_s, self._config.sweep_interval_s)
                 if hosted.faults >= FAULTS_MAX:
-                    await self._bury(hosted, error)
+                    await self._end_failed(hosted, error)
             finally:
                 hosted.coordinator = None
             if not closed:
                 await asyncio.sleep(pause)
         concerned = filter(coordinator.may_concern, self._ports.members.alive())
-        await self._tell_over(hosted, [*concerned, *hosted.group.voters])
+        await self._announce_over(hosted, [*concerned, *hosted.group.voters])
 
-    async def _bury(self, hosted: _Hosted, error: Exception) -> None:
-        """End a job that cannot be coordinated; the next coordinator archives it."""
+    async def _end_failed(self, hosted: _Hosted, error: Exception) -> None:
+        """End a job whose coordinators crash; the next coordinator archives it."""
         while isinstance(error, ExceptionGroup):
             error = error.exceptions[0]
         reason = TaskError(ErrorKind.NODE, f"internal error in the job's coordinator: {error!r}")
@@ -309,24 +317,25 @@ class JobGroups:
         try:
             await hosted.group.propose(command([end]), timeout=self._config.commit_timeout_s)
         except self._ports.failures.election as failure:
-            logger.info("event=not_buried job=%s error=%s", hosted.job, failure)
+            logger.info("event=ending_failed job=%s error=%s", hosted.job, failure)
 
-    async def _tell_over(self, hosted: _Hosted, nodes: Sequence[str]) -> None:
-        """The job is archived: let nodes forget it. Who does not hear it finds out later."""
+    async def _announce_over(self, hosted: _Hosted, nodes: Sequence[str]) -> None:
+        """Notify nodes that the job is archived. Those that miss it find out by their sweep."""
         request = encode(JobRequest(hosted.job))
         others = dict.fromkeys(nodes)
         others.pop(self._ports.me, None)
-        await self.over(hosted.job)
         async with asyncio.TaskGroup() as group:
             for node in others:
-                group.create_task(self._tell(node, "job/over", request))
+                group.create_task(self._notify(node, "job/over", request))
+            # Not before, or the other voters would elect a new leader meanwhile.
+            await self.over(hosted.job)
 
-    async def _tell(self, node: str, method: str, request: bytes) -> None:
+    async def _notify(self, node: str, method: str, request: bytes) -> None:
         timeout = self._config.call_timeout_s
         try:
             await self._ports.rpc.call(node, method, request, timeout=timeout)
         except OSError as error:
-            logger.debug("event=not_told method=%s node=%s error=%s", method, node, error)
+            logger.debug("event=notify_failed method=%s node=%s error=%s", method, node, error)
 
     def _leader_changed(self, hosted: _Hosted) -> None:
         if hosted.coordinator is not None and not hosted.group.is_leader:
@@ -353,7 +362,11 @@ class JobGroups:
         rpc.serve("job/start", self._serve_start)
         rpc.serve("job/kill", self._serve_kill)
         rpc.serve("job/status", self._serve_status)
-        rpc.serve("job/exchange", self._serve_exchange)
+        rpc.serve("job/outputs", self._serve_outputs)
+        rpc.serve("job/inputs", self._serve_inputs)
+        rpc.serve("job/tasks", self._serve_tasks)
+        rpc.serve("job/survey", self._serve_survey)
+        rpc.serve("job/exchange", self._serve_heartbeat)
 
     async def _serve_form(self, _peer: str, body: bytes) -> bytes:
         return encode(await self.form(decode(body, Form)))
@@ -370,7 +383,7 @@ class JobGroups:
         return encode(JobSummaries(tuple(jobs)))
 
     def _shown(self, hosted: _Hosted) -> JobStatus | None:
-        """A job that this node coordinates, or that nobody does now; others tell of the rest."""
+        """The status of a job, if this node or no node coordinates it; others report the rest."""
         if hosted.coordinator is not None:
             return hosted.coordinator.view()
         group = hosted.group
@@ -403,18 +416,52 @@ class JobGroups:
 
         return await self._coordinated(request.job, status)
 
-    async def _serve_exchange(self, peer: str, body: bytes) -> bytes:
-        request = decode(body, Exchange)
+    async def _serve_outputs(self, _peer: str, body: bytes) -> bytes:
+        request = decode(body, OutputsRequest)
 
-        async def exchange(coordinator: Coordinator) -> bytes:
-            return encode(await coordinator.exchange(peer, request))
+        async def outputs(coordinator: Coordinator) -> bytes:
+            return encode(await coordinator.outputs(request))
 
-        return await self._coordinated(request.job, exchange)
+        return await self._coordinated(request.job, outputs)
+
+    async def _serve_inputs(self, peer: str, body: bytes) -> bytes:
+        request = decode(body, InputsRequest)
+
+        async def inputs(coordinator: Coordinator) -> bytes:
+            return encode(await coordinator.more_inputs(peer, request))
+
+        return await self._coordinated(request.job, inputs)
+
+    async def _serve_tasks(self, _peer: str, body: bytes) -> bytes:
+        request = decode(body, TasksRequest)
+
+        async def tasks(_: Coordinator) -> bytes:
+            hosted, now = self._hosted[request.job], self._ports.wall_time()
+            return encode(await hosted.details.page(hosted.replica.state, now, request))
+
+        return await self._coordinated(request.job, tasks)
+
+    async def _serve_survey(self, _peer: str, body: bytes) -> bytes:
+        job = decode(body, JobRequest).job
+
+        async def survey(_: Coordinator) -> bytes:
+            hosted, now = self._hosted[job], self._ports.wall_time()
+            return encode(await hosted.details.survey(hosted.replica.state, now))
+
+        return await self._coordinated(job, survey)
+
+    async def _serve_heartbeat(self, peer: str, body: bytes) -> bytes:
+        request = decode(body, Heartbeat)
+
+        async def heartbeat(coordinator: Coordinator) -> bytes:
+            return encode(await coordinator.heartbeat(peer, request))
+
+        return await self._coordinated(request.job, heartbeat)
 
     async def _coordinated(
         self, job: str, serve: Callable[[Coordinator], Awaitable[bytes]]
     ) -> bytes:
-        """Let the job's coordinator serve a call if it is here; else say where to look."""
+        """Let the job's coordinator serve a call if it is here; else respond with the leader."""
         hosted = self._hosted.get(job)
         if hosted is None:
             return encode(Reply(ReplyCode.UNKNOWN))
@@ -429,7 +476,7 @@ class JobGroups:
         return encode(Reply(ReplyCode.NOT_LEADER, b"", leader, hosted.group.voters))
 
     async def _settled(self, hosted: _Hosted) -> None:
-        """Wait a little for an election that is going on."""
+        """Wait a little for an election to end."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._config.settle_s
         while hosted.coordinator is None and hosted.group.leader in (None, self._ports.me):

@@ -1,9 +1,9 @@
-"""`Jobs`: by name, from any node, whoever coordinates them.
+"""`Jobs`: submits, finds and stops jobs by name, whichever node coordinates them.
 
-A submission is one pack and one name. The pack is stored while the job's pointer is created and its
-group formed; when both are done the coordinator is handed the job, and once it has committed that,
-the submission is acknowledged. Every step may be repeated, at this node or another, and leads to
-the same job. What has ended is read from the archive.
+A submission is one pack and one name. The pack is stored while the job record is created and the
+group formed. Then the coordinator receives the job, and once it has committed that, the submission
+is acknowledged. Every step may be repeated, on this node or another, and leads to the same job.
+Ended jobs are read from the archive.
 """
 
 from __future__ import annotations
@@ -24,27 +24,28 @@ from peerdisco.coordination.archive import Archive, newest_first
 from peerdisco.coordination.background import Spawn, background, both, each, outliving
 from peerdisco.coordination.inputs import Unresolvable, check_limits, named_inputs
 from peerdisco.coordination.job_groups import JobGroups
-from peerdisco.coordination.leader_client import Asker, Route
+from peerdisco.coordination.leader_client import LeaderClient, Route
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.core import abandoned
 from peerdisco.coordination.state.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
+from peerdisco.coordination.state.giving_up import abandoned
 from peerdisco.coordination.state.messages import (
+    ArchivedJob,
     Form,
     JobHandle,
-    JobPointer,
+    JobRecord,
     JobRequest,
     JobStatus,
     JobSummaries,
     JobSummary,
-    PointerState,
+    RecordState,
     Reply,
     ReplyCode,
     Start,
     StatusRequest,
 )
 from peerdisco.coordination.state.view import job_summary
-from peerdisco.coordination.state.wires import common_wire, form_method, speakers
+from peerdisco.coordination.state.wire_versions import common_wire, form_method, supporting_nodes
 from peerdisco.coordination.voters import choose_voters
 from peerdisco.messages import JobSpec
 
@@ -55,12 +56,12 @@ LIST_MAX = 1000
 
 @dataclass(frozen=True, slots=True)
 class JobList:
-    """What a node can tell of all jobs, or one page of it.
+    """A list of jobs, or one page of it.
 
     Attributes:
         jobs: Newest first.
-        whole: Whether all nodes answered and the archive could be read: else jobs may be lacking.
-        next: The name of a job behind which the next page begins; empty on the last one.
+        whole: Whether all nodes responded and the archive could be read; else jobs may be missing.
+        next: The name of the job after which the next page begins; empty on the last one.
     """
 
     jobs: Sequence[JobSummary]
@@ -71,21 +72,22 @@ class JobList:
 class Jobs:
     """Submits, finds, watches and removes jobs.
 
-    Methods raise NoSuchJob for unknown names and JobUnreachable when nobody who knows answers.
+    Methods raise NoSuchJob for unknown names, and JobUnreachable when no responsible node responds.
     """
 
     def __init__(self, ports: Ports, host: JobGroups, config: CoordinationConfig) -> None:
         self._ports = ports
         self._host = host
         self._config = config
-        self._asker = Asker(ports, config)
-        self._pointers = host.pointers
+        self._leader_client = LeaderClient(ports, config)
+        self._job_records = host.job_records
         self._archive = Archive(ports.blobs, ports.tags, config.records_cached_max)
         self._summaries: OrderedDict[str, JobSummary] = OrderedDict()
+        self._submissions = asyncio.Semaphore(config.submissions_max)
         self._spawn: Spawn | None = None
 
     async def run(self) -> None:
-        """Carry what outlives a call, until cancelled."""
+        """Run the tasks that outlive a call, until cancelled."""
         async with background() as spawn:
             self._spawn = spawn
             await asyncio.get_running_loop().create_future()
@@ -93,9 +95,9 @@ class Jobs:
     # Submission.
 
     async def submit(self, pack: bytes) -> JobHandle:
-        """Accept a job; it survives from when this returns.
+        """Accept a job. Once this returns, the job survives any failure of one node.
 
-        Raises JobRefused when the pack is not one, or when its name is taken by another pack.
+        Raises JobRefused when the pack is invalid, or another job has the name.
         """
         try:
             spec = await self._ports.read_spec(pack)
@@ -103,102 +105,115 @@ class Jobs:
         except (ValueError, Unresolvable) as error:
             raise JobRefused(str(error)) from None
         assert self._spawn is not None
-        # A pointer without a group could never be removed: the group is formed in any case.
-        formed = self._formed(spec, hashlib.sha256(pack).digest())
         try:
-            async with asyncio.timeout(self._config.submit_timeout_s):
-                stored, pointer = await both(
+            async with asyncio.timeout(self._config.submit_timeout_s), self._submissions:
+                # A job record without a group could never be removed, so the group is formed in any
+                # case.
+                formed = self._formed(spec, hashlib.sha256(pack).digest())
+                stored, record = await both(
                     self._ports.blobs.put_bytes(pack, owner=spec.name),
                     outliving(self._spawn, formed),
                 )
-                if pointer.state is PointerState.DONE:
+                if record.state is RecordState.DONE:
                     return await self._taken_before(spec.name)
-                route = Route(pointer.voters[0], pointer.voters)
+                route = Route(record.voters[0], record.voters)
                 start = encode(Start(spec.name, spec, stored.id))
                 await self._ask(spec.name, "job/start", start, route)
         except JobOver:
             return await self._taken_before(spec.name)
         except self._ports.failures.storage as error:
-            # Its own timeout has no words.
+            # The timeout above has no message.
             why = str(error) or f"timed out after {self._config.submit_timeout_s:.0f} s"
             raise JobUnreachable(f"job {spec.name!r} may not have been accepted: {why}") from None
         return JobHandle(spec.name, route.leader, route.voters)
 
     async def _taken_before(self, name: str) -> JobHandle:
-        """The handle of a job that has ended already, unless it was given up before it was taken.
+        """The handle of a job that has ended already, unless it was abandoned before acceptance.
 
-        Nobody has ever been told then that it was accepted.
+        In that case no client was told that it was accepted.
         """
         try:
-            status = await self._archived(name)
+            status = (await self.archived(name)).status
         except NoSuchJob:
             raise JobRefused(f"job {name!r} was purged") from None
         if status.error == abandoned():
             raise JobRefused(
-                f"job {name!r} was given up: its submission took longer than "
+                f"job {name!r} was abandoned: its submission took longer than "
                 f"{self._config.abandoned_s:.0f} s; submit it again under another name"
             )
         return JobHandle(name)
 
-    async def _formed(self, spec: JobSpec, digest: bytes) -> JobPointer:
-        """The job's pointer and, while the job is active, its group.
+    async def _formed(self, spec: JobSpec, digest: bytes) -> JobRecord:
+        """Create the job record and form the group, unless they exist; returns the record.
 
-        Only its founders may be asked to form it: once somebody has begun to change the voters,
-        somebody leads, and the newcomers learn from the log who votes.
+        Only the first voters may be asked to form the group. Once a change of voters has begun,
+        there is a leader, and new voters read the configuration from the log.
         """
         name = spec.name
         async with asyncio.timeout(self._config.submit_timeout_s):
             ours = await self._founded(spec, digest)
-        pointer = await self._pointers.create(name, ours)
-        if pointer.digest != digest:
+        record = await self._job_records.create(name, ours)
+        if record.digest != digest:
             raise JobRefused(f"another job named {name!r} already exists")
-        if pointer.state is PointerState.PURGED:
+        if record.state is RecordState.PURGED:
             raise JobRefused(f"job {name!r} was purged")
-        founders = ours.voters if pointer == ours else await self._pointers.founders(name)
+        founders = ours.voters if record == ours else await self._job_records.founders(name)
         pause = self._config.pause_min_s
         async with asyncio.timeout(self._config.submit_timeout_s):
-            while founders and not await self._form(name, founders, pointer.wire):
+            while founders and not await self._form(name, founders, record.wire):
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, self._config.pause_max_s)
-                pointer = await self._pointers.read(name) or pointer
-                founders = await self._pointers.founders(name)
-        return pointer
+                record = await self._job_records.read(name) or record
+                founders = await self._job_records.founders(name)
+        return record
 
-    async def _founded(self, spec: JobSpec, digest: bytes) -> JobPointer:
-        """The pointer of a new job: who keeps its log, and what all who work on it speak.
+    async def _founded(self, spec: JobSpec, digest: bytes) -> JobRecord:
+        """The record of a new job: the voters of its group, and its wire version.
 
-        Above wire 1 a majority must have told that it speaks that, or the group might never form:
-        who is the first to be upgraded, or to be back after a power cut, cannot know of the others.
+        Above wire version 1, a majority must have announced that it supports the version, or the
+        group might never form: the first node after an upgrade or a power cut does not know yet
+        what the others support.
         """
         members, me = self._ports.members, self._ports.me
         pause = self._config.pause_min_s
         while True:
             wires = members.wires()
             wire = max(spec.wire, common_wire(wires))
-            able = speakers(members.alive(), wires, wire)
-            mute = [node for node in wires if node not in speakers(wires, wires, wire)]
-            known = [node for node in members.known() if node not in mute]
+            able = supporting_nodes(members.alive(), wires, wire)
+            unable = [node for node in wires if node not in supporting_nodes(wires, wires, wire)]
+            known = [node for node in members.known() if node not in unable]
             voters = choose_voters(me, able, known, self._config.voters, self._ports.rng)
             if wire == 1 or 2 * sum(node in able for node in voters) > len(voters):
-                return JobPointer(PointerState.ACTIVE, voters, digest, wire=wire)
+                return JobRecord(RecordState.ACTIVE, voters, digest, wire=wire)
             await asyncio.sleep(pause)
             pause = min(2 * pause, self._config.pause_max_s)
 
     async def _form(self, name: str, voters: tuple[str, ...], wire: int) -> bool:
-        """Let the voters form the group; whether a majority has.
+        """Ask the voters to form the group; whether a majority has joined.
 
-        The first voter comes last and stands for election at once. If it does not answer, the
-        others must be a majority without it, and elect one of themselves a little later.
+        The first voter starts an election at once. If that is this node, all join at the same time,
+        and the others vote for it in the same disk sync; else it joins last. If it does not
+        respond, the others must be a majority without it, and elect a leader a little later.
         """
         enough = len(voters) // 2
         form = Form(name, voters, campaign=False, wire=wire)
-        formed = await self._form_followers(form, enough)
-        if await self._form_on(voters[0], msgspec.structs.replace(form, campaign=True)):
+        first = msgspec.structs.replace(form, campaign=True)
+        if voters[0] == self._ports.me:
+            followers = msgspec.structs.replace(form, candidate=voters[0])
+            if wire > 1:  # the first release only votes on request
+                first = msgspec.structs.replace(first, candidate=voters[0])
+            is_led, formed = await both(
+                self._form_on(voters[0], first), self._form_followers(followers, enough)
+            )
+        else:
+            formed = await self._form_followers(form, enough)
+            is_led = await self._form_on(voters[0], first)
+        if is_led:
             return formed >= enough
         return await self._form_followers(form, enough + 1) > enough
 
     async def _form_followers(self, request: Form, enough: int) -> int:
-        """Ask all but the first; how many had joined when enough had, or all had answered."""
+        """Ask all but the first to join; returns how many have once these are enough, or all."""
         followers = request.voters[1:]
         if not followers:
             return 0
@@ -239,37 +254,37 @@ class Jobs:
         """
         request, route = encode(StatusRequest(name, since, timeout_s)), self._route(name)
         config = self._config
-        patience_s = timeout_s + config.status_timeout_s
+        total_s = timeout_s + config.status_timeout_s
         try:
-            async with asyncio.timeout(patience_s):
-                answer = await self._asker.ask(
+            async with asyncio.timeout(total_s):
+                answer = await self._leader_client.call(
                     name,
                     "job/status",
                     lambda: request,
                     route,
-                    patience_s=patience_s,
-                    # A leader that is gone without a word must leave time for its successor.
-                    call_s=timeout_s + config.settle_s + config.call_timeout_s,
+                    timeout_s=total_s,
+                    # If the leader has just died, its successor needs some of the time.
+                    call_timeout_s=timeout_s + config.settle_s + config.call_timeout_s,
                 )
         except JobOver:
-            return await self._archived(name)
+            return (await self.archived(name)).status
         except TimeoutError:
-            raise self._asker.unreachable(name, route) from None
+            raise self._leader_client.unreachable(name, route) from None
         return decode(answer, JobStatus)
 
     async def results(self, name: str) -> tuple[tuple[str, ...], ...]:
-        """What a job left behind: replica lists of URLs; empty until it is ready."""
+        """A job's results, as lists of replica URLs; empty until it is ready."""
         return (await self.status(name)).results
 
     async def list(self, prefix: str = "", *, after: str = "", limit: int = LIST_MAX) -> JobList:
-        """Jobs whose names begin with the prefix, live ones and archived ones, newest first.
+        """Jobs whose names begin with the prefix, active and archived ones, newest first.
 
-        What a page holds is decided by the times in the names, so that no records but its own are
-        read; its order by the times at which the cluster took the jobs.
+        The times in the names decide which jobs are on a page, so that only these are read from the
+        archive. Within a page, jobs are ordered by the time of their acceptance.
         """
         live, whole = await self._live()
         found = {job.name: job for job in live if job.name.startswith(prefix)}
-        # Only now: a job that ends meanwhile is in the one or in the other.
+        # In this order: a job that ends meanwhile is in one of the two.
         ended, all_named = await self._ended(prefix)
         names = sorted({*found, *ended}, key=newest_first)
         if after:
@@ -283,18 +298,19 @@ class Jobs:
         whole = whole and all_named and len(read) == len(archived)
         return JobList(jobs, whole, page[-1] if len(page) < len(names) else "")
 
-    async def _archived(self, name: str) -> JobStatus:
+    async def archived(self, name: str) -> ArchivedJob:
+        """The archive entry of a job that has ended."""
         try:
-            return (await self._archive.read(name)).status
+            return await self._archive.read(name)
         except LookupError:
             raise NoSuchJob(name) from None
         except self._ports.failures.storage as error:
             raise JobUnreachable(f"cannot read the job archive: {error}") from None
 
     async def _live(self) -> tuple[Sequence[JobSummary], bool]:
-        """The jobs that have not been archived, and whether nothing is lacking.
+        """The jobs that are not archived, and whether the list is complete.
 
-        Of one without a coordinator its voters tell; restarted ones may not know when it began.
+        Voters report jobs that have no coordinator; after a restart they may lack the start time.
         """
         timeout = self._config.call_timeout_s
         summaries: dict[str, tuple[JobSummary, ...]] = {}
@@ -325,8 +341,8 @@ class Jobs:
         return frozenset(names), whole
 
     async def _summaries_of(self, names: Sequence[str]) -> dict[str, JobSummary]:
-        """Those archived jobs that can be read now, and soon."""
-        # Held here as well: what is new may push old ones of the same list out of the cache.
+        """Those of the archived jobs that can be read within `list_timeout_s`."""
+        # Kept here as well: new ones may evict others of the same list from the cache.
         known = {name: self._summaries[name] for name in names if name in self._summaries}
 
         async def summarise(name: str) -> None:
@@ -340,14 +356,14 @@ class Jobs:
 
     async def _summarise(self, name: str) -> JobSummary | None:
         try:
-            record = await self._archive.read(name)
+            job = await self._archive.read(name)
         except (LookupError, BadMessage) as error:
-            logger.warning("event=record_missing job=%s error=%s", name, error)
+            logger.warning("event=archived_job_missing job=%s error=%s", name, error)
             return None
         except self._ports.failures.storage as error:
-            logger.debug("event=record_unreadable job=%s error=%s", name, error)
+            logger.debug("event=archived_job_unavailable job=%s error=%s", name, error)
             return None
-        summary = self._summaries[name] = job_summary(record.status)
+        summary = self._summaries[name] = job_summary(job.status)
         if len(self._summaries) > self._config.summaries_cached_max:
             self._summaries.popitem(last=False)
         return summary
@@ -361,15 +377,15 @@ class Jobs:
             try:
                 await self._ask(name, "job/kill", request, self._route(name))
             except JobUnreachable:
-                # Its submission may have broken off before the job had a group.
+                # The submission may have been interrupted before the job had a group.
                 if (route := await self._formed_late(name)) is None:
                     raise
                 await self._ask(name, "job/kill", request, route)
 
     async def purge(self, name: str) -> None:
-        """Kill a job and forget it, with its temporary inputs; its results tag stays.
+        """Kill a job and delete it, with its temporary inputs; its results tag stays.
 
-        An unknown job is no error: it is what a purge leaves behind.
+        Purging an unknown job succeeds, so that a purge can be repeated.
         """
         try:
             await self.kill(name)
@@ -378,7 +394,7 @@ class Jobs:
             return
         try:
             await self._archive.delete(name)
-            await self._pointers.finish(name, PointerState.PURGED)
+            await self._job_records.finish(name, RecordState.PURGED)
         except self._ports.failures.storage as error:
             raise JobUnreachable(f"job {name!r} is only partly purged: {error}") from None
         self._summaries.pop(name, None)
@@ -401,13 +417,13 @@ class Jobs:
     # Helpers.
 
     async def _formed_late(self, name: str) -> Route | None:
-        """The way to a group that nobody had formed, if it can be formed now."""
+        """Form the group of an interrupted submission; None if that is impossible."""
         try:
-            pointer = await self._pointers.read(name)
-            founders = await self._pointers.founders(name)
+            record = await self._job_records.read(name)
+            founders = await self._job_records.founders(name)
         except self._ports.failures.storage:
             return None
-        if pointer is None or not founders or not await self._form(name, founders, pointer.wire):
+        if record is None or not founders or not await self._form(name, founders, record.wire):
             return None
         return Route(founders[0], founders)
 
@@ -416,11 +432,4 @@ class Jobs:
         return Route() if known is None else Route(*known)
 
     async def _ask(self, name: str, method: str, request: bytes, route: Route) -> bytes:
-        return await self._asker.ask(
-            name,
-            method,
-            lambda: request,
-            route,
-            patience_s=self._config.ask_timeout_s,
-            call_s=self._config.commit_timeout_s,
-        )
+        return await self._leader_client.ask(name, method, request, route)

@@ -1,9 +1,8 @@
-"""Finds whoever leads a job now, and asks it.
+"""`LeaderClient`: finds the leader of a job's group and calls it.
 
-First the last known leader, then the voters, then the job's pointer, round after round with growing
-pauses until a deadline. The question is encoded anew for every try, so it is never older than its
-answer. The pointer is read when a whole round failed: it may name new voters, or say that the job
-is over.
+It tries the last known leader, then the voters, in rounds with growing pauses until a deadline. The
+request is encoded anew for every attempt, so that it is never outdated. When a whole round failed,
+the job record is read: it may list new voters, or say that the job is over.
 """
 
 from __future__ import annotations
@@ -14,71 +13,71 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from peerdisco.codec import BadMessage, decode
-from peerdisco.coordination.pointers import JobPointers
+from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
-from peerdisco.coordination.state.messages import PointerState, Reply, ReplyCode
+from peerdisco.coordination.state.messages import RecordState, Reply, ReplyCode
 
 logger = logging.getLogger(__name__)
 
 HOPS_MAX = 3
-"""Redirections followed within one round."""
+"""Redirects followed within one round."""
 
 
 @dataclass(slots=True)
 class Route:
-    """Where a job's coordinator was last seen, and who else may know."""
+    """The last known leader and voters of a job's group."""
 
     leader: str = ""
     voters: tuple[str, ...] = ()
 
     def targets(self) -> list[str]:
-        """Whom to ask, best first, each once."""
+        """The nodes to call, best first, each once."""
         return [node for node in dict.fromkeys((self.leader, *self.voters)) if node]
 
 
-class Asker:
-    """Asks coordinators. `route` is corrected as answers come in."""
+class LeaderClient:
+    """Calls coordinators, and updates the `route` from their responses."""
 
     def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
         self._ports = ports
         self._config = config
-        self._pointers = JobPointers(ports.registers, config.wire)
+        self._job_records = JobRecords(ports.registers, config.wire)
 
-    async def ask(
+    async def call(
         self,
         job: str,
         method: str,
-        question: Callable[[], bytes],
+        request: Callable[[], bytes],
         route: Route,
         *,
-        patience_s: float,
-        call_s: float,
+        timeout_s: float,
+        call_timeout_s: float,
     ) -> bytes:
-        """The coordinator's answer.
+        """The coordinator's response.
 
         Args:
             job: Name of the job.
             method: Of the call.
-            question: Encodes the request, for each try.
-            route: Where to begin.
-            patience_s: For all of it.
-            call_s: For one try.
+            request: Encodes the request, for each attempt.
+            route: The nodes to begin with.
+            timeout_s: For all attempts together.
+            call_timeout_s: For one attempt.
 
         Raises:
             JobOver: The job has ended and is archived.
-            NoSuchJob: It has no pointer, or was purged.
-            JobRefused: The coordinator said no.
-            JobUnreachable: Nobody answered in time; the call may have had its effect.
+            NoSuchJob: It has no job record, or was purged.
+            JobRefused: The coordinator refused the request.
+            JobUnreachable: No response in time; the call may have taken effect.
         """
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + patience_s
+        deadline = loop.time() + timeout_s
         pause = self._config.pause_min_s
         while True:
             if not route.voters:
                 await self._look_up(job, route)
-            answer = await self._round(method, question, route, call_s)
+            answer = await self._round(method, request, route, call_timeout_s)
             if answer is not None:
                 return answer
             await self._look_up(job, route)
@@ -87,8 +86,31 @@ class Asker:
             await asyncio.sleep(pause)
             pause = min(2 * pause, self._config.pause_max_s)
 
+    async def ask(
+        self,
+        job: str,
+        method: str,
+        request: bytes,
+        route: Route | None = None,
+        *,
+        timeout_s: float = 0.0,
+    ) -> bytes:
+        """The response to a request that does not get outdated; see `call`.
+
+        Half of the time is left for another coordinator, if the first one does not respond.
+        """
+        timeout_s = timeout_s or self._config.ask_timeout_s
+        return await self.call(
+            job,
+            method,
+            lambda: request,
+            route or Route(),
+            timeout_s=timeout_s,
+            call_timeout_s=timeout_s / 2,
+        )
+
     def unreachable(self, job: str, route: Route) -> JobUnreachable:
-        """Why nobody answers, as far as this node knows."""
+        """Why no coordinator responds, as far as this node knows."""
         alive = self._ports.members.alive()
         away = sum(node not in alive for node in route.voters)
         if not route.voters:
@@ -105,15 +127,15 @@ class Asker:
         return JobUnreachable(reason)
 
     async def _round(
-        self, method: str, question: Callable[[], bytes], route: Route, call_s: float
+        self, method: str, request: Callable[[], bytes], route: Route, timeout_s: float
     ) -> bytes | None:
-        """One try at everybody that may lead."""
+        """Call each node that may be the leader once."""
         alive = self._ports.members.alive()
         targets = sorted(route.targets(), key=lambda node: node not in alive)
         hops = 0
         while targets:
             target = targets.pop(0)
-            reply = await self._call(target, method, question(), call_s)
+            reply = await self._call(target, method, request(), timeout_s)
             if reply is None:
                 continue
             if reply.code is ReplyCode.OK:
@@ -128,22 +150,23 @@ class Asker:
         route.leader = ""
         return None
 
-    async def _call(self, target: str, method: str, body: bytes, call_s: float) -> Reply | None:
+    async def _call(self, target: str, method: str, body: bytes, timeout_s: float) -> Reply | None:
         try:
-            return decode(await self._ports.rpc.call(target, method, body, timeout=call_s), Reply)
+            reply = await self._ports.rpc.call(target, method, body, timeout=timeout_s)
+            return decode(reply, Reply)
         except (OSError, BadMessage) as error:
-            logger.debug("event=no_answer method=%s node=%s error=%s", method, target, error)
+            logger.debug("event=call_failed method=%s node=%s error=%s", method, target, error)
             return None
 
     async def _look_up(self, job: str, route: Route) -> None:
-        """Correct the voters by the pointer, if it can be read."""
+        """Update the voters from the job record, if it can be read."""
         try:
-            pointer = await self._pointers.read(job)
+            record = await self._job_records.read(job)
         except self._ports.failures.storage as error:
-            logger.debug("event=pointer_unreadable job=%s error=%s", job, error)
+            logger.debug("event=job_record_unreadable job=%s error=%s", job, error)
             return
-        if pointer is None or pointer.state is PointerState.PURGED:
+        if record is None or record.state is RecordState.PURGED:
             raise NoSuchJob(job)
-        if pointer.state is PointerState.DONE:
+        if record.state is RecordState.DONE:
             raise JobOver(job)
-        route.voters = pointer.voters
+        route.voters = record.voters

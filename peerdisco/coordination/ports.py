@@ -1,4 +1,4 @@
-"""What coordination needs from the other rooms, as Protocols; `node.py` hands the rooms in.
+"""What coordination needs from other components, as Protocols; `node.py` passes them in.
 
 `Ports` bundles them. Nothing here has behaviour.
 """
@@ -16,7 +16,7 @@ NodeId = str
 
 
 class Rpc(Protocol):
-    """Calls between nodes, oneself included; every failure of `call` is an OSError."""
+    """Calls between nodes, this one included; every failure of `call` is an OSError."""
 
     async def call(self, peer: NodeId, method: str, body: bytes, *, timeout: float) -> bytes:
         """One request, one answer. ConnectionError: not delivered; other OSErrors: unknown."""
@@ -26,25 +26,28 @@ class Rpc(Protocol):
 
 
 class Members(Protocol):
-    """Who is alive, by gossip."""
+    """The membership list, maintained by gossip."""
 
     def alive(self) -> list[NodeId]:
-        """Sorted ids of the nodes that are alive or only suspected, oneself included."""
+        """Sorted ids of the nodes that are alive or only suspected, this one included."""
 
     def known(self) -> list[NodeId]:
-        """Sorted ids of all nodes that have not left, the dead included."""
+        """Sorted ids of all nodes that have not left, dead ones included."""
 
     def unfit(self, python: str) -> list[NodeId]:
-        """The living whose workers run another `major.minor` of Python; nobody when all do."""
+        """Living nodes whose workers run another `major.minor` of Python; none when all do."""
+
+    def paused(self) -> list[NodeId]:
+        """Live nodes that get no new tasks."""
 
     def wires(self) -> Mapping[NodeId, tuple[int, int]]:
-        """The lowest and the highest wire version of each node that has told them and is there.
+        """The lowest and the highest wire version of each node that has announced them.
 
-        Or is away for a short while, as to be upgraded.
+        Nodes that are down for a short while, as for an upgrade, are included.
         """
 
     def subscribe(self, callback: Callable[[object], None]) -> None:
-        """Call back whenever somebody joins, is doubted, dies or leaves."""
+        """Call back whenever a node joins, is suspected, dies or leaves."""
 
 
 class StateMachine(Protocol):
@@ -65,11 +68,11 @@ class Group(Protocol):
 
     @property
     def leader(self) -> NodeId | None:
-        """Who leads, as far as this node knows."""
+        """The leader, as far as this node knows."""
 
     @property
     def term(self) -> int:
-        """The present term."""
+        """The current term."""
 
     @property
     def is_leader(self) -> bool:
@@ -81,25 +84,29 @@ class Group(Protocol):
 
     @property
     def electorate(self) -> tuple[NodeId, ...]:
-        """Everybody whose vote counts: while members are being replaced, old and new ones."""
+        """All nodes whose votes count: during a change of voters, the old and the new ones."""
 
     @property
-    def era(self) -> int:
+    def followers(self) -> tuple[NodeId, ...]:
+        """While this node leads, the other members that have acknowledged its log."""
+
+    @property
+    def recoveries(self) -> int:
         """How often the group was recovered by force."""
 
     @property
     def known_commit(self) -> tuple[int, int]:
-        """Index and term of an entry that is committed: the floor for whoever joins."""
+        """Index and term of a committed entry, which a joining node must not undo."""
 
     @property
     def superseded(self) -> bool:
-        """The group was recovered by force without this node, which may join it anew."""
+        """The group was force-recovered without this node, which may join it again."""
 
     async def propose(self, command: bytes, *, timeout: float) -> object:
         """Commit an entry and return what applying it here returned."""
 
     async def read_index(self, *, timeout: float) -> None:
-        """Return when all is applied here that was committed anywhere when this was called."""
+        """Return once everything is applied here that had been committed when this was called."""
 
     async def change_voters(self, voters: Sequence[NodeId], *, timeout: float) -> None:
         """Replace the members by joint consensus."""
@@ -118,23 +125,26 @@ class Groups(Protocol):
         machine: StateMachine,
         *,
         campaign: bool = False,
-        era: int = 0,
+        candidate: str = "",
+        recoveries: int = 0,
         floor: tuple[int, int] = (0, 0),
     ) -> Group:
-        """Join a group, durably; `campaign` makes this node stand for election at once.
+        """Join a group, durably; `campaign` makes this node a candidate at once.
 
-        A group that exists elsewhere already is joined with no voters, in its era, and from a
-        member's `known_commit`.
+        In a new group this node votes for the `candidate` at once, if there is one.
+
+        An existing group is joined with no voters, and with the `recoveries` and `known_commit` of
+        one of its members.
         """
 
     def open(self, name: str, machine: StateMachine) -> Group:
-        """Go on with a group that is in the store."""
+        """Resume a group that is in the store."""
 
     def names(self) -> list[str]:
         """All groups in the store."""
 
     async def dissolve(self, name: str) -> None:
-        """Forget a group on this node, durably."""
+        """Delete a group from this node, durably."""
 
 
 class Versioned(Protocol):
@@ -153,7 +163,7 @@ class Registers(Protocol):
     """Linearizable registers. Failures are `Failures.storage`."""
 
     async def create(self, key: str, value: bytes) -> bytes:
-        """Create a register if it is absent; returns the value that stands."""
+        """Create a register if it is absent; returns the value that it has now."""
 
     async def read(self, key: str) -> Versioned | None:
         """The register, or None."""
@@ -177,12 +187,12 @@ class Blobs(Protocol):
         """Store bytes for an owner; returns when a quorum of replicas is durable."""
 
     async def delete(self, blob_id: str, /, *, owner: str) -> None:
-        """Drop the owner's claim; the blob goes when nobody else has one."""
+        """Release the owner's claim; without another owner the blob is deleted."""
 
     async def read(self, blob_id: str, /, *, limit_bytes: int) -> bytes:
         """A whole blob."""
 
-    def home(self, blob_id: str, /) -> tuple[NodeId, ...]:
+    def replica_set(self, blob_id: str, /) -> tuple[NodeId, ...]:
         """The nodes that should hold a blob; no I/O."""
 
 
@@ -203,11 +213,11 @@ class TagPage(Protocol):
 
     @property
     def next(self) -> str | None:
-        """The name behind which the next page begins; None on the last one."""
+        """The name after which the next page begins; None on the last one."""
 
     @property
     def missing(self) -> Sequence[int]:
-        """Parts of the key space that did not answer: their names are lacking."""
+        """Partitions that did not respond: their names are missing."""
 
 
 class Tags(Protocol):
@@ -217,19 +227,19 @@ class Tags(Protocol):
         """A tag."""
 
     async def replace(self, name: str, urls: Sequence[Sequence[str]]) -> object:
-        """Set a tag's whole contents, creating it if need be; all blobs must exist."""
+        """Set a tag's whole contents, creating it if necessary; all blobs must exist."""
 
     async def record(self, name: str, urls: Sequence[Sequence[str]], *, owner: str) -> object:
-        """Like `replace`, but blobs may be missing, and those that exist go with the owner."""
+        """Like `replace`, but blobs may be missing, and the tag belongs to the owner."""
 
     async def delete(self, name: str, *, now: bool = False) -> object:
-        """Delete a tag; a missing one is no error, or a LookupError.
+        """Delete a tag; a missing one may raise LookupError.
 
-        With `now` for good, else it may keep what it names for a while.
+        With `now` it cannot be restored; otherwise it may keep its blobs for a while.
         """
 
     async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> TagPage:
-        """Names that begin with a prefix, behind `after`."""
+        """Names that begin with a prefix and sort after `after`."""
 
 
 class Execution(Protocol):
@@ -240,28 +250,42 @@ class Execution(Protocol):
         """How many attempts may run at the same time."""
 
     async def run(self, assignment: Assignment) -> Outcome:
-        """Run an attempt to its end. Cancelling kills it."""
+        """Run an attempt until it ends. Cancelling kills it."""
 
     def printed(self, job: str) -> dict[int, tuple[str, ...]]:
         """What running attempts of a job have printed since the last call, by their numbers.
 
-        Bounded: a last line says how many were left out. An `Outcome.log` holds only lines that
-        were not handed out here.
+        Bounded: a last line says how many were omitted. An `Outcome.log` holds only lines that were
+        not returned here.
         """
 
     async def jobs(self) -> list[str]:
-        """Jobs that may have left something on this node. Raises OSError."""
+        """Jobs that may have files on this node. Raises OSError."""
 
     async def forget(self, job: str) -> None:
-        """The job is over: delete what its attempts left on this node.
+        """The job is over: delete its files on this node.
 
-        Raises OSError when something stays; `jobs` goes on naming the job then.
+        Raises OSError when some remain; `jobs` then still lists the job.
         """
+
+
+class Pauses(Protocol):
+    """Whether this node takes tasks."""
+
+    @property
+    def own(self) -> object | None:
+        """Why it takes no tasks; None while it does."""
+
+    def subscribe(self, callback: Callable[[], None]) -> None:
+        """Call back at each change."""
+
+    def did_well(self) -> None:
+        """Record that a task has succeeded here."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failures:
-    """What the other rooms raise when something did not work, in tuples that catch it.
+    """The exceptions of other components, in tuples for `except`.
 
     Attributes:
         election: Of a Group: not leader, dropped, or unknown; and OSError.
@@ -281,12 +305,12 @@ class Failures:
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """The world of this room.
+    """Everything that coordination needs from other components.
 
     Attributes:
         me: This node.
-        wall_time: Seconds since the epoch, for people.
-        rng: This room's random stream.
+        wall_time: Seconds since the epoch, for display.
+        rng: Coordination's random stream.
         read_spec: Reads the plain header of a job pack; raises ValueError for anything else.
     """
 
@@ -298,6 +322,7 @@ class Ports:
     blobs: Blobs
     tags: Tags
     execution: Execution
+    pauses: Pauses
     failures: Failures
     wall_time: Callable[[], float]
     rng: random.Random

@@ -1,7 +1,6 @@
 """`JobReplica`: one voter's copy of a job's state, as the state machine of the job's group.
 
-It turns log entries into facts and tells whoever waits that something changed. All rules are in
-`state.py`.
+It decodes log entries, applies their events and reports the change. All rules are in `state.py`.
 """
 
 from __future__ import annotations
@@ -11,25 +10,25 @@ from dataclasses import dataclass
 
 from peerdisco.codec import decode, encode
 from peerdisco.coordination.ports import Group
-from peerdisco.coordination.state.facts import Batch, Fact
+from peerdisco.coordination.state.log_events import Batch, LogEvent
 from peerdisco.coordination.state.state import JobState
 
 ENTRY_BYTES_MAX = 4 << 20
-"""Facts that take more than this travel as several log entries, each a part that stands alone."""
+"""Events that take more than this are split into several log entries, each valid by itself."""
 
 
-def command(facts: Sequence[Fact]) -> bytes:
-    """The log entry of facts that are committed together."""
-    return encode(Batch(tuple(facts)))
+def command(events: Sequence[LogEvent]) -> bytes:
+    """The log entry of events that are committed together."""
+    return encode(Batch(tuple(events)))
 
 
-def commands(facts: Sequence[Fact]) -> list[bytes]:
-    """The log entries of facts that are decided together: one, unless they are very many."""
-    entry = command(facts)
-    if len(entry) <= ENTRY_BYTES_MAX or len(facts) == 1:
+def commands(events: Sequence[LogEvent]) -> list[bytes]:
+    """The log entries of events that are decided together: one, unless they are too large."""
+    entry = command(events)
+    if len(entry) <= ENTRY_BYTES_MAX or len(events) == 1:
         return [entry]
-    half = len(facts) // 2
-    return [*commands(facts[:half]), *commands(facts[half:])]
+    half = len(events) // 2
+    return [*commands(events[:half]), *commands(events[half:])]
 
 
 @dataclass(slots=True)
@@ -55,9 +54,9 @@ class JobReplica:
         self.on_change: Callable[[], None] | None = None
 
     def apply(self, index: int, command: bytes) -> None:  # noqa: ARG002 - election's signature
-        """Apply a committed entry. Raises BadMessage when it is not from this version's family."""
-        for fact in decode(command, Batch).facts:
-            self.state.apply(fact)
+        """Apply a committed entry. Raises BadMessage when this version does not know its events."""
+        for event in decode(command, Batch).events:
+            self.state.apply(event)
         self._changed()
 
     def snapshot(self) -> bytes:

@@ -1,30 +1,36 @@
-"""`Coordination`: this room put together for one node."""
+"""`Coordination`: all parts of this package, wired together for one node."""
 
 from __future__ import annotations
 
 import asyncio
 
 from peerdisco.coordination.agent import Agent
+from peerdisco.coordination.details.reader import DetailReader
 from peerdisco.coordination.job_groups import JobGroups
 from peerdisco.coordination.jobs import Jobs
+from peerdisco.coordination.outputs import OutputReader
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 
 
 class Coordination:
-    """What a node needs to take, coordinate and run jobs.
+    """What a node needs to accept, coordinate and run jobs.
 
     Attributes:
-        directory: Jobs by name.
-        agent: What runs here.
-        host: What is coordinated here.
+        jobs: Submits, finds and stops jobs by name.
+        agent: Runs attempts on this node.
+        groups: The Raft groups of jobs on this node.
+        outputs: Reads outputs that jobs keep on the nodes that made them.
+        details: Reads the tasks and attempts of jobs.
     """
 
     def __init__(self, ports: Ports, config: CoordinationConfig | None = None) -> None:
         config = config or CoordinationConfig()
         self.groups = JobGroups(ports, config)
-        self.agent = Agent(ports, config)
+        self.outputs = OutputReader(ports, config)
+        self.agent = Agent(ports, config, self.outputs)
         self.jobs = Jobs(ports, self.groups, config)
+        self.details = DetailReader(ports, config, self.jobs)
         self.groups.on_over = self.agent.over
 
     async def run(self) -> None:

@@ -1,12 +1,13 @@
-"""Keeps a job's group at its size: dead voters are replaced, and one voter grows to three.
+"""Maintains the voters of a job's group: replaces dead ones, and grows one voter to three.
 
-A voter that could not be asked when the group was formed is asked again while it is alive: until
-it has joined, the group survives one failure less than its size says.
+A voter that was unreachable when the group was formed is asked again once it is alive: until it has
+joined, the group survives one failure less than its size suggests. Those that have acknowledged the
+leader's log are members, so a healthy group costs no calls.
 
-The order makes it safe to stop anywhere: the new voter is asked to join first, then the pointer
-names the new voters beside the old ones, then the group changes by joint consensus, and then the
-pointer names the new ones only. A voter that was replaced while it was away reads the pointer when
-it wakes, and forgets the group. Whoever leads next finishes what was left half done.
+It is safe to fail between any two steps: the new voter joins, the job record lists the new voters
+beside the old ones, the group changes by joint consensus, and the record lists the new ones only. A
+voter that was replaced while it was away reads the record when it is back, and deletes the group.
+The next leader completes an unfinished change.
 """
 
 from __future__ import annotations
@@ -15,25 +16,32 @@ import asyncio
 import logging
 import random
 from collections.abc import Sequence
+from itertools import count
 
 from peerdisco.codec import BadMessage, decode, encode
-from peerdisco.coordination.pointers import JobPointers
+from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.ports import Group, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import Form, Reply, ReplyCode
-from peerdisco.coordination.state.wires import form_method, speakers
+from peerdisco.coordination.state.wire_versions import form_method, supporting_nodes
 
 logger = logging.getLogger(__name__)
+
+FIRST_CALLS = (2, 4)
+"""The checks at which a new leader may call other nodes: the first calls are often still on their
+way when the cluster is busy, and many jobs end before."""
+CALLS_EVERY = 8
+"""Later it may do so at each check whose number this divides."""
 
 
 def choose_voters(
     me: str, alive: Sequence[str], known: Sequence[str], size: int, rng: random.Random
 ) -> tuple[str, ...]:
-    """Voters for a new group, oneself first: `size` of them, or 1 in a smaller cluster.
+    """Voters for a new group, this node first: `size` of them, or 1 in a smaller cluster.
 
-    A cluster is not smaller because some of it seem dead at the moment: they are named as well, and
-    the group forms as soon as a majority can be reached. With one voter instead, the job would be
-    lost with one node, and could not even begin elsewhere while nobody reaches that one.
+    Nodes that seem dead at the moment count: they are chosen if need be, and the group forms as
+    soon as a majority is reachable. With one voter instead, the failure of one node would lose the
+    job, and no other node could start it while that one is unreachable.
     """
     others = [node for node in alive if node != me]
     away = [node for node in known if node != me and node not in others]
@@ -51,11 +59,13 @@ def plan_voters(
     size: int,
     rng: random.Random,
 ) -> tuple[str, ...] | None:
-    """The voters that a group should have, or None when it is well, or cannot be helped.
+    """The voters that a group should have, or None when no change is needed or possible.
 
-    `missing` are the voters that count as dead. Nobody leaves unless somebody takes the place.
+    `missing` are the voters that count as dead. They are only replaced, never just removed.
     """
     target = size if len(alive) >= size else len(voters)
+    if not missing and len(voters) >= target:
+        return None
     kept = [node for node in voters if node not in missing]
     candidates = [node for node in alive if node not in voters]
     wanted = max(target, len(voters)) - len(kept)
@@ -69,29 +79,42 @@ def plan_voters(
 
 
 class VoterUpkeep:
-    """Runs on the leader, beside the coordinator."""
+    """Maintains the voters of one group, on its leader.
+
+    `is_new` says that the voters are those with which the group was formed.
+    """
 
     def __init__(
-        self, job: str, ports: Ports, group: Group, config: CoordinationConfig, wire: int = 1
+        self,
+        job: str,
+        ports: Ports,
+        group: Group,
+        config: CoordinationConfig,
+        wire: int = 1,
+        *,
+        is_new: bool = False,
     ) -> None:
         self._job = job
         self._ports = ports
         self._group = group
         self._config = config
         self._wire = wire
-        self._pointers = JobPointers(ports.registers, config.wire)
+        self._job_records = JobRecords(ports.registers, config.wire)
         self._missing_since: dict[str, float] = {}
-        self._joined: dict[str, None] = {}
         self._unfit: dict[str, None] = {}
-        """Nodes that live and cannot read the group's log: as good as dead for it."""
-        self._settled = False
+        """Living nodes whose copy of the group's log is damaged: they cannot be voters."""
+        self._settled = is_new
+        """Whether the job record lists the group's voters and no others."""
 
     async def run(self) -> None:
-        """Look after the group until cancelled."""
-        while True:
+        """Check the group at intervals until cancelled."""
+        for number in count(1):
             await asyncio.sleep(self._config.upkeep_interval_s)
+            may_call = number in FIRST_CALLS or number % CALLS_EVERY == 0
+            if not may_call and self._seems_complete():
+                continue
             members = self._ports.members
-            able = speakers(members.alive(), members.wires(), self._wire)
+            able = supporting_nodes(members.alive(), members.wires(), self._wire)
             alive = [node for node in able if node not in self._unfit]
             voters = plan_voters(
                 self._ports.me,
@@ -101,21 +124,30 @@ class VoterUpkeep:
                 self._config.voters,
                 self._ports.rng,
             )
-            if voters is None and not self._settled and await self._is_pointer_behind():
-                voters = self._group.voters
+            if voters is None and may_call and not self._settled:
+                voters = self._group.voters if await self._is_record_outdated() else None
             if voters is not None:
                 self._settled = await self._change(voters)
-            await self._complete(alive)
+            if may_call:
+                await self._complete(alive)
+
+    def _seems_complete(self) -> bool:
+        """Whether all voters are alive, as at the last check, and no more are wanted.
+
+        A node leads hundreds of groups, and a full check looks at what all nodes support.
+        """
+        voters, alive = self._group.voters, self._ports.members.alive()
+        is_full = len(voters) >= self._config.voters and all(node in alive for node in voters)
+        return is_full and not self._missing_since and not self._unfit
 
     async def _complete(self, alive: Sequence[str]) -> None:
-        """Let the voters join that may not have heard of the group yet; each answers once."""
+        """Ask living voters that have acknowledged nothing yet to join the group."""
+        known = (self._ports.me, *self._group.followers)
         for node in self._group.electorate:
-            if node == self._ports.me or node in self._joined or node not in alive:
+            if node in known or node not in alive:
                 continue
             try:
-                founders = await self._pointers.founders(self._job)
-                if await self._form(node, founders):
-                    self._joined[node] = None
+                await self._form(node, await self._job_records.founders(self._job))
             except self._ports.failures.any as error:
                 logger.info("event=form_failed job=%s node=%s error=%s", self._job, node, error)
 
@@ -125,48 +157,50 @@ class VoterUpkeep:
         self._missing_since = {
             node: since.get(node, now) for node in self._group.voters if node not in alive
         }
-        patience = self._config.voter_missing_s
-        return [node for node, at in self._missing_since.items() if now - at >= patience]
+        limit = self._config.voter_missing_s
+        return [node for node, at in self._missing_since.items() if now - at >= limit]
 
-    async def _is_pointer_behind(self) -> bool:
-        """Whether the pointer names others than the group's voters, as after half a change."""
+    async def _is_record_outdated(self) -> bool:
+        """Whether the job record lists other voters than the group, after an interrupted change."""
         try:
-            pointer = await self._pointers.read(self._job)
+            record = await self._job_records.read(self._job)
         except self._ports.failures.any as error:
-            logger.debug("event=pointer_unreadable job=%s error=%s", self._job, error)
+            logger.debug("event=job_record_unreadable job=%s error=%s", self._job, error)
             return False
-        self._settled = pointer is None or {*pointer.voters} == {*self._group.voters}
+        self._settled = record is None or {*record.voters} == {*self._group.voters}
         return not self._settled
 
     async def _change(self, voters: tuple[str, ...]) -> bool:
-        """Replace the voters; whether group and pointer agree on them in the end.
+        """Replace the voters; whether the group and the job record agree on them in the end.
 
-        Meanwhile the pointer names the old ones too: one of them that restarts before the change
-        is committed must not take itself for a stranger, since the group still needs it. Those of
-        an earlier change that failed stay named too: while nobody was left out, a group that lost
-        its leader may still be completed, see `JobGroups`.
+        Meanwhile the record lists the old ones too: if one of them restarts before the change is
+        committed, it must not delete the group, which still needs it. Those of an earlier change
+        that failed stay listed too: while no voter was removed, a group that lost its leader may
+        still be completed, see `JobGroups`.
         """
         logger.info("event=change_voters job=%s voters=%s", self._job, ",".join(voters))
-        everybody = tuple(dict.fromkeys((*voters, *self._group.voters)))
+        old_and_new = tuple(dict.fromkeys((*voters, *self._group.voters)))
         try:
             for node in voters:
                 if node not in self._group.voters and not await self._form(node):
                     return False
-            named = await self._pointers.admit(self._job, everybody)
+            named = await self._job_records.admit(self._job, old_and_new)
             if not named:
                 return False
             await self._group.change_voters(voters, timeout=self._config.commit_timeout_s)
             left = [node for node in named if node not in voters]
-            return await self._pointers.release(self._job, left)
+            return await self._job_records.release(self._job, left)
         except self._ports.failures.any as error:
             logger.info("event=change_voters_failed job=%s error=%s", self._job, error)
             return False
 
     async def _form(self, node: str, voters: tuple[str, ...] = ()) -> bool:
-        """Let a node join; it learns the voters from the group's log, unless they never changed."""
+        """Ask a node to join. It needs the voters only until these have changed."""
         group = self._group
         floor, wire = group.known_commit, self._wire
-        form = Form(self._job, voters, campaign=False, era=group.era, floor=floor, wire=wire)
+        form = Form(
+            self._job, voters, campaign=False, recoveries=group.recoveries, floor=floor, wire=wire
+        )
         timeout = self._config.call_timeout_s
         answer = await self._ports.rpc.call(node, form_method(wire), encode(form), timeout=timeout)
         try:

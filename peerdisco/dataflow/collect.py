@@ -13,12 +13,14 @@ from collections.abc import Callable, Sequence
 from operator import itemgetter
 from typing import Any, Protocol
 
+from peerdisco import native
 from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.format import Batch, dumps_columns
 from peerdisco.dataflow.kept import Kept
 from peerdisco.dataflow.keys import PartitionFunction, labels_of, partitioning_of
 from peerdisco.dataflow.runs import RunLengths
 from peerdisco.dataflow.segments import Segment, SegmentWriter
+from peerdisco.dataflow.snapshot_records import Taken
 
 CHUNK_RECORDS = 2048
 """Records per chunk: large enough to hide the loop around it, small enough for the CPU's cache."""
@@ -96,7 +98,7 @@ class RunCollector:
     def _add(self, pairs: Pairs) -> int:
         keys, values = columns(pairs)
         before = self._runs.entries
-        if self._runs.paying and self._runs.add(pairs, keys, values):
+        if self._runs.paying and self._runs.add(keys, values):
             added = self._runs.entries - before
         else:
             self._kept.add(keys, values, self._count + 1)
@@ -120,6 +122,8 @@ class RunCollector:
 
 def columns(pairs: Pairs) -> tuple[list[Any], list[Any]]:
     """Keys and values of records. Raises BadRecord for what is not a pair."""
+    if isinstance(pairs, Taken):
+        return pairs.keys, pairs.values
     try:
         keys, values = list(map(_first, pairs)), list(map(_second, pairs))
         # Every record has an index 1, hence at least two fields: so the sum tells of a third.
@@ -158,7 +162,10 @@ def labeller(
 
         def labels(keys: Sequence[Any]) -> Sequence[int]:
             with partitioning_of(wire):
-                return [_label(partition(key, partitions, params), key) for key in keys]
+                chosen = [partition(key, partitions, params) for key in keys]
+            if set(map(type, chosen)) <= {int}:
+                return chosen
+            return list(map(_label, chosen, keys))
 
         return labels
     if partitions > 1:
@@ -180,6 +187,10 @@ def split(batch: Batch, labels: Sequence[int], into: dict[int, list[Batch]]) -> 
     """Cut a batch by the labels of its keys, keeping its order within each label."""
     if labels.count(labels[0]) == len(labels):
         into.setdefault(labels[0], []).append(batch)
+        return
+    if native.loops is not None and (parts := native.loops.split(labels, tuple(batch))) is not None:
+        for label, part in parts.items():
+            into.setdefault(label, []).append(Batch(*part))
         return
     indexes: dict[int, list[int]] = {}
     for index, label in enumerate(labels):

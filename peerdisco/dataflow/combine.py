@@ -8,17 +8,18 @@ Emptying the buffer is the combiner's own business, and so is the memory that it
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from itertools import chain
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import Any
 
-from peerdisco.dataflow.collect import Labels, Pairs, columns, entry_bytes
-from peerdisco.dataflow.errors import BadRecord, shown
+from peerdisco import native
+from peerdisco.dataflow.collect import Labels, Pairs, columns, entry_bytes, split
 from peerdisco.dataflow.format import Batch
+from peerdisco.dataflow.labelled import LabelledRecords
+from peerdisco.dataflow.runs import new_counts
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import take
-
-T = TypeVar("T")
+from peerdisco.dataflow.sorting import sorted_columns
 
 Combiner = Callable[[Any, Any, dict[Any, Any], bool, Any], Iterable[tuple[Any, Any]] | None]
 
@@ -34,31 +35,20 @@ class CombiningCollector:
         combiner: Combiner,
         params: Any,
     ) -> None:
-        self._segments = segments
         self._labels = labels
-        self._memory_bytes_max = memory_bytes_max
         self._combiner = combiner
         self._params = params
         self._buffers: dict[int, dict[Any, Any]] = {}
-        self._combined: dict[int, list[tuple[Any, Any]]] = {}
-        self._bytes = 0
+        self._combined = LabelledRecords(segments, memory_bytes_max, "a record from the combiner")
 
     def add(self, pairs: Pairs) -> int:
         """Hand a chunk of records to the combiner. See Collector."""
         keys, values = columns(pairs)
-        combiner, params, buffers = self._combiner, self._params, self._buffers
-        before = sum(map(len, self._combined.values()))
-        for label, key, value in zip(self._labels(keys), keys, values, strict=True):
-            buffer = buffers.get(label)
-            if buffer is None:
-                buffer = buffers[label] = {}
-            if (records := combiner(key, value, buffer, False, params)) is not None:
-                self._combined.setdefault(label, []).extend(take(records))
-        combined = sum(map(len, self._combined.values())) - before
+        combine = _combine if native.loops is None else native.loops.combine
+        labels = self._labels(keys)
+        combine(self._combiner, self._buffers, labels, keys, values, self._params, self._store)
         size = entry_bytes(keys, values)
-        self._bytes += combined * size
-        if self._bytes > self._memory_bytes_max:
-            self._store(self._segments.spill)
+        self._combined.weigh(size)
         return size
 
     def finish(self) -> list[Segment]:
@@ -66,24 +56,82 @@ class CombiningCollector:
         for label in sorted(self._buffers):
             records = self._combiner(None, None, self._buffers[label], True, self._params)
             if records is not None:
-                self._combined.setdefault(label, []).extend(take(records))
-        return self._store(self._segments.finish)
+                self._store(label, records)
+        return self._combined.finish()
 
-    def _store(self, write: Callable[[dict[int, list[Batch]]], T]) -> T:
-        combined = self._combined
-        try:
-            return write(self._drain())
-        except BadRecord as error:
-            for record in chain.from_iterable(combined.values()):
-                if error.part is not None and any(part is error.part for part in record):
-                    message = f"a record from the combiner, {shown(record)}: {error}"
-                    raise BadRecord(message, error.part) from error
-            raise
+    def _store(self, label: int, records: Iterable[tuple[Any, Any]]) -> None:
+        self._combined.add(label, take(records))
 
-    def _drain(self) -> dict[int, list[Batch]]:
-        combined, self._combined, self._bytes = self._combined, {}, 0
-        return {
-            label: [Batch(*columns(records), None)]
-            for label, records in combined.items()
-            if records
-        }
+
+def _combine(
+    combiner: Combiner,
+    buffers: dict[int, dict[Any, Any]],
+    labels: Sequence[int],
+    keys: list[Any],
+    values: list[Any],
+    params: Any,
+    store: Callable[[int, Any], None],
+) -> None:
+    for label, key, value in zip(labels, keys, values, strict=True):
+        buffer = buffers.get(label)
+        if buffer is None:
+            buffer = buffers[label] = {}
+        if (records := combiner(key, value, buffer, False, params)) is not None:
+            store(label, records)
+
+
+class SummingCollector:
+    """The collector of jobs whose combiner only adds up the values of each key.
+
+    Integers are added up without a step of Python's per record. What exceeds the memory limit is
+    written.
+    """
+
+    def __init__(self, segments: SegmentWriter, labels: Labels, memory_bytes_max: int) -> None:
+        self._labels = labels
+        self._memory_bytes_max = memory_bytes_max
+        self._integers = new_counts()
+        self._sums: dict[Any, Any] = {}
+        self._combined = LabelledRecords(segments, memory_bytes_max, "a sum")
+
+    def add(self, pairs: Pairs) -> int:
+        """See Collector."""
+        keys, values = columns(pairs)
+        # Sums of other numbers depend on the order, so these end the use of `_integers`.
+        if self._sums or not self._integers.add(keys, [None] * len(keys), values):
+            self._move_integers()
+            _add_up(self._sums, keys, values)
+        size = entry_bytes(keys, values)
+        if (len(self._integers) + len(self._sums)) * size > self._memory_bytes_max:
+            self._store()
+            self._combined.weigh(size)
+        return size
+
+    def finish(self) -> list[Segment]:
+        """Write what is left and merge."""
+        self._store()
+        return self._combined.finish()
+
+    def _move_integers(self) -> None:
+        for keys, _, sums in self._integers.drain():
+            _add_up(self._sums, keys, sums)
+
+    def _store(self) -> None:
+        """Hand over all sums, as sorted runs where the keys have an order."""
+        self._move_integers()
+        keys, sums = list(self._sums), list(self._sums.values())
+        self._sums = {}
+        with suppress(
+            Exception
+        ):  # keys without an order may raise anything, such as a Decimal's nan
+            keys, sums = sorted_columns(keys, sums)
+        batches: dict[int, list[Batch]] = {}
+        if keys:
+            split(Batch(keys, sums, None), self._labels(keys), batches)
+        for label, (batch,) in batches.items():
+            self._combined.add(label, list(zip(batch.keys, batch.values, strict=True)))
+
+
+def _add_up(sums: dict[Any, Any], keys: list[Any], values: list[Any]) -> None:
+    for key, value in zip(keys, values, strict=True):
+        sums[key] = sums[key] + value if key in sums else value

@@ -57,7 +57,9 @@ class BadRecord(TypeError):
         self.part = part
 
 
-TRUST_HINT = "read them with trusted=True if you trust every node of this cluster"
+TRUST_HINT = (
+    "read them with result_iterator(..., trusted=True) if you trust every node of this cluster"
+)
 """The last resort, in the messages of UnsafeRecord."""
 
 SHOWN_CHARACTERS_MAX = 100

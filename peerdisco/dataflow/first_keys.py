@@ -122,7 +122,7 @@ def _find_compared_fields(kind: type) -> tuple[str, ...] | None:
     """
     owner = next(base for base in kind.__mro__ if "__eq__" in vars(base))
     code = getattr(owner.__eq__, "__code__", None)
-    # Only this name tells the method that `dataclass` has made from one that somebody wrote.
+    # Only this name tells the method that `dataclass` has made from one that a user wrote.
     if code is None or not code.co_qualname.startswith("__create_fn__") or not is_dataclass(owner):
         return None
     return tuple(one.name for one in fields(owner) if one.compare)
@@ -139,7 +139,7 @@ def _object_bytes(key: object) -> bytes:
 
 
 class _ObjectPickler(pickle.Pickler):
-    """Pickles an object so that equal parts are equal bytes. Nobody loads the result."""
+    """Pickles an object so that equal parts are equal bytes. The result is never loaded."""
 
     def persistent_id(self, part: object) -> bytes | None:
         """What stands for a part that pickle might write in several ways, though it is equal."""

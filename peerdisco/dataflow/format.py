@@ -10,21 +10,27 @@ be moved from one stream to another as they are: merging unsorted runs is copyin
     batch  20 bytes kind, crc32, stored bytes, records; then the stored bytes
     end    20 bytes the same frame with kind END, no bytes and the total number of records
 
+Version 2 is for streams with whole tables, in frames of the kind TABLE (`columns/stored.py`).
+
 This module does not decide whom to trust: see `trust.py` for reading a stranger's stream, and
 `records.py` for the iterators over records that most callers want.
 """
 
 from __future__ import annotations
 
+import io
 import pickle
 import struct
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import chain
+from types import NoneType
 from typing import Any, BinaryIO, NamedTuple
 
 import zstandard
 
+from peerdisco import native
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords
 from peerdisco.dataflow.values.own_modules import own_modules
 from peerdisco.dataflow.values.trust import loads_trusted, loads_untrusted
@@ -32,14 +38,22 @@ from peerdisco.dataflow.values.trust import loads_trusted, loads_untrusted
 MAGIC = b"\x89PDREC\n\x01"
 """Not text in any encoding, damaged by any newline translation; ends with the version."""
 
+TABLES_MAGIC = MAGIC[:-1] + b"\x02"
+"""How a stream with tables begins, which version 1 does not know."""
+
 BATCH_BYTES_MAX = 1 << 30
 """No batch is larger than this, stored or decompressed; hence no single record is, either."""
 
 BATCH_BYTES_AIM = 1 << 20
 """Writers aim at batches of this many pickled bytes: large enough to compress, small to hold."""
 
+SMALL_CHARACTERS_MAX = 256
+"""Longer texts are pickled once, however many records have the same."""
+
+_TEXTS = frozenset([str, bytes])
+_SIMPLE = _TEXTS | {int, float, bool, NoneType}
 _FRAME = struct.Struct("<B3xIIQ")
-_BATCH, _END = 1, 2
+_BATCH, _END, TABLE = 1, 2, 3
 _STEP_FIRST, _STEP_MAX = 2048, 1 << 16
 
 
@@ -56,6 +70,21 @@ class Batch(NamedTuple):
         return len(self.keys) if self.counts is None else sum(self.counts)
 
 
+class Framed(NamedTuple):
+    """What is written as it is, with the number of records in it."""
+
+    data: bytes
+    records: int
+
+
+class Frame(NamedTuple):
+    """What a frame holds."""
+
+    kind: int
+    stored: bytes
+    records: int
+
+
 class BatchEncoder:
     """Turns columns into framed batches of a sensible size."""
 
@@ -63,8 +92,11 @@ class BatchEncoder:
         self._compressor = zstandard.ZstdCompressor(level=1)
         self._step = _STEP_FIRST
 
-    def encode(self, batch: Batch) -> Iterator[tuple[bytes, int]]:
-        """Framed batches and the number of records in each. Raises BadRecord."""
+    def encode(self, batch: Batch | Framed) -> Iterator[Framed]:
+        """Framed batches. Raises BadRecord."""
+        if isinstance(batch, Framed):
+            yield batch
+            return
         start, size = 0, len(batch.keys)
         assert len(batch.values) == size
         while start < size:
@@ -76,15 +108,21 @@ class BatchEncoder:
             if len(data) < BATCH_BYTES_AIM // 2:
                 self._step = min(_STEP_MAX, self._step * 2)
             start += len(part.keys)
-            yield self._frame(data, part.records), part.records
+            _check_size(data)
+            yield framed(_BATCH, self._compressor.compress(data), part.records)
 
-    def _frame(self, data: bytes, records: int) -> bytes:
-        if len(data) > BATCH_BYTES_MAX:
-            raise BadRecord(
-                f"a record of {len(data)} bytes exceeds the limit of {BATCH_BYTES_MAX} bytes"
-            )
-        stored = self._compressor.compress(data)
-        return _frame(_BATCH, stored, records) + stored
+
+def framed(kind: int, stored: bytes, records: int) -> Framed:
+    """A frame as it is written. Raises BadRecord for one that is too large."""
+    _check_size(stored)
+    return Framed(b"".join((_frame(kind, stored, records), stored)), records)
+
+
+def _check_size(data: bytes) -> None:
+    if len(data) > BATCH_BYTES_MAX:
+        raise BadRecord(
+            f"a record of {len(data)} bytes exceeds the limit of {BATCH_BYTES_MAX} bytes"
+        )
 
 
 class RecordWriter:
@@ -95,16 +133,16 @@ class RecordWriter:
         size: Bytes written so far.
     """
 
-    def __init__(self, file: BinaryIO) -> None:
+    def __init__(self, file: BinaryIO, magic: bytes = MAGIC) -> None:
         self._file = file
         self._encoder = BatchEncoder()
         self.records = 0
-        self.size = file.write(MAGIC)
+        self.size = file.write(magic)
 
-    def write(self, batch: Batch) -> None:
+    def write(self, batch: Batch | Framed) -> None:
         """Append columns. Raises BadRecord for what cannot be pickled, OSError of the file."""
-        for framed, records in self._encoder.encode(batch):
-            self.write_framed(framed, records)
+        for data, records in self._encoder.encode(batch):
+            self.write_framed(data, records)
 
     def write_framed(self, framed: bytes, records: int) -> None:
         """Append batches that `BatchEncoder` made, as they are."""
@@ -130,31 +168,45 @@ def read_batches(
     With `trusted`, any class is rebuilt, as suits a worker that runs the user's code anyway;
     without it, only what holds data is. Raises CorruptRecords and UnsafeRecord.
     """
-    if (magic := head or file.read(len(MAGIC))) != MAGIC:
+    decode = batch_decoder(trusted=trusted, portray=portray)
+    for frame in read_frames(file, head):
+        if frame.kind == TABLE:
+            from peerdisco.dataflow.columns import rows_of  # few streams have tables
+
+            yield from rows_of(frame, trusted=trusted)
+        else:
+            yield decode(frame)
+
+
+def read_frames(file: BinaryIO, head: bytes = b"") -> Iterator[Frame]:
+    """What a record stream consists of, without its end mark. Raises CorruptRecords."""
+    if (magic := head or file.read(len(MAGIC))) not in (MAGIC, TABLES_MAGIC):
         raise CorruptRecords(_explain_magic(magic))
+    total = 0
+    while (frame := _read_frame(file)).kind != _END:
+        total += frame.records
+        yield frame
+    if frame.records != total or file.read(1):
+        raise CorruptRecords(f"the end mark counts {frame.records} records, but {total} were read")
+
+
+def batch_decoder(*, trusted: bool, portray: bool = False) -> Callable[[Frame], Batch]:
+    """What makes batches of frames that are no tables. See read_batches."""
     loads = loads_trusted if trusted else partial(loads_untrusted, portray=portray)
     decompressor = zstandard.ZstdDecompressor()
-    total = 0
-    while True:
-        kind, stored, records = _read_frame(file)
-        if kind == _END:
-            if records != total or file.read(1):
-                raise CorruptRecords(
-                    f"the end mark counts {records} records, but {total} were read"
-                )
-            return
-        total += records
-        yield _columns(loads(_decompress(decompressor, stored)), records)
+    return lambda frame: _columns(loads(_decompress(decompressor, frame.stored)), frame.records)
 
 
 def is_record_stream(head: bytes) -> bool:
     """Whether a file that begins with these bytes (8 or more) is a record stream."""
-    return head.startswith(MAGIC)
+    return head.startswith((MAGIC, TABLES_MAGIC))
 
 
 def dumps_columns(batch: Batch) -> bytes:
     """Pickle columns; classes of the user's own program travel by value. Raises BadRecord."""
     columns = (batch.keys, batch.values, batch.counts)
+    if _is_small(batch.keys) and _is_small(batch.values):
+        return _dumps_small(columns)
     try:
         data = pickle.dumps(columns, 5)
     except (pickle.PicklingError, AttributeError, TypeError, RecursionError):
@@ -168,6 +220,29 @@ def dumps_columns(batch: Batch) -> bytes:
         return bytes(cloudpickle.dumps(columns, 5))
     except Exception as error:
         raise _explained(batch, error) from error
+
+
+def _is_small(column: Sequence[Any]) -> bool:
+    """Whether a column has only short texts and numbers, or tuples of these."""
+    if not isinstance(column, list):
+        return False
+    if native.loops is not None:
+        return native.loops.is_small(column, SMALL_CHARACTERS_MAX)
+    types = set(map(type, column))
+    if types == {tuple}:
+        column = list(chain.from_iterable(column))
+        types = set(map(type, column))
+    texts = column if types <= _TEXTS else [part for part in column if type(part) in _TEXTS]
+    return types <= _SIMPLE and max(map(len, texts), default=0) <= SMALL_CHARACTERS_MAX
+
+
+def _dumps_small(columns: tuple[Any, ...]) -> bytes:
+    """Pickle without looking for objects that occur twice: that takes more time than all else."""
+    buffer = io.BytesIO()
+    pickler = pickle.Pickler(buffer, 5)
+    pickler.fast = True
+    pickler.dump(columns)
+    return buffer.getvalue()
 
 
 def _explained(batch: Batch, error: Exception) -> BadRecord:
@@ -208,19 +283,19 @@ def _checksum(kind: int, stored: bytes, records: int) -> int:
     return zlib.crc32(stored, zlib.crc32(struct.pack("<BQ", kind, records)))
 
 
-def _read_frame(file: BinaryIO) -> tuple[int, bytes, int]:
+def _read_frame(file: BinaryIO) -> Frame:
     head = file.read(_FRAME.size)
     if len(head) < _FRAME.size:
         raise CorruptRecords("the record stream is truncated: its end mark is missing")
     kind, check, size, records = _FRAME.unpack(head)
-    if kind not in (_BATCH, _END) or size > BATCH_BYTES_MAX:
+    if kind not in (_BATCH, _END, TABLE) or size > BATCH_BYTES_MAX:
         raise CorruptRecords("the record stream is damaged: expected the start of a batch")
     stored = file.read(size)
     if len(stored) < size:
         raise CorruptRecords("the record stream is truncated within a batch")
     if _checksum(kind, stored, records) != check:
         raise CorruptRecords("the record stream is damaged: a batch has a wrong checksum")
-    return kind, stored, records
+    return Frame(kind, stored, records)
 
 
 def _decompress(decompressor: zstandard.ZstdDecompressor, stored: bytes) -> bytes:
@@ -249,7 +324,8 @@ def _countable(counts: Sequence[object] | None) -> bool:
 def _explain_magic(magic: bytes) -> str:
     if magic[:-1] == MAGIC[:-1] and len(magic) == len(MAGIC):
         return (
-            f"unsupported record stream version {magic[-1]}; only version {MAGIC[-1]} is supported"
+            f"unsupported record stream version {magic[-1]}; versions 1 to {TABLES_MAGIC[-1]} are "
+            "supported"
         )
     if MAGIC.startswith(magic):
         return "the record stream is truncated: its header is incomplete"

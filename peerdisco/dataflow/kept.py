@@ -69,7 +69,7 @@ def _read_back(part: object) -> None:
     try:
         pickled = pickle.dumps(part, 5)
     except Exception:
-        return  # Whoever stores it knows more ways, or says what is wrong.
+        return  # The code that stores it knows more ways, or reports what is wrong.
     if len(pickled) > TRIED_BYTES_MAX:
         return
     try:

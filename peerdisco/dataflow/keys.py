@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 from zlib import crc32
 
+from peerdisco import native
 from peerdisco.dataflow import first_keys
 from peerdisco.dataflow.errors import BadRecord, shown
 
@@ -58,7 +59,9 @@ def partitioning_of(wire: int) -> Iterator[None]:
 
 
 def labels_of(keys: Sequence[Any], partitions: int, wire: int = WIRE) -> list[int]:
-    """`default_partition` of many keys, at the speed of C when all are text."""
+    """`default_partition` of many keys, at the speed of C for most."""
+    if native.loops is not None and (labels := native.loops.labels(keys, partitions)) is not None:
+        return labels
     kinds = set(map(type, keys))
     if kinds == {str}:
         try:

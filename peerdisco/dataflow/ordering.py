@@ -1,9 +1,7 @@
 """The reduce side: sorted input, in memory if it fits and through files if not.
 
-Rows are distinct records with their counts; they are expanded only after sorting. Runs are
-merged by `list.sort` over their concatenation, which finds and merges ordered runs at twice the
-speed of a heap; only what exceeds the memory limit goes through files and a heap, a limited number
-of files at once.
+Distinct records and their counts are sorted as columns, and expanded only afterwards. Only what
+exceeds the memory limit goes through files and a heap, a limited number of files at once.
 """
 
 from __future__ import annotations
@@ -18,12 +16,14 @@ from peerdisco.dataflow.collect import entry_bytes
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.format import Batch, RecordWriter, read_batches
+from peerdisco.dataflow.runs import expand
+from peerdisco.dataflow.sorting import sorted_columns
 
 Row = tuple[Any, Any, int]
 
 _key, _value, _count = itemgetter(0), itemgetter(1), itemgetter(2)
 _ORDERED = frozenset([str, bytes, int, bool])
-"""Types of which any two values have an order, so that nobody need look."""
+"""Types of which any two values have an order, so that no check is needed."""
 
 _BATCH_ROWS = 4096
 _BATCH_BYTES = 8 << 20
@@ -37,64 +37,80 @@ def sorted_records(
 ) -> Iterator[tuple[Any, Any]]:
     """All records in ascending order of their keys; equal keys keep no particular order.
 
-    Raises BadRecord when keys have no order, OSError of the files. The caller removes the
-    directory.
+    Raises BadRecord when keys have no order, OSError of the files. What is not read to its end
+    leaves files in the directory.
     """
-    rows: list[Row] = []
-    held = 0
+    held = _Held()
     runs: list[str] = []
     for batch in batches:
-        counts = repeat(1, len(batch.keys)) if batch.counts is None else batch.counts
-        rows.extend(zip(batch.keys, batch.values, counts, strict=True))
-        held += len(batch.keys) * entry_bytes(batch.keys, batch.values) if batch.keys else 0
-        if held > memory_bytes_max:
+        held.add(batch)
+        if held.bytes > memory_bytes_max:
             runs.append(f"{directory}/run-{len(runs)}")
-            _write_run(_sort(rows), files, runs[-1])
-            rows, held = [], 0
-    last = _sort(rows)
+            _write_run([held.sorted()], files, runs[-1])
+            held = _Held()
+    last = held.sorted()
     if not runs:
-        return expand_rows(last)
+        return expand(last)
     spilled = [_read_run(files, path) for path in _merge_surplus(runs, files)]
-    return _expand_lazily(_merge([*spilled, last]))
+    return _expand_lazily(_merge([*spilled, _rows(last)]))
 
 
-def expand_rows(rows: list[Row]) -> Iterator[tuple[Any, Any]]:
-    """The records of rows, without a step of Python's per record."""
-    pairs = zip(map(_key, rows), map(_value, rows), strict=True)
-    return chain.from_iterable(map(repeat, pairs, map(_count, rows)))
+class _Held:
+    """Columns of what is in memory.
+
+    Attributes:
+        bytes: Roughly how much of it they take.
+    """
+
+    def __init__(self) -> None:
+        self.bytes = 0
+        self._columns: tuple[list[Any], list[Any], list[int]] = ([], [], [])
+        self._is_counted = False
+
+    def add(self, batch: Batch) -> None:
+        """Take more records."""
+        keys, values, counts = self._columns
+        keys += batch.keys
+        values += batch.values
+        counts += repeat(1, len(batch.keys)) if batch.counts is None else batch.counts
+        self._is_counted = self._is_counted or batch.counts is not None
+        self.bytes += len(batch.keys) * entry_bytes(batch.keys, batch.values) if batch.keys else 0
+
+    def sorted(self) -> Batch:
+        """All of it, sorted by key."""
+        try:
+            keys, values, counts = sorted_columns(*self._columns)
+        except TypeError as error:
+            raise BadRecord(f"sort=True needs comparable keys: {error}") from error
+        if not set(map(type, keys)) <= _ORDERED:
+            for one, other in pairwise(keys):
+                _check_order(one, other)
+        return Batch(keys, values, counts if self._is_counted else None)
+
+
+def _rows(batch: Batch) -> Iterator[Row]:
+    counts = repeat(1, len(batch.keys)) if batch.counts is None else batch.counts
+    return zip(batch.keys, batch.values, counts, strict=True)
 
 
 def _expand_lazily(rows: Iterable[Row]) -> Iterator[tuple[Any, Any]]:
     return chain.from_iterable(repeat((key, value), count) for key, value, count in rows)
 
 
-def _sort(rows: list[Row]) -> list[Row]:
-    ordered = set(map(type, map(_key, rows))) <= _ORDERED
-    try:
-        rows.sort(key=_key)
-    except TypeError as error:
-        raise BadRecord(f"sort=True needs comparable keys: {error}") from error
-    if not ordered:
-        for one, other in pairwise(rows):
-            _check_order(one, other)
-    return rows
-
-
 def _merge(runs: Iterable[Iterable[Row]]) -> Iterator[Row]:
     last: Row | None = None
     for row in heapq.merge(*runs, key=_key):
         if last is not None:
-            _check_order(last, row)
+            _check_order(_key(last), _key(row))
         yield row
         last = row
 
 
-def _check_order(one: Row, other: Row) -> None:
-    """Raise BadRecord if sorted neighbours have no order.
+def _check_order(before: Any, after: Any) -> None:
+    """Raise BadRecord if neighbours among sorted keys have no order.
 
     Sorting leaves such keys anywhere, and equal ones of the others apart.
     """
-    before, after = _key(one), _key(other)
     try:
         # A class may sort by a `<` of its own, and have inherited the rest.
         if before <= after or (after <= before and not after < before):
@@ -119,26 +135,33 @@ def _merge_surplus(runs: list[str], files: Files) -> list[str]:
         size = min(surplus + 1, RUNS_MAX)
         part, runs = runs[:size], runs[size:]
         merged.append(f"{part[0]}+")
-        _write_run(_merge(_read_run(files, path) for path in part), files, merged[-1])
-        for path in part:
-            files.remove(path)
+        rows = _merge(_read_run(files, path) for path in part)
+        _write_run(_batches(rows), files, merged[-1])
     return merged + runs
 
 
-def _write_run(rows: Iterable[Row], files: Files, path: str) -> None:
-    rows, size = iter(rows), 1
+def _batches(rows: Iterator[Row]) -> Iterator[Batch]:
+    """The batches of rows that come out of files: 4096 large ones might not fit into memory."""
+    size = 1
+    while part := list(islice(rows, size)):
+        batch = Batch(list(map(_key, part)), list(map(_value, part)), list(map(_count, part)))
+        yield batch
+        size = max(1, min(_BATCH_ROWS, _BATCH_BYTES // entry_bytes(batch.keys, batch.values)))
+
+
+def _write_run(batches: Iterable[Batch], files: Files, path: str) -> None:
     with files.open_write(path) as file:
         writer = RecordWriter(file)
-        while part := list(islice(rows, size)):
-            keys, values = list(map(_key, part)), list(map(_value, part))
-            writer.write(Batch(keys, values, list(map(_count, part))))
-            # Rows that are merged come out of files: 4096 large ones might not fit into memory.
-            size = max(1, min(_BATCH_ROWS, _BATCH_BYTES // entry_bytes(keys, values)))
+        for batch in batches:
+            writer.write(batch)
         writer.close()
 
 
 def _read_run(files: Files, path: str) -> Iterator[Row]:
-    with files.open_read(path) as file:
-        for batch in read_batches(file, trusted=True):
-            assert batch.counts is not None
-            yield from zip(batch.keys, batch.values, batch.counts, strict=True)
+    """The rows of a run, which is read once and removed then."""
+    try:
+        with files.open_read(path) as file:
+            for batch in read_batches(file, trusted=True):
+                yield from _rows(batch)
+    finally:
+        files.remove(path)

@@ -1,10 +1,10 @@
 """Run-length encoding of equal records while they leave the map function.
 
 `("the", 1)` is then partitioned, sorted, compressed and sent once, with a count, instead of
-thousands of times. Counting uses dictionaries, which take 1, 1.0 and True for the same key; a
-record must come out as it went in, so columns are counted only when their types cannot be
-confused, and each combination of types has its own counter. Everything else is left to the
-caller, as is everything once counting has turned out not to pay.
+thousands of times. Counting uses equality, for which 1, 1.0 and True are the same; a record must
+come out as it went in, so columns are counted only when their types cannot be confused, and apart
+for each combination of types. Everything else is left to the caller, as is everything once counting
+has turned out not to pay.
 
 Counting reorders the records of one task, which no reader may rely on. Next: `collect.py`.
 """
@@ -12,19 +12,25 @@ Counting reorders the records of one task, which no reader may rely on. Next: `c
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import chain, repeat
 from operator import itemgetter
 from types import NoneType
 from typing import Any
 
+from peerdisco import native
 from peerdisco.dataflow.format import Batch
+from peerdisco.dataflow.sorting import sorted_columns
 
 TRIAL_RECORDS = 1 << 15
 """Counting is on trial for this many records before it may be given up."""
 
 DISTINCT_SHARE_MAX = 0.7
-"""Above this share of distinct records the dictionaries cost more than they save."""
+"""Above this share of distinct records the hash table costs more than it saves."""
+
+TOTAL_MAX = 1 << 62
+"""Counts stay within what a machine adds."""
 
 _NUMBERS = frozenset([int, bool, float])
 _PLAIN = frozenset([str, bytes, NoneType]) | _NUMBERS
@@ -36,61 +42,84 @@ class RunLengths:
 
     Attributes:
         paying: False once counting has been found useless; such an object takes nothing more.
-        entries: Distinct records held.
     """
 
     def __init__(self) -> None:
         self.paying = True
-        self.entries = 0
         self._added = 0
-        self._by_value: dict[Hashable, tuple[Any, Counter[Any]]] = {}
-        self._by_pair: dict[Hashable, Counter[tuple[Any, Any]]] = {}
+        self._counts = new_counts()
 
-    def add(self, pairs: Sequence[tuple[Any, Any]], keys: list[Any], values: list[Any]) -> bool:
-        """Count a chunk of records, given as pairs and as columns; False if it must not be."""
-        flavour = _flavour(keys)
-        counted = flavour is not None and (
-            self._count_keys(flavour, keys, values) or self._count_pairs(flavour, pairs, values)
-        )
-        if counted:
-            self._added += len(keys)
-            self.entries = sum(map(len, self._by_pair.values()))
-            self.entries += sum(len(counter) for _, counter in self._by_value.values())
-            if self._added >= TRIAL_RECORDS:
-                self.paying = self.entries <= DISTINCT_SHARE_MAX * self._added
-        return counted
+    @property
+    def entries(self) -> int:
+        """Distinct records held."""
+        return len(self._counts)
+
+    def add(self, keys: list[Any], values: list[Any]) -> bool:
+        """Count a chunk of records; False if it must not be."""
+        if not self._counts.add(keys, values):
+            return False
+        self._added += len(keys)
+        if self._added >= TRIAL_RECORDS:
+            self.paying = self.entries <= DISTINCT_SHARE_MAX * self._added
+        return True
 
     def drain(self) -> Iterator[Batch]:
         """Hand out all that was counted, as sorted runs where the keys have an order."""
-        for value, counter in self._by_value.values():
-            keys = _in_order(counter)
-            yield Batch(keys, [value] * len(keys), list(map(counter.__getitem__, keys)))
-        for pairs in self._by_pair.values():
-            order = _in_order(pairs)
-            columns = list(map(_first, order)), list(map(_second, order))
-            yield Batch(*columns, list(map(pairs.__getitem__, order)))
-        self._by_value, self._by_pair = {}, {}
-        self._added = self.entries = 0
+        self._added = 0
+        return (_in_order(*columns) for columns in self._counts.drain())
 
-    def _count_keys(self, flavour: str, keys: list[Any], values: list[Any]) -> bool:
-        """The common case, twice as fast: one and the same value everywhere, as in a count."""
-        value = values[0]
-        if type(value) not in _PLAIN or len(set(map(id, values))) > 1 or value != value:
+
+def sorted_runs(counts: native.Counts) -> Iterator[Batch]:
+    """All that was counted, sorted by key and value where these have an order."""
+    for keys, values, numbers in counts.drain():
+        if values.count(values[0]) < len(values):
+            with suppress(TypeError):
+                values, keys, numbers = sorted_columns(values, keys, numbers)
+        yield _in_order(keys, values, numbers)
+
+
+def new_counts() -> native.Counts:
+    """Counts, in C if they can be."""
+    return _Counts() if native.loops is None else native.loops.Counts()
+
+
+class _Counts:
+    """See native.Counts."""
+
+    def __init__(self) -> None:
+        self._by_flavour: dict[tuple[str, str], Counter[tuple[Any, Any]]] = {}
+        self._total = 0
+
+    def __len__(self) -> int:
+        return sum(map(len, self._by_flavour.values()))
+
+    def add(self, keys: list[Any], values: list[Any], counts: list[Any] | None = None) -> bool:
+        key_flavour, value_flavour = _flavour(keys), _flavour(values)
+        if key_flavour is None or value_flavour is None or not self._can_add_up(counts or ()):
             return False
-        if type(value) is float and value == 0.0:
-            return False
-        slot = (flavour, type(value), value)
-        self._by_value.setdefault(slot, (value, Counter()))[1].update(keys)
+        counter = self._by_flavour.setdefault((key_flavour, value_flavour), Counter())
+        pairs = zip(keys, values, strict=True)
+        if counts is None:
+            counter.update(pairs)
+        else:
+            for pair, count in zip(pairs, counts, strict=True):
+                counter[pair] = counter.get(pair, 0) + count
         return True
 
-    def _count_pairs(
-        self, flavour: str, pairs: Sequence[tuple[Any, Any]], values: list[Any]
-    ) -> bool:
-        value_flavour = _flavour(values)
-        if value_flavour is None:
+    def _can_add_up(self, counts: Sequence[Any]) -> bool:
+        if not set(map(type, counts)) <= {int}:
             return False
-        self._by_pair.setdefault((flavour, value_flavour), Counter()).update(map(tuple, pairs))
-        return True
+        total: int = self._total + sum(map(abs, counts))
+        if total <= TOTAL_MAX:
+            self._total = total
+        return total <= TOTAL_MAX
+
+    def drain(self) -> list[tuple[list[Any], list[Any], list[int]]]:
+        counters, self._by_flavour, self._total = self._by_flavour, {}, 0
+        return [
+            (list(map(_first, counter)), list(map(_second, counter)), list(counter.values()))
+            for counter in counters.values()
+        ]
 
 
 def _flavour(column: Sequence[Any]) -> str | None:
@@ -113,14 +142,11 @@ def _flavour(column: Sequence[Any]) -> str | None:
 _PLAIN_ORDER = (int, bool, float)
 
 
-def _in_order(counter: Counter[Any]) -> list[Any]:
-    """Sorted, so that whoever sorts after us only merges; as they came if they have no order."""
-    entries = list(counter)
-    try:
-        entries.sort()
-    except TypeError:
-        return list(counter)
-    return entries
+def _in_order(keys: list[Any], values: list[Any], counts: list[int]) -> Batch:
+    """Sorted by key, so that later sorts only merge; as they came if they have no order."""
+    with suppress(TypeError):
+        keys, values, counts = sorted_columns(keys, values, counts)
+    return Batch(keys, values, counts)
 
 
 def bare(records: list[Any]) -> Batch:

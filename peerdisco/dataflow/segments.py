@@ -12,19 +12,23 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.format import Batch, BatchEncoder, RecordWriter
+from peerdisco.dataflow.format import MAGIC, Batch, BatchEncoder, Framed, RecordWriter
 
 _COPY_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """One finished record stream: its label, path, size in bytes and number of records."""
+    """One finished record stream: its label, path, size in bytes and number of records.
+
+    `by_url` is that of `Output`.
+    """
 
     label: int
     path: str
     size: int
     records: int
+    by_url: bool = False
 
 
 class _Extent(NamedTuple):
@@ -39,6 +43,7 @@ class SegmentWriter:
 
     Attributes:
         spills: How many spill files were written.
+        magic: How the segments begin.
     """
 
     def __init__(self, files: Files, directory: str) -> None:
@@ -46,8 +51,9 @@ class SegmentWriter:
         self._directory = directory
         self._extents: dict[int, list[_Extent]] = {}
         self.spills = 0
+        self.magic = MAGIC
 
-    def spill(self, batches: Mapping[int, Iterable[Batch]]) -> None:
+    def spill(self, batches: Mapping[int, Iterable[Batch | Framed]]) -> None:
         """Write batches, by label, out of memory. Raises OSError and BadRecord."""
         path = f"{self._directory}/spill-{self.spills}"
         self.spills += 1
@@ -61,7 +67,7 @@ class SegmentWriter:
                         self._note(label, _Extent(path, offset, len(framed), records))
                         offset += len(framed)
 
-    def finish(self, batches: Mapping[int, Iterable[Batch]]) -> list[Segment]:
+    def finish(self, batches: Mapping[int, Iterable[Batch | Framed]]) -> list[Segment]:
         """Write what is still in memory and merge all; the segments in label order."""
         labels = sorted(self._extents.keys() | batches.keys())
         segments = [self._write(label, batches.get(label, ())) for label in labels]
@@ -77,10 +83,10 @@ class SegmentWriter:
             extent = _Extent(whole.spill, whole.offset, size, records)
         extents.append(extent)
 
-    def _write(self, label: int, batches: Iterable[Batch]) -> Segment:
+    def _write(self, label: int, batches: Iterable[Batch | Framed]) -> Segment:
         path = f"{self._directory}/{label}"
         with self._files.open_write(path) as file:
-            writer = RecordWriter(file)
+            writer = RecordWriter(file, self.magic)
             for extent in self._extents.get(label, ()):
                 self._copy(extent, writer)
             for batch in batches:

@@ -7,17 +7,52 @@ list within a list stays the function's own. Next: `collect.py`, where the recor
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
 from itertools import compress, islice
 from typing import Any
+
+from peerdisco import native
 
 _HASHED: frozenset[Any] = frozenset()
 """Looking something up in it only takes its hash."""
 
 
+class Taken(Sequence[tuple[Any, Any]]):
+    """Pairs of which there are only the columns.
+
+    Attributes:
+        keys: Their keys.
+        values: Likewise.
+    """
+
+    __slots__ = ("keys", "values")
+
+    def __init__(self, keys: list[Any], values: list[Any]) -> None:
+        self.keys = keys
+        self.values = values
+
+    def __len__(self) -> int:
+        return len(self.keys)
+
+    def __getitem__(self, index: Any) -> Any:
+        found = self.keys[index], self.values[index]
+        return Taken(*found) if isinstance(index, slice) else found
+
+
+def take_chunk(records: Iterator[Any], count: int) -> Sequence[Any]:
+    """The next records, at most so many. Raises what the iterator raises."""
+    if native.loops is None:
+        return take(records, count)
+    keys, values, odd = native.loops.take(records, count, _settled_part)
+    if not odd:
+        return Taken(keys, values)
+    taken = [*zip(keys, values, strict=True), settled(odd[0])]
+    return taken + take(records, count - len(taken))
+
+
 def take(records: Iterable[Any], count: int | None = None) -> list[Any]:
-    """The next records: all, or at most so many. Raises what the iterator raises."""
+    """The next records as they are: all, or at most so many. Raises what the iterator raises."""
     taken: list[Any] = []
     # Each record is hashed before the next one is asked for, without a step of Python's per record.
     steps = compress(map(taken.append, islice(records, count)), map(_HASHED.__contains__, taken))

@@ -54,7 +54,7 @@ class DaemonProcess:
         return self.root.with_suffix(".log")
 
     def start(self, join: str | None = None) -> None:
-        """Start the process; `wait_ready` tells when it can be used."""
+        """Start the process; `wait_ready` waits until it can be used."""
         self.root.mkdir(parents=True, exist_ok=True)
         command = [
             sys.executable, "-m", "peerdisco",
@@ -159,11 +159,11 @@ def join_token_of(node: DaemonProcess) -> str:
 def _environment() -> dict[str, str]:
     """The environment of a daemon that must not see the caller's own settings.
 
-    Except for the choice of the UDP library: where aioudp was left out there is only one.
+    Except for the choice of libraries that it may have to do without.
     """
     kept = {
         key: value
         for key, value in os.environ.items()
-        if not key.startswith("PEERDISCO") or key == "PEERDISCO_UDP"
+        if not key.startswith("PEERDISCO") or key in ("PEERDISCO_UDP", "PEERDISCO_NATIVE")
     }
     return kept | {CONFIGURATION: ""}

@@ -1,4 +1,4 @@
-"""Fetching `http(s)://` inputs to the spool: streamed, bounded, and silent servers given up."""
+"""Fetches `http(s)://` inputs to the spool, with a size limit and a timeout for silent servers."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from peerdisco.execution.spool import PIECE_BYTES, SpoolFile
 from peerdisco.web_urls import by_way_of, parsed, proxy_for
 
 PASSING = (407, 408, 425, 429)
-"""Refusals that say: not now, or not by this node's proxy."""
+"""Refusals that may be temporary, or caused by this node's proxy."""
 
 REDIRECTS = (301, 302, 303, 307, 308)
 REDIRECTS_MAX = 10
 
 
 class BadAnswer(OSError):
-    """The server answered something else than the document."""
+    """The server did not return the document."""
 
 
 class NoDocument(BadAnswer):
-    """There is none to be had at this URL: asking again is useless."""
+    """The URL has no document, so a retry is useless."""
 
 
 async def fetch_http(url: str, file: SpoolFile, config: ExecutionConfig) -> None:
@@ -33,7 +33,7 @@ async def fetch_http(url: str, file: SpoolFile, config: ExecutionConfig) -> None
     place = _parsed(url)
     async with aiohttp.ClientSession(timeout=limits) as session:
         for _ in range(1 + REDIRECTS_MAX):
-            proxy = proxy_for(place)  # the library would ask the first one all the way
+            proxy = proxy_for(place)  # aiohttp would use the first URL's proxy for all redirects
             try:
                 elsewhere = await _fetch(session, place, proxy, file)
             except (aiohttp.InvalidURL, UnicodeError) as error:  # the latter for a host like a..b
@@ -50,14 +50,14 @@ async def fetch_http(url: str, file: SpoolFile, config: ExecutionConfig) -> None
 async def _fetch(
     session: aiohttp.ClientSession, url: URL, proxy: URL | None, file: SpoolFile
 ) -> str | None:
-    """Copy what is at the URL, or tell where else the server says that it is."""
+    """Copy the document at the URL, or return the URL of a redirect."""
     async with session.get(url, proxy=proxy, allow_redirects=False) as response:
         if response.status in REDIRECTS and "Location" in response.headers:
             return response.headers["Location"]
         if response.status != 200:
             is_refusal = 400 <= response.status < 500 and response.status not in PASSING
             kind = NoDocument if is_refusal else BadAnswer
-            raise kind(f"the server answered {response.status} {response.reason}")
+            raise kind(f"the server returned {response.status} {response.reason}")
         async for piece in response.content.iter_chunked(PIECE_BYTES):
             await file.write(piece)
     return None

@@ -1,7 +1,7 @@
-"""What nodes say to each other about segments.
+"""The messages by which nodes read each other's segments.
 
-The answer to SegmentRead is a stream: the size of the whole segment (8 bytes, big endian), or
-`MISSING`, and then its bytes from the offset on. Small segments travel together in one call.
+The response to SegmentRead is a stream: the size of the whole segment (8 bytes, big endian), or
+`MISSING`, and then its bytes from the offset on. Small segments are read together in one call.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ SMALL_METHOD = "segments/small"
 SIZE_BYTES = 8
 MISSING = (1 << 64) - 1
 SMALL_BYTES_MAX = 256 << 10
-"""What small segments may take together, in one answer and in the memory of one attempt."""
+"""Size limit of all small segments together, in one response and in the memory of one attempt."""
 
 
 class SegmentRead(Message, frozen=True, array_like=True):
-    """Ask for a segment.
+    """Requests a segment.
 
     Attributes:
         path: As in its URL.
-        offset: The first byte wanted, for going on after a broken connection.
+        offset: The first byte to send, to resume after a broken connection.
     """
 
     path: str
@@ -30,12 +30,12 @@ class SegmentRead(Message, frozen=True, array_like=True):
 
 
 class SmallRead(Message, frozen=True, array_like=True):
-    """Ask for whole segments that are small together; paths as in their URLs."""
+    """Requests several small segments; paths as in their URLs."""
 
     paths: tuple[str, ...]
 
 
 class SmallSegments(Message, frozen=True, array_like=True):
-    """Their bytes, in the same order; None for those that cannot be had like this."""
+    """Their bytes, in the same order; None for those that are missing or too large."""
 
     segments: tuple[bytes | None, ...]

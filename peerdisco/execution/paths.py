@@ -5,7 +5,7 @@
     spool/<job>/work-<attempt>.<run>/        the working directory of the job's own code
     spool/<job>/pack-<blob>                  the job pack, removed with the job
 
-The run number keeps a repeated attempt apart from what is still being removed of an earlier one.
+The run number separates a repeated attempt from files of an earlier one that are not removed yet.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def pack_name(blob_id: str) -> str:
 
 
 def segment_url(node: str, path: str) -> str:
-    """The URL under which peers know an intermediate output."""
+    """The URL by which peers read an intermediate output."""
     return f"segment://{node}/{path}"
 
 
@@ -56,7 +56,7 @@ def split_segment_url(url: str) -> tuple[str, str]:
 
 
 def is_segment_path(path: str) -> bool:
-    """Whether a path names a segment and nothing else; peers may ask for no other."""
+    """Whether a path names a segment; peers may read nothing else."""
     parts = path.split("/")
     return (
         len(parts) == 4

@@ -1,8 +1,8 @@
 """Processes for tasks: each runs one, or several short ones of the same job.
 
 An attempt takes an idle process of its job or starts one. Once a job has had a task here, the next
-process is started ahead of need. One that crashed, was cancelled amid a task, or has had enough is
-killed. The pool does not know what tasks are made of. Next: `runner.py`.
+process is started in advance. A process is killed if it crashed, if its task was cancelled, or when
+it has run `worker_tasks_max` tasks. Next: `runner.py`.
 """
 
 from __future__ import annotations
@@ -10,24 +10,37 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
 from peerdisco.codec import BadMessage
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.machine import Output, Process, Processes
-from peerdisco.worker.messages import Completed, Progress, RunTask, decode_response, encode
+from peerdisco.worker.messages import (
+    Completed,
+    InputsWanted,
+    Question,
+    RunTask,
+    decode_response,
+    encode,
+)
 
+SHARE_S = 0.02
+"""How long the first tasks of a job wait for its only process before they start another one."""
 STARTS_MAX = 3
-"""So often processes may end before they begin with a task, until the task is given up."""
+"""How many processes may exit before they start a task, until the task fails."""
+
+
+Respond = Callable[[Question], Awaitable[bytes | None]]
+"""Handles a message of a worker during its task; returns the frame to send back, if any."""
 
 
 class WorkerLost(Exception):
-    """The process ended amid a task. Its outputs are worthless.
+    """The process ended during a task. Its outputs are incomplete.
 
     Attributes:
-        out_of_memory: Whether the system ended it because memory ran out.
+        out_of_memory: Whether the system killed it because memory ran out.
     """
 
     def __init__(self, reason: str, *, out_of_memory: bool = False) -> None:
@@ -36,7 +49,7 @@ class WorkerLost(Exception):
 
 
 class NoSlot(Exception):
-    """All slots stayed taken. Nothing was started."""
+    """No slot became free in time. Nothing was started."""
 
 
 @dataclass(slots=True, eq=False)
@@ -63,9 +76,10 @@ class Pool:
         """How many tasks each job has had here, by its pack."""
         self._paths: dict[str, str] = {}
         self._changed = asyncio.Event()
+        self._freed = asyncio.Event()
 
     async def supervise(self) -> None:
-        """Start processes ahead, end idle ones, reap ended ones; cancelled, it ends them all."""
+        """Start processes in advance, end idle ones, reap ended ones; ends all when cancelled."""
         try:
             while True:
                 with suppress(OSError):  # the next attempt reports it
@@ -85,9 +99,7 @@ class Pool:
                 async with asyncio.timeout(self._config.end_timeout_s):
                     await self._processes.close()
 
-    async def execute(
-        self, request: RunTask, output: Output, on_progress: Callable[[Progress], None]
-    ) -> Completed:
+    async def execute(self, request: RunTask, output: Output, respond: Respond) -> Completed:
         """Run a task; cancelling kills its process. `output` gets what it prints.
 
         Raises WorkerLost, NoSlot, and OSError when no process could be started.
@@ -98,12 +110,16 @@ class Pool:
         except TimeoutError:
             raise NoSlot(f"no slot became free within {self._config.slot_wait_s:.0f} s") from None
         try:
-            return await self._execute(request, output, on_progress)
+            return await self._execute(request, output, respond)
         finally:
             self._slots.release()
 
+    def has_idle(self, pack: str) -> bool:
+        """Whether an idle process has loaded this pack."""
+        return any(worker.pack == pack for worker in self._idle)
+
     def forget(self, pack: str) -> None:
-        """The job is over: end its idle processes, and what they came from."""
+        """The job is over: end its idle processes and the one that they were forked from."""
         if self._tasks.pop(pack, None) is None:
             return
         del self._paths[pack]
@@ -111,17 +127,19 @@ class Pool:
             self._discard(worker)
         self._processes.forget(pack)
 
-    async def _execute(
-        self, request: RunTask, output: Output, on_progress: Callable[[Progress], None]
-    ) -> Completed:
+    async def _execute(self, request: RunTask, output: Output, respond: Respond) -> Completed:
         pack, frame = request.assignment.pack, encode(request)
-        for _ in range(STARTS_MAX):
-            worker = self._take_idle(pack) or await self._start(pack, request.pack_path)
+        timeout_s = request.assignment.timeout_s
+        for failed in range(STARTS_MAX):
+            worker = None
+            if not failed:  # a new process reports its start, so that a crash in the task shows
+                worker = self._take_idle(pack) or await self._soon_idle(pack)
+            worker = worker or await self._start(pack, request.pack_path)
             try:
                 self._busy.append(worker)
                 worker.tasks += 1
                 self._note_task(pack, request.pack_path)
-                completed = await self._converse(worker, frame, output, on_progress)
+                completed = await self._exchange_frames(worker, frame, output, respond, timeout_s)
             except BaseException:
                 self._discard(worker)
                 raise
@@ -132,6 +150,7 @@ class Pool:
                 self._busy.remove(worker)
                 worker.idle_since = asyncio.get_running_loop().time()
                 self._idle.append(worker)
+                self._freed.set()
             else:
                 self._discard(worker)
             if completed is not None:
@@ -149,22 +168,35 @@ class Pool:
                 return worker
         return None
 
+    async def _soon_idle(self, pack: str) -> _Worker | None:
+        """A process that a job's first short tasks can share: most small jobs need no other."""
+        worker = None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SHARE_S):
+                while worker is None and 0 < self._tasks[pack] <= self._config.slots:
+                    self._freed.clear()
+                    await self._freed.wait()
+                    worker = self._take_idle(pack)
+        return worker
+
     def _note_task(self, pack: str, path: str) -> None:
         self._tasks[pack] += 1
         self._paths[pack] = path
-        self._changed.set()
+        if sum(worker.pack == pack for worker in self._idle) < self._config.workers_warm:
+            self._changed.set()
 
-    async def _converse(
+    async def _exchange_frames(
         self,
         worker: _Worker,
         frame: bytes,
         output: Output,
-        on_progress: Callable[[Progress], None],
+        respond: Respond,
+        timeout_s: float,
     ) -> Completed | None:
-        """The end of the conversation; None if the process had ended before it began."""
+        """Send a task and handle the responses; None if the process exited before it started."""
         process = worker.process
         try:
-            async with asyncio.timeout(self._config.task_timeout_s):
+            async with asyncio.timeout(timeout_s or None) as limit:
                 try:
                     await process.send(frame, output)
                     answer = await process.receive()
@@ -176,17 +208,22 @@ class Pool:
                     response = decode_response(answer)
                     if isinstance(response, Completed):
                         return response
-                    on_progress(response)
+                    if isinstance(response, InputsWanted):
+                        reply = await _untimed(respond(response), limit)
+                    else:
+                        reply = await respond(response)
+                    with suppress(ConnectionError):  # it has ended meanwhile: `receive` says so
+                        if reply is not None:
+                            await process.send(reply, output)
                     answer = await process.receive()
         except BadMessage as error:
             raise WorkerLost(f"the worker process sent an invalid response: {error}") from error
         except TimeoutError:
-            limit = f"{self._config.task_timeout_s:.0f} s"
-            raise WorkerLost(f"the task exceeded its time limit of {limit}") from None
+            raise WorkerLost(f"the task exceeded its time limit of {timeout_s:g} s") from None
         raise await self._loss(process)
 
     async def _loss(self, process: Process) -> WorkerLost:
-        """Why a process ended amid its task."""
+        """Why a process ended during its task."""
         try:
             async with asyncio.timeout(self._config.end_timeout_s):
                 status = await process.wait()
@@ -209,7 +246,7 @@ class Pool:
             ) from None
 
     async def _start_ahead(self) -> None:
-        """Have a process ready for each job that is likely to have another task soon."""
+        """Start a process for each job that is likely to have another task soon."""
         running = Counter(worker.pack for worker in self._busy)
         for pack in running:
             spare = sum(worker.pack == pack for worker in self._idle)
@@ -242,7 +279,17 @@ class Pool:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._config.end_timeout_s):
                     await worker.process.wait()
-            self._ended.remove(worker)  # only now: whoever is cancelled leaves it to the next
+            self._ended.remove(worker)  # only now: if this is cancelled, the next call reaps it
+
+
+async def _untimed(waiting: Awaitable[bytes | None], limit: asyncio.Timeout) -> bytes | None:
+    """Wait for others, which does not count as the task's own time."""
+    loop, end = asyncio.get_running_loop(), limit.when()
+    began = loop.time()
+    limit.reschedule(None)
+    reply = await waiting
+    limit.reschedule(None if end is None else end + loop.time() - began)
+    return reply
 
 
 def _signal_name(number: int) -> str:

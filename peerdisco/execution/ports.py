@@ -1,4 +1,4 @@
-"""What execution needs from the other rooms, as Protocols; `node.py` hands the rooms in."""
+"""What execution needs from other components, as Protocols; `node.py` passes them in."""
 
 from __future__ import annotations
 
@@ -18,10 +18,13 @@ class BlobInfo(Protocol):
 
 
 class Blobs(Protocol):
-    """Immutable blobs. What it raises is taken as a reason and never interpreted."""
+    """Immutable blobs. Its exceptions are reported as reasons and never interpreted."""
 
-    async def put(self, source: AsyncIterator[bytes], /, *, owner: str) -> BlobInfo:
-        """Store a stream for an owner; returns when a quorum of replicas is durable."""
+    async def adopt(self, path: str, size: int, /, *, owner: str) -> BlobInfo:
+        """Store a file of this node's disk for an owner; returns when enough replicas are durable.
+
+        The file may be moved, and must not be changed any more.
+        """
 
     def get(self, blob_id: str, /) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """A blob's bytes, verified."""
@@ -42,7 +45,7 @@ class Rpc(Protocol):
     def fetch(
         self, peer: NodeId, method: str, body: bytes, *, timeout: float
     ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Ask a peer for a stream; a stream that breaks raises ConnectionError."""
+        """Request a stream from a peer; a stream that breaks raises ConnectionError."""
 
     def serve_fetch(
         self, method: str, handler: Callable[[NodeId, bytes], AsyncIterator[bytes]]

@@ -1,4 +1,4 @@
-"""What a task prints, as lines, within limits: however much it is, a bounded part is kept."""
+"""The lines that a task prints, within limits on their number and length."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from collections import deque
 
 
 class Printed:
-    """Takes the bytes that a task prints.
+    """Collects the output of a task.
 
     Arguments:
-        lines_max: So many of the last lines are kept.
-        told_max: At most so many are handed out at a time...
+        lines_max: How many of the last lines are kept.
+        told_max: How many of them `take` returns at most...
         characters_max: ...each cut to this length.
     """
 
@@ -19,11 +19,11 @@ class Printed:
         self._told_max = told_max
         self._characters_max = characters_max
         self._new = 0
-        """Lines since the last time that some were taken."""
+        """Lines since the last `take`."""
         self._rest = b""
 
     def write(self, data: bytes) -> None:
-        """Take a piece of output; an unfinished line waits for its end."""
+        """Add a piece of output; an unfinished line waits for its end."""
         *lines, rest = (self._rest + data).split(b"\n")
         self._rest = rest[: self._bytes_max]
         self._new += len(lines)
@@ -32,7 +32,7 @@ class Printed:
     def take(self, *, last: bool = False) -> tuple[str, ...]:
         """The lines since the last call; with `last` an unfinished one, too.
 
-        What is left out is counted, in a line of its own before the others.
+        A line before them says how many were omitted.
         """
         if last and self._rest:
             self.write(b"\n")

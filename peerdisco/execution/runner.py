@@ -1,17 +1,18 @@
-"""One attempt from its Assignment to its Outcome: stage, work, publish, clean up.
+"""`Runner`: runs an attempt, from its Assignment to its Outcome.
 
-Intermediate outputs stay here as segments, which peers read until the job is forgotten; final ones
-become blobs. `run` always returns an Outcome; only cancelling it ends it otherwise, and that kills
-the worker. What an ended attempt leaves behind is removed by `serve`, so that cancelling is quick.
+It stages the inputs, runs a worker, publishes the outputs and cleans up. Intermediate outputs stay
+here as segments, which peers read until the job is over; final ones become blobs. `run` returns an
+Outcome unless it is cancelled, which kills the worker. The files of an ended attempt are removed by
+`serve`, so that cancelling is quick.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 import msgspec
 
@@ -30,25 +31,37 @@ from peerdisco.execution.pool import NoSlot, Pool, WorkerLost
 from peerdisco.execution.ports import Blobs, NodeId, Rpc
 from peerdisco.execution.printed import Printed
 from peerdisco.execution.segments import SegmentServer
-from peerdisco.execution.spool import Spool, SpoolFull, read_file
+from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.execution.staging import GONE, Stager, Unreadable
 from peerdisco.machine import Disk, Processes
 from peerdisco.messages import (
+    GAVE_WAY,
     Assignment,
     ErrorKind,
     Failed,
     Finished,
+    Input,
     InputsLost,
+    MoreInputs,
     Outcome,
     Output,
     TaskError,
 )
-from peerdisco.worker.messages import LocalInput, Progress, RunTask
+from peerdisco.worker.messages import (
+    Found,
+    InputsBrought,
+    InputsWanted,
+    LocalInput,
+    Progress,
+    Question,
+    RunTask,
+    encode,
+)
 
 logger = logging.getLogger(__name__)
 
 TRACEBACK_CHARACTERS_MAX = 16_000
-"""So much of what a lost process printed last stands for its traceback."""
+"""How much of a lost process's last output is reported as its traceback."""
 
 
 @dataclass(slots=True)
@@ -60,8 +73,8 @@ class Running:
         started_at: On the loop's clock.
         records_in: Entries read so far.
         records_out: Records produced so far.
-        printed: What its code prints.
-        forgotten: Whether its job was forgotten meanwhile, so that nothing of it may stay.
+        printed: The lines that its code prints.
+        forgotten: Whether its job is over, so that none of its files may stay.
     """
 
     assignment: Assignment
@@ -72,25 +85,55 @@ class Running:
     forgotten: bool = False
 
     def report(self, progress: Progress) -> None:
-        """Take a worker's report."""
+        """Update the counts from a worker's report."""
         self.records_in = progress.records_in
         self.records_out = progress.records_out
 
 
 @dataclass(slots=True)
 class _Pack:
-    """A job's pack on this node; the lock lets one attempt fetch it for all."""
+    """A job's pack on this node. The lock lets one attempt fetch it for all."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     path: str = ""
 
 
+RECORDS_SHARE = 4
+"""Of the memory that a job allows each task, such a part is for records: the rest is for Python,
+libraries and the user's functions."""
+
+SideResult = Callable[[str, str], Awaitable[bytes | None]]
+"""Reads the side results of a job that have a key, as they are stored."""
+
+
+MoreInputsOf = Callable[[Assignment], Awaitable[MoreInputs]]
+"""Waits for inputs that an attempt still lacks."""
+
+
+async def _no_side_result(_job: str, _key: str) -> None:
+    return None
+
+
+async def _no_more_inputs(_assignment: Assignment) -> MoreInputs:
+    return MoreInputs((), gives_way=True)
+
+
+class _Unfed(Exception):
+    """An attempt cannot get the inputs that it waits for; `args` has its outcome."""
+
+
 class Runner:
     """Runs attempts on this node.
 
+    Attributes:
+        side_result: Finds what tasks of a job have `put`; set by `node.py`.
+        more_inputs: Finds inputs that are made while the attempt runs; likewise.
+        client: Where clients in tasks reach the cluster, if they need no client string.
+        ended: How many attempts have succeeded, failed in a way that may pass, and failed for good.
+
     Arguments:
         me: This node.
-        name: Its name, for people, in errors.
+        name: Its name in error messages.
     """
 
     def __init__(
@@ -120,6 +163,10 @@ class Runner:
         self._ready = asyncio.Event()
         self._runs = 0
         SegmentServer(disk).serve(rpc)
+        self.side_result: SideResult = _no_side_result
+        self.more_inputs: MoreInputsOf = _no_more_inputs
+        self.client = ""
+        self.ended = (0, 0, 0)
 
     @property
     def slots(self) -> int:
@@ -127,7 +174,7 @@ class Runner:
         return self._config.slots
 
     async def serve(self) -> None:
-        """Keep workers and clean up, until cancelled. Attempts wait until it has begun."""
+        """Maintain workers and clean up, until cancelled. Attempts wait until it has started."""
         await self._disk.remove_tree(SPOOL)
         await self.jobs()
         self._ready.set()
@@ -136,7 +183,7 @@ class Runner:
             group.create_task(self._collect_garbage())
 
     async def run(self, assignment: Assignment) -> Outcome:
-        """Run an attempt to its end. Cancelling kills it; every failure is an Outcome."""
+        """Run an attempt until it ends. Cancelling kills it; every failure is an Outcome."""
         number, self._runs = self._runs, self._runs + 1
         job, attempt = assignment.job, assignment.attempt
         directory = attempt_directory(SPOOL, job, attempt, number)
@@ -148,11 +195,21 @@ class Runner:
         try:
             outcome = await self._attempt(running, spool, target, work)
             if isinstance(outcome, Finished):
-                garbage = [target] if assignment.final or running.forgotten else []
+                is_copied = assignment.final and bool(outcome.outputs)
+                garbage = [target] if is_copied or running.forgotten else []
+            self._count(outcome)
             return outcome
         finally:
             del self._running[number]
             self._discard([*garbage, spool.directory] if spool.is_used else garbage)
+
+    def _count(self, outcome: Outcome) -> None:
+        succeeded, passing, lasting = self.ended
+        if isinstance(outcome, Finished):
+            self.ended = (succeeded + 1, passing, lasting)
+        elif isinstance(outcome, Failed):
+            is_lasting = outcome.error.kind is ErrorKind.USER and not outcome.error.may_pass
+            self.ended = (succeeded, passing + (not is_lasting), lasting + is_lasting)
 
     def running(self) -> list[Running]:
         """The attempts that run now, oldest first."""
@@ -164,16 +221,23 @@ class Runner:
         lines = {one.assignment.attempt: one.printed.take() for one in running}
         return {attempt: new for attempt, new in lines.items() if new}
 
+    def read_segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
+        """A segment of any node: its size in 8 bytes, and its bytes from the offset on.
+
+        Raises ValueError for any other URL, and OSError.
+        """
+        return self._stager.segment(url, offset)
+
     async def jobs(self) -> list[str]:
-        """The jobs that may have files on this node; those that are over are garbage."""
+        """The jobs that may have files on this node, including those that are over."""
         found = [job_of(name) for name in await self._disk.list(SEGMENTS)]
         self._left.update(dict.fromkeys(found))
         return list(self._left)
 
     async def forget(self, job: str) -> None:
-        """Remove everything of a job. Attempts that still run leave nothing behind either.
+        """Remove all files of a job, also those of attempts that still run.
 
-        Raises OSError of the disk; repeating it is harmless.
+        Raises OSError of the disk, and can then be repeated.
         """
         for running in self._running.values():
             running.forgotten = running.forgotten or running.assignment.job == job
@@ -203,14 +267,12 @@ class Runner:
             kind = ErrorKind.INPUT if isinstance(error, GONE) else ErrorKind.NODE
             return self._failed(kind, f"cannot read the job pack: {error}")
         try:
-            staged = await self._stager.inputs(assignment, spool)
-            inputs = [one for one in staged if isinstance(one, LocalInput)]
-            if len(inputs) < len(staged):
-                return self._unreadable(
-                    running.assignment, (one for one in staged if isinstance(one, Unreadable))
-                )
-            outcome = await self._work(running, pack, inputs, target, work)
+            inputs = await self._stage(assignment, assignment.inputs, spool)
+            outcome = await self._work(running, pack, inputs, spool, target, work)
             return self._with_log(running, await self._publish(assignment, outcome))
+        except _Unfed as unfed:
+            lost: Outcome = unfed.args[0]
+            return lost
         except SpoolFull as full:
             return self._failed(ErrorKind.NODE, full.strerror or str(full))
         except (OSError, NoSlot) as error:
@@ -221,13 +283,19 @@ class Runner:
         running: Running,
         pack: str,
         inputs: list[LocalInput],
+        spool: Spool,
         target: str,
         work: str,
     ) -> Outcome:
+        assignment, name = running.assignment, self._name
         memory = self._config.memory_bytes_max
-        request = RunTask(running.assignment, pack, tuple(inputs), target, memory, work)
+        if assignment.memory_bytes:
+            memory = min(memory, assignment.memory_bytes // RECORDS_SHARE)
+        request = RunTask(assignment, pack, tuple(inputs), target, memory, work, name, self.client)
         try:
-            completed = await self._pool.execute(request, running.printed, running.report)
+            completed = await self._pool.execute(
+                request, running.printed, partial(self._respond, running, spool)
+            )
         except WorkerLost as lost:
             error = TaskError(
                 ErrorKind.WORKER_LOST,
@@ -241,6 +309,42 @@ class Runner:
         if isinstance(completed.outcome, Failed):
             return self._explain(running.assignment, completed.outcome.error)
         return completed.outcome
+
+    async def _respond(self, running: Running, spool: Spool, response: Question) -> bytes | None:
+        if isinstance(response, Progress):
+            running.report(response)
+            return None
+        if isinstance(response, InputsWanted):
+            return encode(await self._bring_more(running, spool))
+        try:
+            found = Found(await self.side_result(running.assignment.job, response.key))
+        except Exception as error:  # of coordination or storage
+            found = Found(None, f"cannot read the side result {response.key!r}: {error}")
+        return encode(found)
+
+    async def _bring_more(self, running: Running, spool: Spool) -> InputsBrought:
+        """Inputs that were made since the attempt began. Raises _Unfed."""
+        before = running.assignment
+        more = await self.more_inputs(before)
+        if more.gives_way:
+            raise _Unfed(GAVE_WAY)
+        known, labels = before.inputs, tuple(one.label for one in more.inputs)
+        running.assignment = msgspec.structs.replace(
+            before, inputs=(*known, *more.inputs), missing=more.missing
+        )
+        inputs = await self._stage(running.assignment, more.inputs, spool, len(known))
+        return InputsBrought(tuple(inputs), labels, not more.missing)
+
+    async def _stage(
+        self, assignment: Assignment, inputs: Sequence[Input], spool: Spool, first: int = 0
+    ) -> list[LocalInput]:
+        """Bring inputs of an attempt to this node. Raises _Unfed and SpoolFull."""
+        staged = await self._stager.inputs(inputs, spool, first)
+        here = [one for one in staged if isinstance(one, LocalInput)]
+        if len(here) < len(staged):
+            missing = (one for one in staged if isinstance(one, Unreadable))
+            raise _Unfed(self._unreadable(assignment, missing))
+        return here
 
     def _with_log(self, running: Running, outcome: Outcome) -> Outcome:
         """The outcome with the last lines that the user's code printed."""
@@ -261,9 +365,10 @@ class Runner:
         return Failed(msgspec.structs.replace(error, node=self._name, origin=origin))
 
     def _unreadable(self, assignment: Assignment, unreadable: Iterable[Unreadable]) -> Outcome:
-        """What was made by a task can be made again; what was not is the user's to see to.
+        """The outcome of an attempt whose inputs cannot be read.
 
-        What is only out of reach now is neither, and has more time to come back.
+        Outputs of tasks can be recomputed. A missing input of the job is the user's error, and one
+        that is only unreachable is a failure of the node, which is retried for longer.
         """
         missing = list(unreadable)
         for one in missing:
@@ -278,6 +383,13 @@ class Runner:
     async def _publish(self, assignment: Assignment, outcome: Outcome) -> Outcome:
         if not isinstance(outcome, Finished):
             return outcome
+        if (side := outcome.side_results) is not None:
+            try:
+                stored = await self._store(assignment.job, Output(0, side.url, side.size, 0))
+            except Exception as error:  # the blobs' own errors
+                return self._failed(ErrorKind.NODE, f"cannot store the side results: {error}")
+            side = msgspec.structs.replace(side, url=stored.url)
+            outcome = msgspec.structs.replace(outcome, side_results=side)
         if not assignment.final:
             outputs = [
                 msgspec.structs.replace(output, url=segment_url(self._me, output.url))
@@ -291,14 +403,14 @@ class Runner:
         return msgspec.structs.replace(outcome, outputs=tuple(outputs))
 
     async def _store(self, job: str, output: Output) -> Output:
-        async with aclosing(read_file(self._disk, output.url, 0, output.size)) as pieces:
-            info = await self._blobs.put(pieces, owner=job)
+        info = await self._blobs.adopt(output.url, output.size, owner=job)
         return msgspec.structs.replace(output, url=f"blob:{info.id}")
 
     async def _pack(self, assignment: Assignment) -> str:
         pack = self._packs.setdefault((assignment.job, assignment.pack), _Pack())
         async with pack.lock:
-            if not pack.path or await self._disk.size(pack.path) is None:
+            is_loaded = self._pool.has_idle(assignment.pack)
+            if not pack.path or not (is_loaded or await self._disk.size(pack.path)):
                 directory = job_directory(SPOOL, assignment.job)
                 spool = Spool(self._disk, directory, self._config.spool_bytes_max)
                 name = pack_name(assignment.pack)
@@ -324,7 +436,7 @@ class Runner:
             self._garbage_came.set()
 
     async def _remove(self, directory: str) -> None:
-        """One at a time: a removal that meets another in the same tree might give up."""
+        """Remove one tree at a time, since concurrent removals in the same tree may fail."""
         async with self._removing:
             await self._disk.remove_tree(directory)
 
@@ -336,5 +448,5 @@ class Runner:
                 directory = self._garbage.pop()
                 try:
                     await self._remove(directory)
-                except OSError as error:  # only space is lost, until the next start
-                    logger.warning(f"event=garbage_stays directory={directory} error={error}")
+                except OSError as error:  # the files stay until the next start
+                    logger.warning(f"event=cleanup_failed directory={directory} error={error}")

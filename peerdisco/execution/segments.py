@@ -1,13 +1,13 @@
-"""Intermediate outputs between nodes: serving ours, fetching theirs.
+"""Serves this node's segments to peers, and fetches theirs.
 
-Nothing is verified here; a record stream carries its own checksums and end mark, so the worker
-notices any damage. Next: `staging.py`.
+Nothing is verified here: a record stream has its own checksums and end mark, so the worker detects
+any damage. Next: `staging.py`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
 
 from peerdisco.codec import BadMessage, decode, encode
@@ -35,12 +35,12 @@ class SegmentServer:
         self._disk = disk
 
     def serve(self, rpc: Rpc) -> None:
-        """Answer peers from now on."""
+        """Register the handlers."""
         rpc.serve_fetch(METHOD, self.answer)
         rpc.serve(SMALL_METHOD, self.answer_small)
 
     async def answer_small(self, _peer: NodeId, body: bytes) -> bytes:
-        """The SmallSegments for a SmallRead, as far as there is room."""
+        """The SmallSegments for a SmallRead, up to the size limit."""
         room = SMALL_BYTES_MAX
         found: list[bytes | None] = []
         for path in decode(body, SmallRead).paths:
@@ -76,7 +76,7 @@ class SegmentServer:
 
 
 class SegmentMissing(OSError):
-    """The node answered that it does not have the segment."""
+    """The node does not have the segment."""
 
 
 class SegmentFetcher:
@@ -87,7 +87,7 @@ class SegmentFetcher:
         self._config = config
 
     async def read_small(self, node: NodeId, paths: Sequence[str]) -> Sequence[bytes | None]:
-        """Small segments of one node; None for those that `fetch` must see to. Raises OSError."""
+        """Small segments of one node; None for those that need `fetch`. Raises OSError."""
         body, timeout = encode(SmallRead(tuple(paths))), self._config.fetch_timeout_s
         answer = await self._rpc.call(node, SMALL_METHOD, body, timeout=timeout)
         try:
@@ -116,19 +116,32 @@ class SegmentFetcher:
         return await self._fetch_rest(node, path, file)
 
     async def _fetch_rest(self, node: NodeId, path: str, file: SpoolFile) -> None:
-        body = encode(SegmentRead(path, file.size))
-        timeout = self._config.fetch_timeout_s
-        head = b""
+        async with aclosing(self.stream(node, path, file.size)) as pieces:
+            await anext(pieces)
+            async for piece in pieces:
+                await file.write(piece)
+
+    async def stream(self, node: NodeId, path: str, offset: int) -> AsyncGenerator[bytes, None]:
+        """The size of a segment in 8 bytes, and then its bytes from the offset on.
+
+        Raises OSError, also when it breaks off.
+        """
+        body, timeout = encode(SegmentRead(path, offset)), self._config.fetch_timeout_s
+        head, position = b"", offset
         async with self._rpc.fetch(node, METHOD, body, timeout=timeout) as pieces:
             async for piece in pieces:
                 data = piece
                 if len(head) < SIZE_BYTES:
                     missing = SIZE_BYTES - len(head)
                     head, data = head + piece[:missing], piece[missing:]
-                    if int.from_bytes(head, "big") == MISSING and len(head) == SIZE_BYTES:
+                    if len(head) < SIZE_BYTES:
+                        continue
+                    if int.from_bytes(head, "big") == MISSING:
                         raise SegmentMissing("its node no longer has it")
+                    yield head
                 if data:
-                    await file.write(data)
+                    position += len(data)
+                    yield data
         size = int.from_bytes(head, "big")
-        if len(head) < SIZE_BYTES or file.size != size:
-            raise ConnectionError(f"received {file.size} of {size} bytes")
+        if len(head) < SIZE_BYTES or position != size:
+            raise ConnectionError(f"received {position} of {size} bytes")

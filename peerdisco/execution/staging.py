@@ -1,4 +1,4 @@
-"""From the URLs of an attempt to files that its worker can open.
+"""`Stager`: turns the URLs of an attempt into files that its worker can open.
 
 | URL                       | becomes                                                   |
 |---------------------------|-----------------------------------------------------------|
@@ -8,6 +8,7 @@
 | `http://`, `https://`     | a copy in the spool                                       |
 | `file:///path`            | that path on this node's disk; the worker opens it        |
 | `raw://text`              | the text itself, percent-decoded                          |
+| `<any other>://`          | itself: the worker opens it                               |
 
 All replicas of an input are tried, those on this node first.
 """
@@ -15,7 +16,7 @@ All replicas of an input are tried, those on this node first.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from dataclasses import dataclass
 from urllib.parse import unquote, urlsplit
 
@@ -29,11 +30,13 @@ from peerdisco.execution.ports import Blobs, NodeId, Rpc
 from peerdisco.execution.segments import SegmentFetcher, SegmentMissing
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.machine import Disk
-from peerdisco.messages import Assignment, Input
+from peerdisco.messages import Input
 from peerdisco.worker.messages import InputKind, LocalInput
 
+STAGED = ("blob", "segment", "http", "https", "raw")
+"""Schemes of URLs that this node reads itself."""
 GONE = (SegmentMissing, NoDocument, LookupError, ValueError)
-"""Errors that say that there is no such thing. After any other, trying again may help."""
+"""Errors that mean that the input does not exist. After any other, a retry may help."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +46,7 @@ class Unreadable:
     Attributes:
         input: The input.
         reasons: That of each replica.
-        is_gone: Whether no replica is left, as far as anybody can tell: trying again is useless.
+        is_gone: Whether no replica exists any more, so that a retry is useless.
     """
 
     input: Input
@@ -79,19 +82,28 @@ class Stager:
             await file.close()
         return file.path
 
-    async def inputs(self, assignment: Assignment, spool: Spool) -> list[LocalInput | Unreadable]:
-        """All inputs in order, as files or as reasons. Raises SpoolFull."""
+    def segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
+        """See SegmentFetcher.stream. Raises ValueError for any other URL."""
+        return self._segments.stream(*split_segment_url(url), offset)
+
+    async def inputs(
+        self, given: Sequence[Input], spool: Spool, first: int = 0
+    ) -> list[LocalInput | Unreadable]:
+        """Inputs in order, as files or as reasons; `first` is the first one's number in the spool.
+
+        Raises SpoolFull.
+        """
         staged: dict[int, LocalInput | Unreadable] = {}
         refused: BaseException | None = None
-        parts = self._parted(assignment.inputs)
+        parts = self._parted(given)
         waiting = iter(parts)
 
         async def stage_some() -> None:
             for node, numbers in waiting:
-                inputs = [assignment.inputs[number] for number in numbers]
+                inputs = [given[number] for number in numbers]
                 small = await self._stage_small(node, inputs) if node else [None] * len(inputs)
                 for number, one, found in zip(numbers, inputs, small, strict=True):
-                    here = found or await self._stage(one, spool, f"in-{number}")
+                    here = found or await self._stage(one, spool, f"in-{first + number}")
                     if one.origin and isinstance(here, LocalInput):
                         here = msgspec.structs.replace(here, origin=one.origin)
                     staged[number] = here
@@ -105,12 +117,12 @@ class Stager:
             refused = full.exceptions[0]  # raised here, Python 3.11.0 to 3.11.3 would wrap it again
         if refused is not None:
             raise refused
-        return [staged[number] for number in range(len(assignment.inputs))]
+        return [staged[number] for number in range(len(given))]
 
     def _parted(self, inputs: Sequence[Input]) -> list[tuple[NodeId, list[int]]]:
-        """Numbers of the inputs to stage together: small segments by node, and what is here.
+        """Numbers of the inputs to stage together: small segments by node, and local inputs.
 
-        Whatever else has to be fetched is staged alone.
+        All others are staged alone.
         """
         alone: list[tuple[NodeId, list[int]]] = []
         here: list[int] = []
@@ -131,7 +143,7 @@ class Stager:
         return url.startswith((f"segment://{self._me}/", "raw:", "file:"))
 
     def _other_holder(self, one: Input) -> NodeId:
-        """The other node that alone holds an input as a segment, or nothing."""
+        """The other node that holds an input as a segment; empty for any other input."""
         if len(one.urls) != 1 or _scheme(one.urls[0]) != "segment":
             return ""
         node = urlsplit(one.urls[0]).netloc
@@ -140,12 +152,12 @@ class Stager:
     async def _stage_small(
         self, node: NodeId, inputs: Sequence[Input]
     ) -> Sequence[LocalInput | Unreadable | None]:
-        """Small segments of one node, in memory; None for those that need the longer way."""
+        """Small segments of one node, in memory; None for those that must be staged alone."""
         urls = [one.urls[0] for one in inputs]
         try:
             paths = [split_segment_url(url)[1] for url in urls]
             found = await self._segments.read_small(node, paths)
-        except TimeoutError as error:  # it would be as silent again
+        except TimeoutError as error:  # fetching them one by one would time out, too
             return [Unreadable(one, (f"segment: {error}",), is_gone=False) for one in inputs]
         except (OSError, ValueError):
             return [None] * len(inputs)
@@ -161,16 +173,16 @@ class Stager:
                 return await self._open(url, one, spool, name)
             except SpoolFull:
                 raise
-            except Exception as error:  # the rooms behind the ports have errors of their own
+            except Exception as error:  # the components behind the ports have their own errors
                 reasons.append(f"{_scheme(url)}: {error}" if str(error) else type(error).__name__)
                 is_gone = is_gone and isinstance(error, GONE)
         return Unreadable(one, tuple(reasons) or ("it has no replica",), is_gone)
 
     def _nearest_first(self, urls: tuple[str, ...]) -> Iterator[str]:
-        """Our own segments first; `file:` last, as only the worker learns if it can be read."""
+        """Local segments first; last what only the worker knows to be readable or not."""
         ours = f"segment://{self._me}/"
         return iter(
-            sorted(urls, key=lambda url: (not url.startswith(ours), _scheme(url) == "file"))
+            sorted(urls, key=lambda url: (not url.startswith(ours), _scheme(url) not in STAGED))
         )
 
     async def _open(self, url: str, one: Input, spool: Spool, name: str) -> LocalInput:
@@ -196,6 +208,8 @@ class Stager:
                 finally:
                     await file.close()
                 return LocalInput(url, InputKind.LINES, file.path, size=file.size)
+        if "://" in url:
+            return LocalInput(url, InputKind.LINES, size=one.size)
         raise ValueError("unsupported URL scheme for an input")
 
     async def _segment(self, url: str, spool: Spool, name: str) -> str:

@@ -59,8 +59,8 @@ def _limits(machine: Path, controller: str, *names: str) -> Iterator[list[float]
 def _groups(machine: Path, controller: str) -> Iterator[Path]:
     """The directories of those groups, its own first; the controller is empty for version 2.
 
-    Where a container sees only its own part of the tree, that part stands at the top, and the path
-    that the kernel tells leads nowhere.
+    A container may see only its own part of the tree, mounted at the top. The path that the kernel
+    reports does not exist then.
     """
     top = machine / GROUPS / controller
     with contextlib.suppress(OSError, ValueError):

@@ -1,4 +1,4 @@
-"""The command line of this process, which every user of the machine can read: `ps` shows it."""
+"""Hides secrets in this process's command line, which `ps` shows to every user of the machine."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ import re
 from pathlib import Path
 
 _TOKENS = re.compile(rb"pdc?1\.[^\0]+|(?<=://)[^/@\0]+(?=@)")
-"""Join tokens, client strings, and what URLs have before their host."""
+"""Join tokens, client strings, and credentials in URLs."""
 
 _ARG_START, _ARG_END = 45, 46
-"""Where /proc/PID/stat says where the arguments lie, counted from behind the program's name."""
+"""Fields of /proc/PID/stat with the address of the arguments, counted after the program's name."""
 
 
 def hide_secrets(*secrets: str) -> None:
-    """Put stars in the place of all tokens, and of these arguments, for whoever looks from now on.
+    """Replace all tokens, and these arguments, by asterisks in what `ps` shows.
 
-    Linux shows others the memory that the arguments lie in, and `sys.argv` is a copy of it. Other
-    systems keep showing them.
+    Linux shows the memory that holds the arguments, of which `sys.argv` is a copy. On other systems
+    they stay visible.
     """
-    told = [re.compile(re.escape(os.fsencode(one)) + rb"(?=\0)") for one in secrets if one]
+    given = [re.compile(re.escape(os.fsencode(one)) + rb"(?=\0)") for one in secrets if one]
     with contextlib.suppress(OSError):
         numbers = Path("/proc/self/stat").read_text("latin-1").rpartition(")")[2].split()
         start, end = int(numbers[_ARG_START]), int(numbers[_ARG_END])
@@ -28,7 +28,7 @@ def hide_secrets(*secrets: str) -> None:
             memory.seek(start)
             arguments = memory.read(end - start)
             hidden = arguments
-            for secret in (_TOKENS, *told):
+            for secret in (_TOKENS, *given):
                 hidden = secret.sub(_stars, hidden)
             if hidden != arguments:
                 memory.seek(start)

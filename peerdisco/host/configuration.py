@@ -1,8 +1,8 @@
 """Settings from files: those of the machine, then the user's, which win.
 
 A file is TOML. Its keys are the options that start a node, without their dashes, and `peer`, the
-cluster that commands and programs use. The environment and options on the command line win over
-all files; `peerdisco config` shows what holds, and why.
+cluster that commands and programs use. The environment and options on the command line override
+all files; `peerdisco config` shows each value and where it comes from.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Entry:
 def read_configuration() -> Mapping[str, Entry]:
     """All entries by name; those of the table `set` as `set.storage.repair_bytes_per_s`.
 
-    A file that this user may not read holds nothing for them. Raises ConfigurationError.
+    Files that this user may not read are skipped. Raises ConfigurationError.
     """
     found: dict[str, Entry] = {}
     for file in _files():

@@ -67,6 +67,10 @@ class HostDisk:
         file = await self.begin(_create_file, self._resolve(path))
         return HostWriter(self, file, lasting=lasting, cached=cached)
 
+    async def sync(self, path: str) -> None:
+        """See Disk."""
+        await self.begin(_sync_path, self._resolve(path))
+
     async def rename(self, source: str, target: str) -> None:
         """See Disk."""
         paths = self._resolve(source), self._resolve(target)
@@ -181,7 +185,7 @@ class _File:
                 os.close(self._descriptor)
 
     def __del__(self) -> None:
-        """Close what nobody could release: whoever had it created was cancelled meanwhile."""
+        """Close what was never released, as the task that created it was cancelled."""
         if self._users:
             os.close(self._descriptor)
 
@@ -225,7 +229,7 @@ class HostWriter:
             self._ahead.add_done_callback(_forgive)
 
     async def _synced_ahead(self) -> None:
-        """Wait for the sync on the way: the system tells of a failure only once."""
+        """Wait for the sync on the way: the system reports a failure only once."""
         if self._ahead is not None:
             await self._ahead
 
@@ -235,7 +239,7 @@ class HostWriter:
 
 
 def _forgive(ahead: asyncio.Future[None]) -> None:
-    """Look at a failure that matters to nobody any more, or asyncio complains."""
+    """Read a failure that no longer matters, or asyncio complains."""
     if not ahead.cancelled():
         ahead.exception()
 
@@ -308,7 +312,11 @@ def _rename_durably(directories: _Directories, source: Path, target: Path) -> No
 
 def sync_directory(directory: Path) -> None:
     """Make the names in a directory survive a power cut. Raises OSError."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
+    _sync_path(directory)
+
+
+def _sync_path(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         sync_descriptor(descriptor)
     finally:
@@ -324,7 +332,7 @@ def sync_descriptor(descriptor: int) -> None:
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
         except OSError as error:
-            if error.errno not in UNSUPPORTED:  # a failure is told only once
+            if error.errno not in UNSUPPORTED:  # a failure is reported only once
                 raise
         else:
             return
@@ -344,7 +352,7 @@ def _remove_tree(directories: _Directories, path: Path) -> None:
         except FileNotFoundError:
             if not path.exists():
                 return
-            # Somebody else removed an entry meanwhile: take what is left.
+            # An entry was removed meanwhile: take what is left.
         else:
             return
     raise OSError(f"cannot remove {path}: it keeps changing")

@@ -1,8 +1,8 @@
-"""What the tasks of an earlier run have left running, and how it is ended (Linux).
+"""Finds and kills processes that tasks of an earlier run have left running (Linux).
 
-Orphans fall to the parent of all task processes, which ends them. When that is killed itself they
-are nobody's, but still have the mark in their environment that it got from the node. A node ends
-them when it sees that, and before it starts a new parent.
+The parent of all task processes adopts and ends orphans. If it is killed itself, they have no
+parent, but still the mark in their environment that it got from the node. The node kills them when
+it notices that, and before it starts a new parent.
 """
 
 from __future__ import annotations
@@ -12,22 +12,23 @@ import os
 import signal
 from pathlib import Path
 
-VARIABLE = "PEERDISCO_TASKS_OF"
+from peerdisco.worker.process.handover import OWNER_VARIABLE
+
 LOOKS_MAX = 10
-"""A process may start another one just before it is killed."""
+"""Searches until none is found, since a process may start another one just before it is killed."""
 
 
 def mark_of(root: Path) -> dict[str, str]:
-    """What the task processes of a node, and all below them, have in their environment.
+    """The environment variable that marks a node's task processes and their descendants.
 
-    It names the node's data directory, however that is reached.
+    It identifies the node's data directory, whatever path leads to it.
     """
     status = root.stat()
-    return {VARIABLE: f"{status.st_dev}:{status.st_ino}"}
+    return {OWNER_VARIABLE: f"{status.st_dev}:{status.st_ino}"}
 
 
 def end_leftovers(mark: dict[str, str]) -> None:
-    """Kill everything with that mark: only what nobody needs any more may have it."""
+    """Kill all processes with that mark. Call it only while no parent of tasks is running."""
     [wanted] = [f"{name}={value}".encode() for name, value in mark.items()]
     for _ in range(LOOKS_MAX):
         found = False

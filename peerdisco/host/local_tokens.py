@@ -1,7 +1,7 @@
-"""Tokens for programs of a node's own user, where the kernel does not say whose a connection is.
+"""Tokens for programs of a node's own user, where the kernel does not report a connection's user.
 
-Each is in a file that only this user reads, named by where the node listens, for as long as the
-node runs. It is new at each start: whoever listens there after the node learns nothing of use.
+Each is in a file that only this user can read, named after the node's address, while the node runs.
+It is new at each start, so that another program at the same address cannot use an old one.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from peerdisco.addresses import Address
 
 @contextlib.contextmanager
 def kept(listener: Address, token: str) -> Iterator[None]:
-    """Let programs of this user find the token within. Raises OSError and RuntimeError."""
+    """Publish the token to programs of this user within the block. Raises OSError, RuntimeError."""
     found = socket.getaddrinfo(*listener, type=socket.SOCK_STREAM)
     paths = [_path((str(address[0]), listener[1])) for *_, address in found]
     try:
@@ -33,7 +33,7 @@ def kept(listener: Address, token: str) -> Iterator[None]:
 
 
 def token_for(listener: Address) -> str:
-    """The token of the node that listens there, by number; empty when there is none for us."""
+    """The token of the node at a numeric address; empty when this user has none."""
     try:
         return _path(listener).read_text()
     except (OSError, RuntimeError, ValueError):
@@ -41,6 +41,6 @@ def token_for(listener: Address) -> str:
 
 
 def _path(listener: Address) -> Path:
-    """The same for services and shells: neither the data directory nor XDG's variables are."""
+    """The same path in services and shells, unlike the data directory or XDG's folders."""
     host, port = listener
     return Path.home() / ".config" / "peerdisco" / f"{host}-{port}.token"

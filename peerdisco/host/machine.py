@@ -1,4 +1,4 @@
-"""The real machine behind the seam."""
+"""The real `Machine`: this host's disk, processes, clock and randomness."""
 
 from __future__ import annotations
 
@@ -20,13 +20,21 @@ from peerdisco.host.tls import MutualTls
 from peerdisco.machine import Knob, Machine, as_shipped
 from peerdisco.private import MODE, make_private
 from peerdisco.room import reserve_of
+from peerdisco.worker.process.foreign_user import WorkerUser
 
 
 @contextlib.contextmanager
-def host_machine(root: Path, knob: Knob = as_shipped, *, lasting: bool = True) -> Iterator[Machine]:
-    """The machine of a node whose data directory is `root`, for as long as the node runs.
+def host_machine(
+    root: Path,
+    knob: Knob = as_shipped,
+    *,
+    lasting: bool = True,
+    worker_user: WorkerUser | None = None,
+) -> Iterator[Machine]:
+    """The machine of a node whose data directory is `root`, while the node runs.
 
-    One that is not `lasting` ends with its data, and holds no reserve against a full disk.
+    Without `lasting`, the data is temporary, and no reserve is kept for a full disk. `worker_user`
+    runs workers in other languages, if not the node's own user.
     """
     _close_to_others(root)
     metadata = _lasting(root / "metadata")
@@ -37,7 +45,7 @@ def host_machine(root: Path, knob: Knob = as_shipped, *, lasting: bool = True) -
         yield Machine(
             disk=disk,
             open_store=lambda name: SqliteStore(metadata / f"{name}.sqlite", reserve),
-            processes=HostProcesses(root),
+            processes=HostProcesses(root, worker_user),
             rng=lambda name: random.Random(os.urandom(16) + name.encode()),
             entropy=os.urandom,
             wall_time=time.time,
@@ -51,18 +59,18 @@ def host_machine(root: Path, knob: Knob = as_shipped, *, lasting: bool = True) -
 
 
 def _close_to_others(root: Path) -> None:
-    """Keep other users out of the folders that are there; an earlier release let them in.
+    """Remove other users' access to existing folders, which an earlier release allowed.
 
-    The data directory itself may be open, as systemd and administrators make it.
+    The data directory itself keeps its mode, which systemd or an administrator may have set.
     """
-    for directory in root.glob("*"):  # none, when it is to be made yet
+    for directory in root.glob("*"):  # none if it does not exist yet
         if directory.is_dir() and directory.stat().st_mode & 0o077:
             with contextlib.suppress(OSError):  # some file systems have no modes
                 directory.chmod(MODE)
 
 
 def _lasting(directory: Path) -> Path:
-    """A directory that a power cut does not take away; SQLite syncs what is inside."""
+    """Create a directory that survives a power cut; SQLite syncs its contents."""
     make_private(directory)
     sync_directory(directory.parent)
     return directory

@@ -1,4 +1,4 @@
-"""Whose a connection within this machine is: the kernel knows, on Linux.
+"""Finds the user at the other end of a local connection, on Linux.
 
 `sock_diag(7)` finds the client's socket by its two addresses. That takes some 50 microseconds
 however many connections there are; with 20,000 of them, /proc/net/tcp takes 100 milliseconds.
@@ -31,16 +31,20 @@ _FOUND = struct.Struct("=BBxx48x12xII")
 """Family, state, user and inode."""
 _ESTABLISHED = 1
 _EVERYBODY = ["0", "0", "4294967295"]
-"""How a machine outside user namespaces maps its users."""
+"""The user map of a process outside user namespaces."""
 
 
 class Neighbours:
-    """Knows connections by their user. It keeps its line to the kernel, as descriptors may run out.
+    """Finds the users of connections. It keeps its netlink socket, as descriptors may run out.
 
-    Raises nothing: where there is no line, as on other systems than Linux, nobody is known.
+    Raises nothing: without such a socket, as on other systems than Linux, all users are unknown.
+
+    Args:
+        friends: Users who count as this process's own.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *friends: int) -> None:
+        self._friends = friends
         self._kernel: socket.socket | None = None
         self._questions = 0
         if sys.platform == "linux":
@@ -48,15 +52,15 @@ class Neighbours:
                 self._kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG)
 
     def close(self) -> None:
-        """Let go of the line."""
+        """Close the netlink socket."""
         if self._kernel is not None:
             self._kernel.close()
 
     def from_own_user(self, client: Address, server: Address) -> bool:
-        """Whether the user of this process, or root, holds the client's end of a connection.
+        """Whether the client of a connection runs as the user of this process, or as root.
 
-        What cannot be known counts as no: a client in another network namespace, or one that is
-        gone already. A program that runs as another user, as by `sudo`, counts as that user's.
+        False when that is unknown, as for a client in another network namespace, or one that has
+        disconnected. A program that runs as another user, as by `sudo`, counts as that user's.
         """
         if self._kernel is None:
             return False
@@ -64,10 +68,10 @@ class Neighbours:
             user = self._user_of(self._kernel, client, server)
         except OSError:
             return False
-        return user in (0, os.geteuid()) and user != _stranger()
+        return user in (0, os.geteuid(), *self._friends) and user != _stranger()
 
     def _user_of(self, kernel: socket.socket, client: Address, server: Address) -> int | None:
-        """The user of the socket at the client's end; None when nobody holds it."""
+        """The user of the client's socket; None when it is closed."""
         self._questions = (self._questions + 1) % (1 << 32)
         family = socket.AF_INET6 if ":" in client[0] else socket.AF_INET
         ends = [socket.inet_pton(family, host.partition("%")[0]) for host, _ in (client, server)]
@@ -89,7 +93,7 @@ class Neighbours:
 
 
 def kernel_tells(from_own_user: Callable[[Address, Address], bool]) -> bool:
-    """Whether a connection of our own is known: not on each system, nor in each container."""
+    """Whether the kernel reports the user of a connection: not on all systems and containers."""
     try:
         with (
             socket.create_server((LOOPBACK, 0)) as server,
@@ -102,7 +106,7 @@ def kernel_tells(from_own_user: Callable[[Address, Address], bool]) -> bool:
 
 @functools.cache
 def _stranger() -> int | None:
-    """By which number the kernel shows users that have none here; see user_namespaces(7)."""
+    """The id that stands for users without one in this namespace; see user_namespaces(7)."""
     if Path("/proc/self/uid_map").read_text().split() == _EVERYBODY:
         return None
     return int(Path("/proc/sys/kernel/overflowuid").read_text())

@@ -1,4 +1,4 @@
-"""Whether the system has ended processes because memory ran out."""
+"""Counts the processes that the system has killed because memory ran out."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ COUNTERS = ("memory.events", "memory.oom_control")
 
 
 class OomKills:
-    """Counts such ends in this process's control group, else on the whole machine.
+    """Counts such kills in this process's control group, or else on the whole machine.
 
     Arguments:
-        proc: Where the system tells about processes.
-        groups: Where its control groups are.
+        proc: The mount point of procfs.
+        groups: The mount point of control groups.
     """
 
     def __init__(self, proc: Path = Path("/proc"), groups: Path = Path("/sys/fs/cgroup")) -> None:
@@ -23,7 +23,7 @@ class OomKills:
         )
 
     def count(self) -> int:
-        """How many there have been; 0 where nothing tells."""
+        """The number of kills so far; 0 where the system does not report it."""
         return _count(self._file) or 0
 
 

@@ -1,7 +1,7 @@
-"""Where other nodes reach this one.
+"""Finds the address at which other nodes reach this one.
 
-Only a route tells which of a machine's addresses that is. A datagram socket that is connected has
-chosen one, and nothing was sent.
+It depends on the route which of a machine's addresses that is. Connecting a datagram socket chooses
+a route without sending anything.
 """
 
 from __future__ import annotations
@@ -21,18 +21,19 @@ from peerdisco.security.tokens import parse_address
 
 logger = logging.getLogger(__name__)
 
-ALL_INTERFACES = ("0.0.0.0", "::")  # noqa: S104 - what people write
+ALL_INTERFACES = ("0.0.0.0", "::")  # noqa: S104 - what users write
 ROUTE_INTERVAL_S = 1.0
-"""How often a node that starts before the network looks whether it is there."""
+"""How often a node that starts before the network checks for a route."""
 
 
 def advertised_address(
     option: str | None, listen_host: str | None, port: int, others: Iterable[Address] = ()
 ) -> Address:
-    """Where other nodes reach this one: as told, else where it listens, else the way out.
+    """The address at which other nodes reach this one.
 
-    A name is resolved here and now, as members tell each other addresses, not names. Raises
-    ConfigurationError when that fails, and BadToken when the option is no address at all.
+    That is the option, or else the address on which it listens, or else that of the outgoing
+    interface. Names are resolved, since members exchange addresses. Raises ConfigurationError when
+    that fails, and BadToken when the option is not an address.
     """
     if option:
         host, port = parse_address(option, port)
@@ -44,16 +45,16 @@ def advertised_address(
 
 
 def _host_without_way() -> str:
-    """The address of a machine that no route leads out of; loopback when it has none or several."""
+    """The address of a machine without a route to others; loopback when it has none or several."""
     hosts = interface_hosts()
     if len(hosts) == 1:
         return hosts[0]
     if hosts:
         why = f"it has several addresses ({', '.join(hosts)}) and no default route"
-        cure = "choose one with --advertise"
+        remedy = "choose one with --advertise"
     else:
-        why, cure = "it has no network connection", "restart the node once it has one"
-    logger.warning("only_on_loopback other machines cannot join this node: %s; %s", why, cure)
+        why, remedy = "it has no network connection", "restart the node once it has one"
+    logger.warning("only_on_loopback other machines cannot join this node: %s; %s", why, remedy)
     return LOOPBACK
 
 
@@ -88,23 +89,23 @@ def check_global(host: str) -> None:
 
 
 async def way_out(others: Sequence[Address]) -> None:
-    """Wait until an interface leads out of this machine, or at least to one of others."""
-    told = False
+    """Wait until there is a route out of this machine, or at least to one of the others."""
+    has_warned = False
     while is_loopback(outward_host(others)):
-        if not told:
+        if not has_warned:
             logger.warning(
                 "waiting_for_network no route to the other nodes of this cluster; on a network "
                 "without a default route, set --advertise HOST to the address at which they "
                 "reach this node"
             )
-            told = True
+            has_warned = True
         await asyncio.sleep(ROUTE_INTERVAL_S)
 
 
 def own_host(before: str) -> str:
-    """The address that other machines reach this one at: as before, as long as it has that one.
+    """The current address of this machine: the one before, as long as the machine still has it.
 
-    A second way out, such as a tunnel, is no reason to move.
+    So a second route, such as a tunnel, does not change it.
     """
     family = socket.AF_INET6 if ":" in before else socket.AF_INET
     with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
@@ -116,9 +117,9 @@ def own_host(before: str) -> str:
 
 
 def outward_host(others: Iterable[Address] = ()) -> str:
-    """The address of the interface that leads out of this machine, or at least to one of others.
+    """The address of the outgoing interface, or of one that leads to one of the others.
 
-    Loopback when none does.
+    Loopback when there is none.
     """
     for target in ("192.0.2.1", "2001:db8::1", *(host for host, _ in others)):
         family = socket.AF_INET6 if ":" in target else socket.AF_INET

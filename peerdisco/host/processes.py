@@ -21,6 +21,7 @@ from typing import IO
 from peerdisco.host.leftovers import end_leftovers, mark_of
 from peerdisco.host.oom import OomKills
 from peerdisco.machine import Output
+from peerdisco.worker.process.foreign_user import WorkerUser
 from peerdisco.worker.process.handover import Descriptors, Request, send
 
 FRAME_BYTES_MAX = 64 * 1024 * 1024
@@ -35,7 +36,12 @@ READS_MAX = 64
 
 NOT_FORKED = "" if sys.platform == "linux" else "processes cannot be forked safely on this system"
 
-MATHS_THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
+MATHS_THREADS = (
+    "OMP_NUM_THREADS",
+    "OPENBLAS_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "POLARS_MAX_THREADS",
+)
 """A task has one slot. Libraries that start a thread for each core when they are imported would
 take the slots of all others, and could not be forked."""
 
@@ -48,10 +54,16 @@ class _Parent:
 
 
 class HostProcesses:
-    """Starts processes through `python -m peerdisco.worker`, which it keeps running."""
+    """Starts processes through `python -m peerdisco.worker`, which it keeps running.
 
-    def __init__(self, root: Path) -> None:
+    Arguments:
+        root: The node's data directory.
+        worker_user: Runs workers in other languages, if not the node's own user.
+    """
+
+    def __init__(self, root: Path, worker_user: WorkerUser | None = None) -> None:
         self._root = root
+        self._worker_user = worker_user.variable() if worker_user else {}
         self._parent: _Parent | None = None
         self._starting = asyncio.Lock()
         self._fresh: dict[str, str] = {}
@@ -147,7 +159,7 @@ class HostProcesses:
                 stdout=log,
                 stderr=log,
                 cwd=self._root,
-                env=_environment() | mark,
+                env=_environment() | mark | self._worker_user,
                 pass_fds=(theirs.fileno(),),
                 start_new_session=True,
             )

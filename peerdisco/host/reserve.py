@@ -1,8 +1,8 @@
-"""The reserve: blocks of a disk that only this node's metadata can have.
+"""The reserve: disk space that is kept free for this node's metadata.
 
-They are those of a file. Whoever of the metadata finds the disk full has the file cut by a step,
-and tries again; once there is room, the file is made whole. What the reserve is for, and how big it
-is, stands in `peerdisco/room.py`.
+It is a file. When a write of metadata finds the disk full, the file is shortened by a step and the
+write is retried; once there is space, the file grows again. `peerdisco/room.py` has the reason for
+the reserve and its size.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ logger = logging.getLogger(__name__)
 
 STEPS = 64
 STEP_BYTES_MIN = 64 << 10
-"""It is given up in so many steps, none smaller: whoever fills the disk takes at once what the
-metadata leaves of one."""
+"""The reserve is released in so many steps, none smaller: other programs that fill the disk take at
+once what the metadata leaves of a step."""
 BLOCK_BYTES = 512
 """The unit of `st_blocks`."""
 
 
 class Reserve:
-    """A file of real blocks, to be used by many threads.
+    """A file of allocated blocks. Thread-safe.
 
-    One that cannot be had is told in the log; the node runs without, and ends on a full disk.
+    If it cannot be allocated, there is a warning in the log; the node then stops on a full disk.
 
     Args:
-        path: The file, in a directory that is there.
-        wanted_bytes: How long it is when whole; 0 for none at all.
+        path: The file, in an existing directory.
+        wanted_bytes: Its full size; 0 for no reserve.
     """
 
     def __init__(self, path: Path, wanted_bytes: int) -> None:
@@ -58,13 +58,13 @@ class Reserve:
 
     @property
     def missing_bytes(self) -> int:
-        """What it lacks."""
+        """How much of the full size is missing."""
         return self._wanted_bytes - self._held_bytes
 
     def give(self, heir: Path | None = None) -> bool:
-        """Leave a step of it to a file, which gets longer; False when nothing is left to give.
+        """Release a step, and extend the file `heir` by it; False when nothing is left.
 
-        Without an heir, and where the system cannot lengthen one, whoever is quickest has it.
+        Without an heir, or where the system cannot extend it, any program may take the space.
         """
         with self._lock:
             if not self._held_bytes:
@@ -92,7 +92,7 @@ class Reserve:
             return True
 
     def fill(self) -> None:
-        """Take what is missing, as far as there is room beyond the margin."""
+        """Restore the full size, as far as there is space beyond the margin."""
         if not self.missing_bytes:
             return
         with self._lock:
@@ -110,10 +110,10 @@ class Reserve:
                 room -= step
             if self._is_in_use and not self.missing_bytes:
                 self._is_in_use = False
-                logger.info("disk_has_room path=%s", self._path.parent)
+                logger.info("disk_space_recovered path=%s", self._path.parent)
 
     def _found(self) -> int:
-        """What an earlier life left; a copy of the file may have its length and no blocks."""
+        """The size that an earlier run left; a copied file may have the length but no blocks."""
         try:
             found = self._path.stat()
             is_real = found.st_blocks * BLOCK_BYTES >= found.st_size
@@ -124,7 +124,7 @@ class Reserve:
         return held
 
     def _extend(self, step: int) -> None:
-        """Blocks for another step; where the system has no call for that, bytes that fill them.
+        """Allocate another step; where the system has no call for that, by writing random bytes.
 
         Some file systems would store zeros in no blocks at all.
         """

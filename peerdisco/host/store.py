@@ -48,7 +48,7 @@ LOG_BYTES_MAX = 64 << 20
 """Length of the log from which on commits wait until it is empty."""
 
 READER_PATIENCE_MS = 100
-"""How long commits wait for that while somebody, a backup for instance, reads the database."""
+"""How long commits wait for that while another process, such as a backup, reads the database."""
 
 BUSY_TIMEOUT_MS = 10_000
 
@@ -145,7 +145,7 @@ class SqliteStore:
         self._reader.close()
 
     def _unreadable(self, error: sqlite3.Error) -> OSError:
-        """What a reader is told when the disk gives back nothing, or nonsense."""
+        """The error for readers when the disk returns nothing, or invalid data."""
         if self._closed:
             return OSError(f"{self._path}: the store is closed")
         return self._poison(f"read failed: {error}")
@@ -226,7 +226,7 @@ class SqliteStore:
 
         SQLite begins the log anew only when a commit finds all of it copied, and under steady
         writing none does: others came meanwhile. Then the writer copies the little that is left
-        between two commits, with nobody writing, and the log is empty.
+        between two commits, with no writer, and the log is empty.
         """
         try:
             if not CHECKPOINTS_BESIDE_COMMITS:
@@ -333,12 +333,12 @@ def _execute(
 
 
 def _copy_log(connection: sqlite3.Connection) -> None:
-    """Copy the log back as far as nobody reads it."""
+    """Copy the log back as far as it has no readers."""
     connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
 
 
 def _empty_log(connection: sqlite3.Connection) -> None:
-    """Copy the rest of the log back and cut it off; not now, if somebody reads for long."""
+    """Copy the rest of the log back and cut it off; not now, if a reader takes long."""
     connection.execute(f"PRAGMA busy_timeout={READER_PATIENCE_MS}").fetchall()
     try:
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()

@@ -1,7 +1,7 @@
-"""Standard streams that whoever started this process has left closed.
+"""Opens standard streams that were closed when this process started.
 
-Service managers and launchers do that. The next file or socket would get the free number, and with
-it all that anybody, a C library for instance, writes to descriptor 1 or 2.
+Some service managers and launchers close them. The next file or socket would then get descriptor 1
+or 2, and with it everything that, for instance, a C library writes there.
 """
 
 from __future__ import annotations
@@ -14,10 +14,9 @@ from typing import NoReturn
 
 
 def open_standard_streams() -> None:
-    """Let descriptors 0, 1 and 2 stand for something, and `sys.stdin` and its like too.
+    """Open descriptors 0, 1 and 2 if they are closed, and set `sys.stdin` and the others.
 
-    What is written goes nowhere. Reading is refused: who expects a file there must not take it for
-    an empty one.
+    Output is discarded. Reading fails, since a closed input must not look like an empty file.
     """
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         try:

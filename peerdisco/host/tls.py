@@ -23,13 +23,13 @@ from peerdisco.security.certificates import (
 from peerdisco.security.secrets import ClusterSecret
 
 IDENTITIES_MAX = 4096
-"""Certificates whose node id is remembered."""
+"""Certificates whose node id is cached."""
 
 
 class MutualTls:
     """The TransportSecurity of real nodes.
 
-    `directory` is where the private key may lie for a moment [that of temporary files].
+    `directory` is for the short-lived file with the private key [the system's temporary one].
     """
 
     def __init__(self, secret: bytes, private_key: bytes, directory: Path | None = None) -> None:
@@ -39,7 +39,7 @@ class MutualTls:
         self._identities: OrderedDict[bytes, str | None] = OrderedDict()
 
     def server_context(self) -> ssl.SSLContext:
-        """See TransportSecurity. A caller without a certificate gets in, and proves nothing."""
+        """See TransportSecurity. Clients may connect without a certificate or an identity."""
         context = self._context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_OPTIONAL
         return context
@@ -49,10 +49,10 @@ class MutualTls:
         return self._context(ssl.PROTOCOL_TLS_CLIENT)
 
     def browser_context(self, hosts: Sequence[str]) -> ssl.SSLContext:
-        """See TransportSecurity. Clients prove themselves by tokens, not by certificates.
+        """See TransportSecurity. Clients authenticate by tokens, not by certificates.
 
-        Ours ask for `ANY_NODE` and check the cluster's authority. Nobody else does, and browsers
-        could not: they get a certificate of a kind that they know.
+        peerdisco's own clients ask for `ANY_NODE` and check the cluster's authority. Browsers
+        cannot do that, and get a certificate of a common kind.
         """
         ours = self._context(ssl.PROTOCOL_TLS_SERVER, hosts)
 
@@ -67,7 +67,7 @@ class MutualTls:
         return context
 
     def request_headers(self, server: str) -> Mapping[str, str]:
-        """See TransportSecurity: the certificates say it all."""
+        """See TransportSecurity. None: certificates identify nodes."""
         del server
         return {}
 

@@ -1,7 +1,6 @@
-"""Where a node is while it runs: its machine may move, and its disk may run twice.
+"""Watches this node's address: its machine may move, and a copy of its disk may run as well.
 
-Both are seen by what others are told of this node's address. Where a node is at first, stands in
-`host/own_address.py`.
+How a node finds its address at the start is in `host/own_address.py`.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ async def watch(
     own_host: Callable[[str], str],
     moved: Callable[[], Awaitable[None]],
 ) -> None:
-    """Tell the others when the machine has got another address."""
+    """Announce a new address of the machine."""
     while True:
         await asyncio.sleep(INTERVAL_S)
         before, port = membership.address_of(me) or ("", 0)
@@ -37,16 +36,16 @@ async def watch(
 
 
 async def give_way(membership: Membership) -> None:
-    """Raise ConfigurationError when another node has this one's identity, and this one has to end.
+    """Raise ConfigurationError if another node has the same id and this one has to stop.
 
-    They would both vote, and each would be asked for what the other has.
+    Otherwise both would vote, and requests for data of one would reach the other.
     """
-    twin = await membership.outdone()
-    where = f" at {format_address(twin.address)}" if twin.address[0] else ""
+    duplicate = await membership.must_stop()
+    where = f" at {format_address(duplicate.address)}" if duplicate.address[0] else ""
     reason = (
         "the other one has been a member without interruption, so this one stops. To run both, "
         "start this one with a new --data directory; it joins as a new node"
-        if twin.stays
+        if duplicate.stays
         else "the cluster cannot tell which one is the original, so both stop. Start only the "
         "one with the newer data, and the other with a new --data directory"
     )

@@ -1,9 +1,9 @@
 """Which cluster a data directory belongs to, and how an empty one changes hands.
 
-A node whose cluster holds nothing yet may join another one; it then forgets its own as if it had
-never been, since two clusters that both believe in an agreement of their own must not mix. What is
-to be is written down first, so that a power cut amid the change is made good by the next start.
-How a secret is obtained stands in `joining.py`; how members find each other, in `membership.py`.
+A node whose cluster is empty may join another one. It then deletes all state of its own cluster,
+since the agreed state of two clusters must not mix. The intent is saved first, so that the next
+start can complete a change that a power failure interrupted. How a secret is obtained is in
+`joining.py`; how members find each other, in `entrance.py`.
 """
 
 from __future__ import annotations
@@ -21,8 +21,7 @@ STORES = ("log", "index")
 BATCH_ROWS = 1000
 END = b"\xff"
 AGREEMENT = (b"dht/collection/", b"dht/layout", b"dht/scrub", b"raft/layout/")
-"""Rows of these beginnings say who the nodes are and how far their upkeep is; all other rows are
-somebody's data or jobs. Sorted."""
+"""Prefixes of rows about nodes and maintenance, sorted; all other rows are data or jobs."""
 
 
 class Intent(Message, frozen=True, array_like=True):
@@ -53,7 +52,7 @@ async def adopt(machine: Machine, secret: ClusterSecret, seeds: tuple[Address, .
 
 
 async def finish_adoption(machine: Machine) -> None:
-    """Do what was written down to be done, if anything was; to be called before every start."""
+    """Complete an interrupted adoption, if there is one; call before every start."""
     disk = machine.disk
     if await disk.size(INTENT_PATH) is None:
         return
@@ -71,7 +70,7 @@ async def finish_adoption(machine: Machine) -> None:
         finally:
             await store.close()
     await disk.remove(ROSTER_PATH)
-    # Machines that were copied from one image would all be the same node in their new cluster.
+    # Machines cloned from one image would otherwise all have the same node id.
     await disk.remove(KEY_PATH)
     await disk.remove(GENERATION_PATH)
     await disk.write(SEEDS_PATH, encode(Seeds(intent.seeds)))
@@ -80,7 +79,7 @@ async def finish_adoption(machine: Machine) -> None:
 
 
 async def holds_data(machine: Machine) -> bool:
-    """Whether the data directory holds anything that leaving its cluster would leave behind."""
+    """Whether the data directory holds data that would be lost by leaving the cluster."""
     for name in STORES:
         store = machine.open_store(name)
         try:

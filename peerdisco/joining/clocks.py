@@ -1,6 +1,6 @@
-"""Whose clock is off: each node compares its own with others' and tells how far it is from most.
+"""Detects clocks that are out of sync: each node compares its own with those of other nodes.
 
-Tokens, leases and the week in which deleted tags come back go by the calendar of some node.
+The expiry of tokens, leases and deleted tags depends on wall time.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from peerdisco_webui.present import few, span
 METHOD = "clock"
 INTERVAL_S = 30.0
 ASKED_MAX = 4
-"""With one's own that makes five clocks; two of them may be wrong."""
+"""With its own clock that makes five, of which two may be wrong."""
 TIMEOUT_S = 2.0
 STEP_S = 10
-"""A difference is told anew when it has changed by so much."""
+"""A difference is announced again when it has changed by this much."""
 
 logger = logging.getLogger(__name__)
 
@@ -37,7 +37,7 @@ class Reading(Message, frozen=True, array_like=True):
 
 
 class Clock:
-    """This node's, beside others'."""
+    """Compares this node's clock with others'."""
 
     def __init__(
         self, me: str, peers: Peers, membership: Membership, wall_time: Callable[[], float]
@@ -49,20 +49,20 @@ class Clock:
         peers.serve(METHOD, self._on_ask)
 
     async def run(self) -> None:
-        """Tell everybody whenever it begins to be off, or ends, until cancelled."""
-        told = 0
+        """Announce when the clock goes out of sync, and when it is back, until cancelled."""
+        announced = 0
         while True:
             ahead_s = round(usual([await self._ahead_of(node) for node in self._asked()]))
             if abs(ahead_s) < CLOCKS_DIFFER_S:
                 ahead_s = 0
-            if abs(ahead_s - told) >= STEP_S:
-                told = ahead_s
-                self._membership.set_metadata(CLOCK_KEY, encode(NodeClock(told)))
-                logger.warning("clock_differs ahead_s=%d", told)
+            if abs(ahead_s - announced) >= STEP_S:
+                announced = ahead_s
+                self._membership.set_metadata(CLOCK_KEY, encode(NodeClock(announced)))
+                logger.warning("clock_differs ahead_s=%d", announced)
             await asyncio.sleep(INTERVAL_S)
 
     def _asked(self) -> list[str]:
-        """The next ones by their ids: the same again and again, so that connections last."""
+        """The next nodes by id: always the same, so that connections are reused."""
         alive = self._membership.alive()
         return [
             *(node for node in alive if node > self._me),
@@ -70,12 +70,12 @@ class Clock:
         ][:ASKED_MAX]
 
     async def _ahead_of(self, node: str) -> float | None:
-        """How far this clock is ahead of another one; None when that is not known."""
+        """How far this clock is ahead of another one; None if unknown."""
         asked_at = self._wall_time()
         try:
             answer = await self._peers.call(node, METHOD, b"", timeout=TIMEOUT_S)
             return (asked_at + self._wall_time()) / 2 - decode(answer, Reading).wall_time
-        except (OSError, BadMessage):  # an earlier version does not tell
+        except (OSError, BadMessage):  # earlier versions do not answer
             return None
 
     async def _on_ask(self, _: str, __: bytes) -> bytes:
@@ -83,16 +83,16 @@ class Clock:
 
 
 def usual(differences: Iterable[float | None]) -> float:
-    """What a clock that differs so from others differs from most, itself included.
+    """The median difference from all clocks, including itself.
 
-    Of two clocks nobody knows which is right, so both are off.
+    With two clocks it is unknown which one is right, so both count as out of sync.
     """
     known = [0.0, *(one for one in differences if one is not None)]
     return sorted(known, key=abs)[len(known) // 2]
 
 
 def differing(living: Sequence[Member]) -> tuple[str, ...]:
-    """In words, whose clocks are off, and what to do; nothing when none is."""
+    """A notice that names the nodes whose clocks are out of sync, if any."""
     off = []
     for member in living:
         if ahead_s := clock_of(member.metadata.get(CLOCK_KEY)).ahead_s:

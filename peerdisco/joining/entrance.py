@@ -1,4 +1,4 @@
-"""How a node finds its cluster: the seeds it was given, or the peers of its last life.
+"""How a node finds its cluster: by the given seeds, or the members it knew before its restart.
 
 A node that was given seeds and has never been a member must reach one of them, by TCP and by UDP,
 within `JOIN_TIMEOUT_S`, or it says which address did not answer. A node that has been a member
@@ -19,6 +19,7 @@ from peerdisco.joining.joining import JOIN_TIMEOUT_S
 from peerdisco.joining.reachability import Reachability
 from peerdisco.machine import Disk
 from peerdisco.status.facts import FACTS_KEY, facts_of
+from peerdisco.status.pauses import pause_of
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberChanged, Membership, MemberState, addresses_in
 
@@ -28,14 +29,14 @@ ROSTER_PATH = "identity/roster"
 SEEDS_PATH = "identity/seeds"
 ROSTER_INTERVAL_S = 10.0
 RETRY_S = 0.5
-KNOCK_INTERVAL_S = 2.0
-"""How often a node that is alone tries the addresses through which it once joined."""
+RETRY_ALONE_S = 2.0
+"""How often an isolated node retries the addresses through which it joined."""
 MISSING_INTERVAL_S = 300.0
-"""How often one that is not alone tries those at which it knows of nobody who is well: a partition
-may have lasted for longer than its sides remember each other."""
+"""How often other nodes retry seeds at which no living member is known: a partition may have lasted
+longer than its sides remember each other."""
 
 AWAY_S = 600.0
-"""Who is away for longer is no longer counted on, unless it holds data."""
+"""Nodes that are down for longer are not counted as members, unless they store data."""
 
 UDP_TIMEOUT_S = 5.0
 
@@ -47,7 +48,7 @@ class Seeds(Message, frozen=True, array_like=True):
 
 
 class Entrance:
-    """The way into the cluster."""
+    """Finds the cluster at the start, and again after a partition."""
 
     def __init__(self, disk: Disk, membership: Membership, reachability: Reachability) -> None:
         self._disk = disk
@@ -58,7 +59,7 @@ class Entrance:
         self._failed = False
 
     async def enter(self, seeds: tuple[Address, ...]) -> None:
-        """Make contact. Raises JoinFailed when a first join does not succeed."""
+        """Contact the cluster. Raises JoinFailed when a first join does not succeed."""
         known = await _read_seeds(self._disk)
         if await self._restore() or known:
             self.knows_others = True
@@ -71,11 +72,11 @@ class Entrance:
         self._seeds = tuple(dict.fromkeys([*seeds, *known]))
 
     async def run(self) -> None:
-        """Keep trying to find the cluster again, or the part of it that is missing."""
+        """Reconnect to the cluster, or to the other side of a partition."""
         loop = asyncio.get_running_loop()
         missed_at = loop.time()
         while True:
-            await asyncio.sleep(KNOCK_INTERVAL_S)
+            await asyncio.sleep(RETRY_ALONE_S)
             if len(self._membership.alive()) == 1:
                 await self._try(list(self._seeds))
             elif loop.time() - missed_at >= MISSING_INTERVAL_S:
@@ -113,7 +114,7 @@ class Entrance:
         return None
 
     async def _restore(self) -> bool:
-        """Bring back the peers of an earlier life; False when there were none."""
+        """Restore the members known before the restart; False if there were none."""
         if await self._disk.size(ROSTER_PATH) is None:
             return False
         try:
@@ -135,20 +136,20 @@ async def _read_seeds(disk: Disk) -> tuple[Address, ...]:
 
 
 async def known_addresses(disk: Disk) -> list[Address]:
-    """Where the cluster was in this node's earlier life; empty when it has met nobody."""
+    """Addresses of the cluster from before the restart; empty for a new node."""
     known = [*await _read_seeds(disk)]
     if await disk.size(ROSTER_PATH) is not None:
-        with contextlib.suppress(BadMessage):  # `Entrance` tells of it
+        with contextlib.suppress(BadMessage):  # `Entrance` logs it
             known += addresses_in(await disk.read(ROSTER_PATH))
     return known
 
 
-class Colleagues:
-    """Membership as the coordination room sees it: with all who hold data, met in this life or not.
+class ClusterMembers:
+    """The members of the cluster as `coordination` sees them.
 
-    Whoever starts while most of the others are away has met few of them, and must not take those
-    for the whole cluster. Nor may it wait for machines that were sent away, or that held no data
-    and are gone.
+    They include all nodes that store data: a node that restarts while most others are down must not
+    take the few that it has met for the whole cluster. Nodes that were removed, or that stored no
+    data and are gone, are left out.
     """
 
     def __init__(self, membership: Membership, layout: Callable[[], Layout]) -> None:
@@ -160,7 +161,7 @@ class Colleagues:
         return self._membership.alive()
 
     def known(self) -> list[str]:
-        """Sorted ids of all nodes that make up the cluster, though some may be away."""
+        """Sorted ids of all nodes of the cluster, including those that are down."""
         members, nodes = self._membership.members(), self._layout().nodes
         gone = {member.id for member in members if member.state is MemberState.LEFT}
         gone |= {node.id for node in nodes if node.state is NodeState.GONE}
@@ -168,28 +169,33 @@ class Colleagues:
         return sorted({*self.alive(), *(node for node in known if node not in gone)})
 
     def unfit(self, python: str) -> list[str]:
-        """Ids of the living whose workers run another Python; nobody when all do.
+        """Ids of living nodes with another Python version; empty if that is all of them.
 
-        Somebody must say then why the job cannot run. Whoever has not told yet may be fit.
+        Then some node has to report why the job cannot run. Nodes of unknown version are fit.
         """
         alive = self._membership.alive()
-        told = {node: _python_of(self._membership.member(node)) for node in alive}
-        unfit = [node for node in alive if told[node] not in ("", python)]
+        versions = {node: _python_of(self._membership.member(node)) for node in alive}
+        unfit = [node for node in alive if versions[node] not in ("", python)]
         return unfit if len(unfit) < len(alive) else []
 
-    def wires(self) -> dict[str, tuple[int, int]]:
-        """The lowest and the highest wire version of each node that has told its facts.
+    def paused(self) -> list[str]:
+        """Ids of the living nodes that get no new tasks."""
+        members = map(self._membership.member, self._membership.alive())
+        return [member.id for member in members if member and pause_of(member)]
 
-        Who is away for longer is no longer counted on.
+    def wires(self) -> dict[str, tuple[int, int]]:
+        """The lowest and the highest wire version of each node that has announced them.
+
+        Nodes that have been down for longer than AWAY_S do not count.
         """
         members = map(self._membership.member, self._membership.known(absent_s=AWAY_S))
-        told = {member.id: member.metadata.get(FACTS_KEY) for member in members if member}
-        return {node: facts_of(value).wire for node, value in told.items() if value}
+        facts = {member.id: member.metadata.get(FACTS_KEY) for member in members if member}
+        return {node: facts_of(value).wire for node, value in facts.items() if value}
 
     def subscribe(self, callback: Callable[[object], None]) -> None:
-        """Call back whenever somebody joins, is doubted, dies or leaves.
+        """Call back whenever a member joins, is suspected, dies or leaves.
 
-        That members tell how busy they are, all the time, changes nothing for a coordinator.
+        Changes of load, which are frequent, are ignored.
         """
 
         def notice(change: MemberChanged) -> None:
@@ -204,7 +210,7 @@ def _python_of(member: Member | None) -> str:
 
 
 def no_datagrams(addresses: tuple[Address, ...]) -> JoinFailed:
-    """What to tell a person when TCP works and UDP does not."""
+    """The error for a port that is open for TCP but not for UDP."""
     names = ", ".join(map(format_address, addresses))
     return JoinFailed(
         f"could not join: {names} accepts TCP, but no UDP packet came back within "
@@ -213,9 +219,9 @@ def no_datagrams(addresses: tuple[Address, ...]) -> JoinFailed:
 
 
 async def keep_roster(disk: Disk, membership: Membership) -> None:
-    """Write down who the members are, for the next start, as long as there are others.
+    """Save the members for the next start, as long as there are others.
 
-    The next start can do without, so a full disk is no reason to stop; it is told of once.
+    The file is optional, so a failed write is only logged, once.
     """
     failed = False
     while True:
@@ -227,5 +233,5 @@ async def keep_roster(disk: Disk, membership: Membership) -> None:
             failed = False
         except OSError as error:
             if not failed:
-                logger.warning("roster_unwritten path=%s error=%s", ROSTER_PATH, error)
+                logger.warning("roster_not_saved path=%s error=%s", ROSTER_PATH, error)
             failed = True

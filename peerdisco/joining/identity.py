@@ -1,4 +1,4 @@
-"""Who this node is, kept in its data directory.
+"""The identity of this node, in its data directory.
 
 A node makes its key pair at its first start. Its id follows from the key, its generation counts
 its starts, and the cluster secret says where it belongs. All three survive a restart; none depends

@@ -47,7 +47,7 @@ class Admission(Message, frozen=True, array_like=True):
 
     Attributes:
         secret: Of the cluster.
-        clock: The wall time there; 0 when it was not told.
+        clock: The wall time there; 0 if unknown.
     """
 
     secret: bytes
@@ -59,7 +59,7 @@ class Refusal(Message, frozen=True, array_like=True):
 
     Attributes:
         reason: In words for the joiner.
-        clock: The wall time there; 0 when it was not told.
+        clock: The wall time there; 0 if unknown.
     """
 
     reason: str

@@ -1,7 +1,7 @@
-"""Does a datagram reach a node and come back?
+"""Checks that UDP works between two nodes.
 
-A join goes over TCP, membership over UDP. A firewall that lets only one of them pass would make a
-member that everybody soon declares dead, so a joining node asks first and can name the culprit.
+Joining uses TCP, gossip uses UDP. If a firewall allowed only TCP, the new member would soon be
+declared dead, so a joining node checks UDP first and can name the problem.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ INTERVAL_S = 0.25
 
 
 class Datagrams(Protocol):
-    """Sealed datagrams."""
+    """Encrypted datagrams."""
 
     def send(self, address: Address, channel: int, payload: bytes) -> bool:
         """Send to an address; False when dropped."""
@@ -30,7 +30,7 @@ class Datagrams(Protocol):
 
 
 class Reachability:
-    """Answers the question for other nodes, and asks it."""
+    """Sends such checks and responds to those of other nodes."""
 
     def __init__(self, datagrams: Datagrams) -> None:
         self._datagrams = datagrams
@@ -59,7 +59,7 @@ class Reachability:
 
 
 async def _resolve(addresses: list[Address]) -> list[Address]:
-    """Names replaced by all that they stand for; a name that nobody knows is left out."""
+    """Resolve names to all their addresses; unknown names are skipped."""
     numeric: list[Address] = []
     for host, port in addresses:
         try:

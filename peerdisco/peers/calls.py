@@ -5,7 +5,7 @@ frames over a WebSocket that the caller opens, and are answered on it in whateve
 The stream is opened with the first call, closed when none was made for a while, and given up when
 an answer is overdue while nothing at all arrives: after a partition a new connection is quicker
 than waiting for the old one. Long bodies go by requests of their own (see `service.py`), so that
-they hold up nobody.
+they delay no other call.
 
     request   number (8 bytes) | length of method (2) | method | body
     answer    number (8 bytes) | outcome (1) | body
@@ -43,7 +43,7 @@ class Outcome(enum.IntEnum):
     NOT_SERVED = 1
     """The peer has no such method; nothing was done."""
     FAILED = 2
-    """The handler had begun; nobody knows how far it came."""
+    """The handler had begun; how far it came is unknown."""
 
 
 def encode_request(number: int, method: str, body: bytes) -> bytes:
@@ -78,7 +78,7 @@ class _Stream:
         self.task: asyncio.Task[None] | None = None
 
     def answer(self, frame: bytes) -> None:
-        """Give an answer to whoever still waits for it."""
+        """Give an answer to its caller, if that still waits."""
         self.heard_at = self._loop.time()
         if len(frame) < _ANSWER.size:
             return
@@ -94,10 +94,10 @@ class _Stream:
             future.set_exception(ConnectionResetError("the peer failed to handle the call"))
 
     def fail(self, error: Exception) -> None:
-        """The stream is gone: those whose call was sent learn that nobody knows."""
+        """The stream is gone: callers whose call was sent learn that its outcome is unknown."""
         if not self.opened.done():
             self.opened.set_exception(error)
-            self.opened.exception()  # whoever waited for it may be gone
+            self.opened.exception()  # its caller may be gone
         pending, self.pending = self.pending, {}
         for future in pending.values():
             if not future.done():
@@ -183,7 +183,7 @@ class Calls:
                 # From here on a new call opens a new stream.
                 self._forget(peer, stream)
         except OSError as error:
-            logger.debug("calls_broke peer=%s error=%r", peer, error)
+            logger.debug("connection_lost peer=%s error=%r", peer, error)
             stream.fail(error)
 
     async def _hear(self, stream: _Stream, socket: aiohttp.ClientWebSocketResponse) -> bool:

@@ -2,7 +2,7 @@
 
 A link is a WebSocket that the sender opens. It is kept as long as it works; when it breaks and the
 peer refuses a new one, the peer's process is most likely gone, and `link_lost` says so at once.
-Frames are dropped, never queued without bound: whoever sends them (Raft) repeats what matters.
+Frames are dropped, never queued without bound: their sender (Raft) repeats what matters.
 """
 
 from __future__ import annotations

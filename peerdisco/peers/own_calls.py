@@ -76,5 +76,5 @@ class OwnCalls:
             logger.debug("own_call_failed method=%s error=%r", method, error)
             return error
         except Exception as error:
-            logger.exception("own_call_broke method=%s", method)
+            logger.exception("own_handler_crashed method=%s", method)
             return error

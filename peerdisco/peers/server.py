@@ -13,7 +13,7 @@ from aiohttp.typedefs import Handler
 from peerdisco.machine import TransportSecurity
 from peerdisco.peers.calls import PENDING_MAX, Outcome, decode_request, encode_answer
 from peerdisco.peers.handlers import Handlers
-from peerdisco_webui.http.listener import STRANGERS, Strangers
+from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections
 
 logger = logging.getLogger(__name__)
 
@@ -57,18 +57,18 @@ def peer_app(
             if sender is None:
                 raise web.HTTPUnauthorized(text="only nodes of this cluster may connect")
             request[SENDER] = sender
-            request.app[STRANGERS].let_in(request)
+            request.app[UNAUTHENTICATED].authorized(request)
         try:
             return await handler(request)
         except (ConnectionResetError, asyncio.IncompleteReadError) as error:
             # Who breaks off amid a question wants no answer, and it is no fault of this node.
-            logger.info("question_cut_short method=%s error=%r", request.path, error)
+            logger.info("request_truncated method=%s error=%r", request.path, error)
             return web.Response(status=400)
 
     app = web.Application(middlewares=[identify], client_max_size=BODY_BYTES_MAX)
     server = _Server(handlers, on_frame, failures)
-    app[STRANGERS] = Strangers()
-    app.cleanup_ctx.append(app[STRANGERS].serve)
+    app[UNAUTHENTICATED] = UnauthenticatedConnections()
+    app.cleanup_ctx.append(app[UNAUTHENTICATED].serve)
     app.add_routes(open_routes)
     app.router.add_post("/call/{method:.+}", server.call)
     app.router.add_post("/fetch/{method:.+}", server.fetch)
@@ -147,7 +147,7 @@ class _Server:
             try:
                 await socket.send_bytes(encode_answer(number, outcome, answer))
             except ConnectionError:
-                logger.debug("answer_unheard method=%s", method)
+                logger.debug("response_undelivered method=%s", method)
 
         def take(frame: bytes) -> None:
             nonlocal running
@@ -171,7 +171,7 @@ class _Server:
         except self._failures as error:
             logger.info("call_failed method=%s error=%r", method, error)
         except Exception:
-            logger.exception("call_broke method=%s", method)
+            logger.exception("handler_crashed method=%s", method)
         return Outcome.FAILED, b""
 
     async def _listen(

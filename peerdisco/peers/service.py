@@ -27,7 +27,7 @@ from peerdisco.peers.server import (
     slices,
 )
 from peerdisco.security.certificates import ANY_NODE, host_name
-from peerdisco_webui.http.listener import STRANGERS, listening
+from peerdisco_webui.http.listener import UNAUTHENTICATED, listening
 
 logger = logging.getLogger(__name__)
 
@@ -50,7 +50,7 @@ class Peers:
     """Exchanges with other nodes over TCP.
 
     Errors of `call`, `fetch` and `push` are OSErrors: ConnectionError says that the peer did not
-    take the request; TimeoutError and ConnectionResetError say that nobody knows.
+    take the request; TimeoutError and ConnectionResetError say that it is unknown.
     """
 
     def __init__(
@@ -106,7 +106,7 @@ class Peers:
         try:
             context = self._security.server_context()
             async with (
-                listening(runner, app[STRANGERS], hosts, port, context),
+                listening(runner, app[UNAUTHENTICATED], hosts, port, context),
                 _new_session() as self._session,
                 _new_session(FETCHES_PER_PEER_MAX) as self._fetches,
                 self.links.running(),
@@ -271,7 +271,7 @@ def _base(address: Address, secure: bool) -> str:
 
 def _refuse_failure(response: aiohttp.ClientResponse) -> None:
     if response.status >= 500:
-        # The handler had begun: nobody knows how far it came.
+        # The handler had begun: how far it came is unknown.
         raise ConnectionResetError(f"{response.url.path}: the peer returned HTTP {response.status}")
     if response.status != 200:
         raise ConnectionError(f"{response.url.path}: the peer returned HTTP {response.status}")

@@ -1,8 +1,8 @@
 """The daemon: one node as a process, from its options to its last signal.
 
 `run` is what the command `peerdisco` calls and blocks until the node has stopped; `start_embedded`
-runs a one-node cluster in a thread of a client's process. What a node is made of stands in
-`node.py`; what is refused before there is one, in `startup.py`.
+runs a one-node cluster in a thread of a client's process. The components of a node are
+in `node.py`; the checks before its start, in `startup.py`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from typing import NoReturn
 from peerdisco import __version__
 from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.client_access import local_users
-from peerdisco.config import LOOPBACK, NodeConfig, UdpLibrary
+from peerdisco.config import LOOPBACK, DiscoClients, LocalUsers, NodeConfig, UdpLibrary
 from peerdisco.errors import ConfigurationError, PeerdiscoError
 from peerdisco.host.local_tokens import kept
 from peerdisco.host.machine import host_machine
@@ -41,6 +41,7 @@ from peerdisco.host.own_address import (
     way_out,
 )
 from peerdisco.host.ports import free_ports
+from peerdisco.host.worker_user import worker_user
 from peerdisco.joining.adoption import adopt, finish_adoption
 from peerdisco.joining.entrance import UDP_TIMEOUT_S, known_addresses, no_datagrams
 from peerdisco.joining.identity import KEY_BYTES, load_secret
@@ -55,8 +56,8 @@ from peerdisco.process.startup import (
     claimed,
     data_directory,
     node_name,
-    room_for_tasks,
     set_up_logging,
+    task_slots,
 )
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private
 from peerdisco.security.tokens import (
@@ -74,12 +75,12 @@ from peerdisco_gossip import Datagrams, KeyRing, Seal
 logger = logging.getLogger(__name__)
 
 CLIENT_PATH = "identity/client"
-"""The client string of the latest start, when there is no terminal to print it on."""
+"""Stores the client string if there is no terminal to print it on."""
 
 LOCAL_TOKEN_BYTES = 32
 STOP_TIMEOUT_S = 5.0
 STOP_CUT_SHORT = "stop_cut_short"
-"""The last word in the log of a node that did not stop by itself."""
+"""The last log event of a node that did not stop in time."""
 
 EMBEDDED_START_TIMEOUT_S = 20.0
 EMBEDDED_STOP_TIMEOUT_S = 10.0
@@ -87,7 +88,7 @@ EMBEDDED_STOP_TIMEOUT_S = 10.0
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What the command line was told; None means: find a good value.
+    """The options of the command line; None means automatic.
 
     Attributes:
         join: A join token, or `-` to read it from standard input.
@@ -95,13 +96,16 @@ class Options:
         advertise: `HOST[:PORT]` where other nodes reach this one.
         http: `HOST[:PORT]` of the client port.
         data: The data directory.
-        name: The node's name for people.
+        name: The display name of the node.
         slots: Tasks at a time.
+        policy: Which job gets free slots.
         stores: Whether the node offers its disk to DDFS.
         zone: What fails together with this node.
         settings: `NAME=VALUE` each; see `peerdisco.process.settings`.
         udp: Which library serves the UDP port.
         trust_local_users: Whether all users of this machine may do what the node's own may.
+        disco_clients: See DiscoClients.
+        worker_user: Runs workers in other languages; empty for the node's own user.
         log_level: Of the log on standard error.
     """
 
@@ -112,11 +116,14 @@ class Options:
     data: str | None = None
     name: str | None = None
     slots: int | None = None
+    policy: str = "priority"
     stores: bool = True
     zone: str = ""
     settings: tuple[str, ...] = ()
     udp: str = UdpLibrary.AIOUDP
     trust_local_users: bool | None = None
+    disco_clients: str = "local"
+    worker_user: str = ""
     log_level: str = "info"
 
 
@@ -132,8 +139,10 @@ def run(options: Options) -> int:
     knob = knob_of(parse_settings(options.settings))
     root = data_directory(options.data)
     try:
-        with claimed(root), host_machine(root, knob) as machine:
-            return asyncio.run(_serve(machine, root, options))
+        with claimed(root):
+            user = worker_user(options.worker_user, root) if options.worker_user else None
+            with host_machine(root, knob, worker_user=user) as machine:
+                return asyncio.run(_serve(machine, root, options))
     except OSError as error:
         raise PeerdiscoError(
             f"cannot start the node with data directory {root}: {error.strerror or error}."
@@ -150,6 +159,7 @@ async def _serve(machine: Machine, root: Path, options: Options) -> int:
     stop_signals = _StopSignals(_this_task().cancel)
     try:
         users = await local_users(machine.disk, options.trust_local_users)
+        _check_worker_user(options, users)
         await finish_adoption(machine)
         others = await _network(machine, options, token)
         config = replace(_configure(root, options, token, others), local_users=users)
@@ -165,7 +175,7 @@ async def _serve(machine: Machine, root: Path, options: Options) -> int:
 
 
 async def _run_node(machine: Machine, config: NodeConfig, on_ready: Callable[[Node], None]) -> None:
-    """Be a node, and let programs of this user in also where the kernel does not tell them."""
+    """Run a node, with a token for local programs if the kernel does not identify their user."""
     with contextlib.ExitStack() as stack:
         if is_loopback(config.http_host) and not kernel_tells(machine.from_own_user):
             config = replace(config, local_token=machine.entropy(LOCAL_TOKEN_BYTES).hex())
@@ -181,12 +191,12 @@ async def _run_node(machine: Machine, config: NodeConfig, on_ready: Callable[[No
 
 
 def _say(text: str) -> None:
-    """Tell whoever started the node. That nobody can read it is no reason to stop."""
+    """Print to standard output; a failure to do so does not stop the node."""
     encoding = sys.stdout.encoding or "utf-8"
     try:
         print(text.encode(encoding, "replace").decode(encoding), flush=True)
     except OSError as error:
-        logger.warning("welcome_unheard error=%s", error)
+        logger.warning("welcome_not_printed error=%s", error)
 
 
 def _this_task() -> asyncio.Task[object]:
@@ -196,9 +206,9 @@ def _this_task() -> asyncio.Task[object]:
 
 
 async def _network(machine: Machine, options: Options, token: Token | None) -> list[Address]:
-    """Wait for the network when this node needs it to know its own address; where others are.
+    """Wait for the network if this node needs it to find its address; returns those of other nodes.
 
-    Whoever starts before it is up would tell members on other machines to look for it on loopback.
+    A node that started earlier would announce a loopback address to members on other machines.
     """
     if not _finds_address(options):
         return []
@@ -209,7 +219,7 @@ async def _network(machine: Machine, options: Options, token: Token | None) -> l
 
 
 def _finds_address(options: Options) -> bool:
-    """Whether the node is to find out by itself where others reach it."""
+    """Whether the node has to determine its own address."""
     listen = _address(options.listen, "--listen", DEFAULT_PEER_PORT)
     return not options.advertise and (listen is None or listen[0] in ALL_INTERFACES)
 
@@ -232,7 +242,7 @@ async def _join(machine: Machine, config: NodeConfig, token: Token) -> None:
 async def _datagrams_pass(
     machine: Machine, config: NodeConfig, secret: ClusterSecret, addresses: tuple[Address, ...]
 ) -> bool:
-    sender = node_id_of_private(machine.entropy(KEY_BYTES))  # nobody: it only asks and is gone
+    sender = node_id_of_private(machine.entropy(KEY_BYTES))  # a temporary identity for this check
     seal = Seal(KeyRing([secret.gossip_key]), sender, machine.entropy(8))
     open_port = UDP_PORTS[config.udp]
     datagrams = await Datagrams.open(sender, seal, config.udp_host, config.peer_port, open_port)
@@ -260,7 +270,7 @@ def _configure(
     check_names(options.name, options.zone, options.http)
     peer_port, http_port = choose_ports(root, listen, http)
     listen_host = listen[0] if listen else None
-    slots, task_memory_bytes = room_for_tasks(options.slots)
+    slots, task_memory_bytes = task_slots(options.slots)
     try:
         advertise = advertised_address(options.advertise, listen_host, peer_port, others)
     except BadToken as error:
@@ -274,13 +284,42 @@ def _configure(
         http_host=http[0] if http else LOOPBACK,
         http_port=http_port,
         slots=slots,
+        policy=options.policy,
         stores=options.stores,
         zone=options.zone,
         seeds=token.addresses if token else (),
         local=is_loopback(advertise[0]),
         task_memory_bytes=task_memory_bytes,
         udp=UdpLibrary(options.udp),
+        disco_clients=_disco_clients(options, http),
     )
+
+
+def _check_worker_user(options: Options, users: LocalUsers) -> None:
+    """Raises ConfigurationError if the user could read the node's data over REST."""
+    if not options.worker_user:
+        return
+    if users is not LocalUsers.OWN:
+        raise ConfigurationError(
+            "--worker-user has no effect on a node that trusts all users of its machine: add "
+            "--no-trust-local-users"
+        )
+    if options.disco_clients == DiscoClients.TRUSTED_NETWORK:
+        raise ConfigurationError(
+            "--worker-user has no effect together with --disco-clients trusted-network: workers "
+            "could read everything over the network. Leave out one of them"
+        )
+
+
+def _disco_clients(options: Options, http: Address | None) -> DiscoClients:
+    """Whom of Disco's programs to answer. Raises ConfigurationError."""
+    chosen = DiscoClients(options.disco_clients)
+    if chosen is DiscoClients.TRUSTED_NETWORK and http and not is_loopback(http[0]):
+        raise ConfigurationError(
+            "--disco-clients trusted-network needs the port of --http for plain HTTP on the "
+            "network: leave --http on 127.0.0.1"
+        )
+    return chosen
 
 
 def _address(option: str | None, flag: str, default_port: int) -> Address | None:
@@ -295,19 +334,19 @@ def _address(option: str | None, flag: str, default_port: int) -> Address | None
 
 
 def _welcome(node: Node, root: Path) -> str:
-    """What to do with the node, for whoever started it.
+    """Instructions for using the node.
 
-    What is no terminal may be a log that others read: it gets no token, but the way to one.
+    Output that is not a terminal may be a log that others read: it gets no token, but a command.
     """
     join, client = node.join_command(), format_address(node.http_address)
-    is_private = is_loopback(node.config.http_host)  # and whoever reads this needs no token
+    is_private = is_loopback(node.config.http_host)  # and readers of this need no token
     if not is_private:
         client = node.client_string()
     if not sys.stdout.isatty():
         if not is_private:
             client = _kept(root / CLIENT_PATH, client)
         join = f"run `PEERDISCO={client} peerdisco token join`"
-    alive, holders = node.alive(), node.storage.layout.nodes
+    alive, holders = node.membership.alive(), node.storage.layout.nodes
     silent = sum(one.state is not NodeState.GONE and one.id not in alive for one in holders)
     members = len(alive) + silent
     count = "a cluster of one node" if members == 1 else f"a cluster of {members} nodes"
@@ -322,7 +361,7 @@ def _welcome(node: Node, root: Path) -> str:
 
 
 def _kept(path: Path, client: str) -> str:
-    """Keep a client string where only this user reads it; returns what a shell replaces by it."""
+    """Save a client string in a private file; returns a shell expression that reads it."""
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
         file.write(client + "\n")
     return f"$(cat {shlex.quote(str(path))})"
@@ -331,9 +370,9 @@ def _kept(path: Path, client: str) -> str:
 class _StopSignals:
     """The first signal stops the node, another SIGTERM or SIGINT ends the process at once.
 
-    SIGHUP says that the terminal is gone, unless `nohup` has it ignored. It is often sent twice, by
-    the system and by the shell, and service managers may send it behind SIGTERM: so it hurries
-    nobody. Who was asked to stop ends with 0 in any case, or service managers report a failure.
+    SIGHUP means that the terminal is gone, unless `nohup` ignores it. It is often sent twice, by
+    the system and by the shell, and service managers may send it after SIGTERM, so a repeated one
+    is ignored. A stopped node exits with 0, or service managers would report a failure.
     """
 
     def __init__(self, stop: Callable[[], object]) -> None:
@@ -351,7 +390,7 @@ class _StopSignals:
             return
         self.asked = True
         logger.info("stopping signal=%s", number.name)
-        # Whatever hangs in the orderly way out must not hold the machine's own shutdown up.
+        # A hanging shutdown must not delay that of the machine.
         timer = threading.Timer(STOP_TIMEOUT_S, _cut_short)
         timer.daemon = True
         timer.start()
@@ -404,7 +443,7 @@ class Embedded:
     async def _main(self, machine: Machine) -> None:
         peer_port, http_port = free_ports(LOOPBACK, 2)
         self.http_address = (LOOPBACK, http_port)
-        slots, task_memory_bytes = room_for_tasks()
+        slots, task_memory_bytes = task_slots()
         config = NodeConfig(
             name="embedded",
             advertise=(LOOPBACK, peer_port),

@@ -40,7 +40,7 @@ def _outdated() -> list[tuple[str, str, str]]:
         name, least = match.groups()
         try:
             installed = metadata.version(name)
-        except metadata.PackageNotFoundError:  # left out on purpose, or its import will say so
+        except metadata.PackageNotFoundError:  # omitted on purpose, or its import fails
             continue
         if _numbers(installed) < _numbers(least):
             found.append((name, least, installed))

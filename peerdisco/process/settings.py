@@ -1,8 +1,7 @@
-"""`--set NAME=VALUE`: any number that a room of the node is configured with, by its name.
+"""`--set NAME=VALUE`: any numeric setting of a component, such as `storage.repair_bytes_per_s`.
 
-The names are those that each room asks the machine for (`peerdisco.knobs`), such as
-`storage.repair_bytes_per_s`; what they mean is said in the configurations of the rooms. Numbers may
-be written with K, M, G or T, powers of 1024.
+The configuration class of each component documents its settings (see `peerdisco.knobs`). Numbers
+may have the suffix K, M, G or T, powers of 1024.
 """
 
 from __future__ import annotations
@@ -24,7 +23,8 @@ from peerdisco_gossip import GossipConfig
 T = TypeVar("T")
 Number = int | float
 RETIRED = frozenset({"execution.logs_max"})
-"""Settings of earlier releases that have nothing left to set: nodes still start with them."""
+"""Obsolete settings, accepted and ignored."""
+RENAMED = {"execution.task_timeout_s": "coordination.job.timeout_s"}
 
 _UNITS = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
 
@@ -43,7 +43,7 @@ def known_settings() -> Mapping[str, Number]:
 
 
 def parse_settings(texts: Sequence[str]) -> Mapping[str, Number]:
-    """The settings that somebody wrote as NAME=VALUE; raises ConfigurationError."""
+    """Parse settings of the form NAME=VALUE; raises ConfigurationError."""
     known = known_settings()
     chosen = {name: value for text in texts for name, value in parse_setting(text, known)}
     try:
@@ -63,13 +63,14 @@ def parse_setting(text: str, known: Mapping[str, Number]) -> list[tuple[str, Num
         raise ConfigurationError(f"invalid setting {text!r}: use NAME=VALUE")
     if name in RETIRED:
         return []
+    name = RENAMED.get(name, name)
     if name not in known:
         raise ConfigurationError(f"unknown setting {name!r}{_similar(name, known)}")
     return [(name, number(name, value, type(known[name])))]
 
 
 def knob_of(chosen: Mapping[str, Number]) -> Knob:
-    """The knob of a machine on which some settings have other values."""
+    """The knob for a machine with changed settings."""
 
     def knob(name: str, default: T) -> T:
         return chosen.get(name, default)  # type: ignore[return-value]  # of the default's type
@@ -78,7 +79,7 @@ def knob_of(chosen: Mapping[str, Number]) -> Knob:
 
 
 def _configure(knob: Knob) -> None:
-    """Make the configurations of all rooms, as a node does."""
+    """Build the configurations of all components, as a node does."""
     tuned(knob, "gossip", GossipConfig())
     tuned(knob, "raft", RaftConfig())
     tuned(knob, "storage", StorageConfig())

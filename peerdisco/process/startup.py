@@ -45,7 +45,7 @@ SLOT_BYTES_MIN = 128 << 20
 """There is a slot for each core, as long as each has this much of the memory."""
 
 NAMES_BYTES_MAX = 400
-"""Together with a few numbers they have to fit into one value of gossip's metadata."""
+"""Together with a few numbers they have to fit into one metadata value of gossip."""
 
 PORT_TRIES = 50
 PORT_STEP = 10
@@ -56,24 +56,24 @@ def data_directory(option: str | None) -> Path:
 
     Raises ConfigurationError for a user without a home directory, as many containers have.
     """
-    told = option or os.environ.get("PEERDISCO_DATA")
-    if not told and os.environ.get("STATE_DIRECTORY"):  # given by systemd
+    given = option or os.environ.get("PEERDISCO_DATA")
+    if not given and os.environ.get("STATE_DIRECTORY"):  # given by systemd
         return Path(os.environ["STATE_DIRECTORY"].split(":")[0])
-    if not told and os.geteuid() == 0 and sys.platform.startswith("linux"):
+    if not given and os.geteuid() == 0 and sys.platform.startswith("linux"):
         return Path("/var/lib/peerdisco")
     state = os.environ.get("XDG_STATE_HOME") or "~/.local/state"
     try:
-        return Path(told or f"{state}/peerdisco").expanduser().absolute()
+        return Path(given or f"{state}/peerdisco").expanduser().absolute()
     except RuntimeError:
         raise ConfigurationError(
-            f"cannot resolve {told or 'the default data directory'}: this user has no home "
+            f"cannot resolve {given or 'the default data directory'}: this user has no home "
             "directory. Set the data directory with --data or PEERDISCO_DATA."
         ) from None
 
 
 @contextlib.contextmanager
 def claimed(root: Path) -> Iterator[None]:
-    """Own a data directory for as long as the node runs; made when missing.
+    """Lock the data directory while the node runs; create it if missing.
 
     Raises ConfigurationError when it cannot be used, belongs to something else, was written by
     another version, or is in use; it is left as it was.
@@ -98,7 +98,7 @@ def claimed(root: Path) -> Iterator[None]:
 
 
 def _make_directory(root: Path) -> None:
-    """Make the data directory where there is none; no power cut takes it away again."""
+    """Create the data directory durably, if it does not exist."""
     new = list(itertools.takewhile(lambda one: not one.exists(), (root, *root.parents)))
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
     for directory in new:
@@ -120,7 +120,7 @@ def _lock(root: Path, lock: int) -> None:
 
 
 def _keep(path: Path, text: str) -> None:
-    """Write a small file whole or not at all; a full disk must not cost what it said before."""
+    """Replace a small file atomically; a full disk must not destroy the old content."""
     with contextlib.suppress(FileNotFoundError):
         if path.read_text("utf-8", errors="replace") == text:
             return
@@ -160,10 +160,10 @@ def _check_format(root: Path) -> int:
     return found
 
 
-def node_name(root: Path, told: str | None) -> str:
-    """What people call the node: as it was last told, else as its machine."""
-    if told:
-        name = _readable(told)
+def node_name(root: Path, given: str | None) -> str:
+    """The display name of the node: as last configured, else that of its machine."""
+    if given:
+        name = _readable(given)
         _keep(root / NAME_FILE, name)
         return name
     with contextlib.suppress(FileNotFoundError):
@@ -172,13 +172,13 @@ def node_name(root: Path, told: str | None) -> str:
 
 
 def _readable(name: str) -> str:
-    """A name that any program can pass on: shells and machines need not be in UTF-8."""
+    """A printable name in valid UTF-8; the locale may use another encoding."""
     name = name.encode(errors="replace").decode()
     return "".join(one if one.isprintable() else "?" for one in name)
 
 
 def check_names(*names: str | None) -> None:
-    """Raises ConfigurationError when a node's names are too long to be told to the others."""
+    """Raises ConfigurationError if the names of a node are too long for gossip."""
     size = sum(len((name or "").encode(errors="replace")) for name in names)
     if size > NAMES_BYTES_MAX:
         raise ConfigurationError(
@@ -268,8 +268,8 @@ def _saved_ports(root: Path) -> tuple[int, int]:
         return DEFAULT_PEER_PORT, DEFAULT_HTTP_PORT
 
 
-def room_for_tasks(slots: int | None = None) -> tuple[int, int]:
-    """Tasks at a time, if nobody has told, and what the records of each may take in memory.
+def task_slots(slots: int | None = None) -> tuple[int, int]:
+    """The number of slots, unless given, and the memory for the records of each task.
 
     Half of the memory is for records; the rest for the node, and for what else tasks need.
     """
@@ -277,7 +277,7 @@ def room_for_tasks(slots: int | None = None) -> tuple[int, int]:
     slots = slots or max(1, min(cores, memory // SLOT_BYTES_MIN))
     record_bytes = min(TASK_MEMORY_BYTES, memory // 2 // slots)
     logger.info(
-        "room_for_tasks slots=%d record_mib_each=%d cores=%d memory_mib=%d",
+        "task_slots slots=%d record_mib_each=%d cores=%d memory_mib=%d",
         slots,
         record_bytes >> 20,
         cores,
@@ -308,13 +308,13 @@ def set_up_logging(level: str) -> None:
     handler.setFormatter(LineFormatter(timestamps=not _is_journal(sys.stderr)))
     logging.basicConfig(level=level.upper(), handlers=[handler])
     logging.getLogger("asyncio").setLevel(logging.WARNING)
-    logging.getLogger("asyncio").addFilter(_is_no_second_farewell)
+    logging.getLogger("asyncio").addFilter(_is_not_a_second_close)
     logging.getLogger("asyncio").addFilter(Seldom("socket.accept() out of system resource"))
-    logging.getLogger("aiohttp.server").addFilter(_is_about_us)
+    logging.getLogger("aiohttp.server").addFilter(_is_worth_logging)
 
 
 class Seldom(logging.Filter):
-    """Lets one event that begins so pass in `SELDOM_S`: asyncio tells of each try."""
+    """Passes one event with this beginning per `SELDOM_S`: asyncio logs every retry."""
 
     def __init__(self, beginning: str) -> None:
         super().__init__()
@@ -334,20 +334,20 @@ class Seldom(logging.Filter):
 def _is_journal(stream: TextIO) -> bool:
     """Whether journald reads the stream.
 
-    What a service starts, as a desktop does with terminals, inherits the variable all the same.
+    Child processes of a service inherit the variable too, so it has to match the stream.
     """
     try:
         about = os.fstat(stream.fileno())
-    except OSError:  # it is no file
+    except OSError:  # not a file
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{about.st_dev}:{about.st_ino}"
 
 
-def _is_no_second_farewell(record: logging.LogRecord) -> bool:
-    """Not that a connection was lost twice: it is closed, and nothing follows.
+def _is_not_a_second_close(record: logging.LogRecord) -> bool:
+    """Leave out the second closing of a connection, which is harmless.
 
-    CPython closes a transport once more when whoever may write again closes it instead
-    (python/cpython#156512, mended in versions from autumn 2026 on).
+    CPython closes a transport twice if a protocol closes it when writing resumes
+    (python/cpython#156512, fixed in versions from autumn 2026 on).
     """
     error = record.exc_info[1] if record.exc_info else None
     if not isinstance(error, AttributeError) or error.obj is not None:
@@ -356,12 +356,11 @@ def _is_no_second_farewell(record: logging.LogRecord) -> bool:
     return all(frame.f_code.co_name != "_call_connection_lost" for frame, _ in frames)
 
 
-def _is_about_us(record: logging.LogRecord) -> bool:
-    """Not what a stranger sent that is no HTTP: it was refused, and anybody could fill the log.
+def _is_worth_logging(record: logging.LogRecord) -> bool:
+    """Leave out malformed HTTP, which is refused and with which any client could fill the log.
 
-    Nor that the server itself stumbles when a request ends that it gave up waiting for while it
-    stopped (aiohttp 3 completes a future there that it has cancelled before). What a handler raises
-    is logged in other words.
+    Also leave out an error of aiohttp 3 itself: while it stops, it completes a future that it has
+    cancelled before. Exceptions of handlers are logged elsewhere.
     """
     error = record.exc_info[1] if record.exc_info else None
     if isinstance(error, asyncio.InvalidStateError):

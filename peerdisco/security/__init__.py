@@ -1,4 +1,4 @@
-"""Who is who: node identity, the cluster secret and what is derived from it, tokens, certificates.
+"""Node identity, the cluster secret and the keys derived from it, tokens, certificates.
 
 Pure functions over bytes. Start with `secrets.py`, which lists every key there is.
 """

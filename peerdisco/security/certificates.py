@@ -1,8 +1,7 @@
 """The cluster's certificate authority, which every node can be.
 
-The authority's key comes from the cluster secret, so each node mints its own certificate and no
-service hands them out. Certificates never expire: a clock that jumps must cut nobody off, and a
-node is removed by changing the secret.
+The authority's key is derived from the cluster secret, so each node issues its own certificate.
+Certificates never expire, so a wrong clock disconnects no node; changing the secret revokes them.
 """
 
 from __future__ import annotations
@@ -31,11 +30,11 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from peerdisco.security.secrets import ClusterSecret, base32, browser_key, node_id
 
 ANY_NODE = "node.peerdisco"
-"""The host name that every node's certificate bears."""
+"""A host name in every node's certificate."""
 
 _EPOCH = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)
 _EPOCH_OF_BROWSERS = dt.datetime(2019, 1, 1, tzinfo=dt.UTC)
-"""Those of Apple refuse certificates that began after June 2019 and hold for more than 825 days."""
+"""Apple's refuse certificates issued after June 2019 that are valid for more than 825 days."""
 _FOR_EVER = dt.datetime(9999, 12, 31, tzinfo=dt.UTC)
 _FINGERPRINT_BYTES = 15
 
@@ -85,14 +84,14 @@ def node_certificate(
 def browser_chain(private_key: bytes, hosts: Sequence[str]) -> bytes:
     """Key and certificate, in PEM, that a node shows to browsers.
 
-    It is signed by itself, so they warn, and the same at every start, so they warn once.
+    It is self-signed, so browsers warn, and the same at every start, so they warn once.
     """
     key = browser_key(private_key)
     node = public_node_id(Ed25519PrivateKey.from_private_bytes(private_key).public_key())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"peerdisco node {node}")])
     known = list(dict.fromkeys(hosts))
     names = x509.SubjectAlternativeName([x509.DNSName(host_name(node)), *map(_general_name, known)])
-    # Firefox refuses for good what bears the number of another certificate of the same issuer.
+    # Firefox permanently rejects a certificate with the issuer and serial number of another one.
     digest = hashlib.sha256(" ".join([node, *known]).encode()).digest()
     repeats = default_backend().ecdsa_deterministic_supported()  # else they warn at each start
     serial = int.from_bytes(digest[:16], "big") | 1 if repeats else x509.random_serial_number()

@@ -1,6 +1,6 @@
 """The cluster secret and every key derived from it.
 
-One secret of 32 random bytes stands for a cluster. HKDF-SHA256 (RFC 5869) derives an independent
+Each cluster has one secret of 32 random bytes. HKDF-SHA256 (RFC 5869) derives an independent
 key for each purpose, so that no key is used for two things and none reveals another.
 """
 
@@ -24,7 +24,7 @@ _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 
 @dataclass(frozen=True)
 class ClusterSecret:
-    """What every node of a cluster knows and nobody else does."""
+    """The shared secret of the nodes of a cluster."""
 
     raw: bytes
 
@@ -53,6 +53,11 @@ class ClusterSecret:
     def grant_key(self) -> bytes:
         """The key that signs join grants and API tokens."""
         return self._derive(b"grants")
+
+    @cached_property
+    def tag_token_key(self) -> bytes:
+        """The key that encrypts the tokens of tags."""
+        return self._derive(b"tag tokens")
 
     @cached_property
     def plaintext_key(self) -> bytes:

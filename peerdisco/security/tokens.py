@@ -2,7 +2,7 @@
 
 A join token is `pd1.<authority fingerprint>.<grant>@host[:port][,host...]`; a client string is
 `pdc1.<authority fingerprint>.<grant>@host:port[,host...]`. The grant is an expiry signed with a
-key of the cluster, so any node can check it and the secret itself never stands in a command line.
+key of the cluster, so any node can check it and the secret itself never appears on a command line.
 The fingerprint lets the holder check the cluster before sending anything.
 """
 

@@ -1,1 +1,1 @@
-"""What nodes tell each other of themselves, and what may be promised from it."""
+"""The status that nodes report to each other, and what can be promised from it."""

@@ -1,4 +1,4 @@
-"""What a node tells everybody about itself, through gossip."""
+"""What a node announces about itself through gossip."""
 
 from __future__ import annotations
 
@@ -26,11 +26,12 @@ class NodeFacts(Message, frozen=True, array_like=True):
         http: Where clients reach it, `host:port`.
         slots: Tasks that it runs at the same time.
         stores: Whether it offers its disk.
-        zone: What fails together with it; empty when it was not told.
+        zone: What fails together with it; empty when unknown.
         capacity: Share of the data.
         total_bytes: Size of the file system under its data.
-        wire: Lowest and highest wire version that it speaks (`coordination/wires.py`).
+        wire: The lowest and the highest wire version that it supports; see `wire_versions.py`.
         left_open: Whether all users of its machine get in since an earlier release, undecided.
+        trusts_network: Whether it answers Disco's programs on other machines.
     """
 
     name: str = ""
@@ -44,6 +45,7 @@ class NodeFacts(Message, frozen=True, array_like=True):
     total_bytes: int = -1
     wire: tuple[int, int] = (1, 1)
     left_open: bool = False
+    trusts_network: bool = False
 
 
 class NodeLoad(Message, frozen=True, array_like=True):
@@ -56,13 +58,15 @@ class NodeLoad(Message, frozen=True, array_like=True):
         rebuild_bytes: What it has to send to other nodes, so that all blobs have their copies.
         rebuild_s: How long that takes at the present speed; -1 while it is unknown.
         since: The epoch of the placement for which it has looked through all its files; -1 from a
-            version that does not tell, nor anything of what follows.
+            version that reports neither this nor what follows.
         copies: How many nodes have the rarest of its files that lack a majority of their copies; 0
             when none does.
         spare: How many more voters the weakest Raft groups that it answers for can lose; -1 when
             they have lost their majority.
         groups: Some of those, if they can lose fewer than the files.
         safe_s: How long it takes until nothing of that is lacking; -1 while it is unknown.
+        ended: How many attempts have succeeded there, failed in a way that may pass, and failed for
+            good since its start; only in a `NodeUse`.
     """
 
     slots_busy: int = 0
@@ -75,10 +79,24 @@ class NodeLoad(Message, frozen=True, array_like=True):
     spare: int = 0
     groups: tuple[str, ...] = ()
     safe_s: int = 0
+    ended: tuple[int, int, int] = (0, 0, 0)
+
+
+class NodeUse(Message, frozen=True, array_like=True):
+    """The part of a load that changes all the time, as a node answers it when it is asked.
+
+    Attributes: see `NodeLoad`.
+    """
+
+    slots_busy: int = 0
+    free_bytes: int = -1
+    rebuild_bytes: int = 0
+    rebuild_s: int = 0
+    ended: tuple[int, int, int] = (0, 0, 0)
 
 
 class NodeClock(Message, frozen=True, array_like=True):
-    """What a node tells whose clock is off, or was; see `clocks.py`.
+    """The report of a node whose clock is off, or was; see `clocks.py`.
 
     Attributes:
         ahead_s: Of most others; negative when it is behind them.
@@ -97,7 +115,7 @@ def facts_of(value: bytes | None) -> NodeFacts:
 
 
 def name_of(member: Member) -> str:
-    """What people call a member, as far as it has told."""
+    """The display name of a member, if it is known."""
     return facts_of(member.metadata.get(FACTS_KEY)).name or member.id[:8]
 
 

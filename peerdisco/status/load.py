@@ -1,28 +1,38 @@
-"""What a node tells everybody all the time: how busy and full it is, and what it lacks.
+"""What a node reports about itself: what it lacks, by gossip; how busy it is, on request.
 
-From what all of them tell, each says whether a machine may be lost; see `promise.py`.
+What `promise.py` needs goes through gossip, since every node must know it at any time. How many
+tasks run changes every second: in a large cluster that would fill the channel, so nodes ask for it
+when a user looks at the cluster.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
-from typing import Protocol
+import math
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, Protocol
 
-from peerdisco.codec import encode
-from peerdisco.status.facts import LOAD_KEY, NodeLoad
+from msgspec.structs import asdict, replace
+
+from peerdisco.addresses import Address
+from peerdisco.codec import BadMessage, decode, encode
+from peerdisco.status.facts import LOAD_KEY, NodeLoad, NodeUse, load_of
 from peerdisco_dht import Condition, Layout, Storage
-from peerdisco_gossip import Membership
+from peerdisco_gossip import Member, Membership, MemberState
 
-LOAD_INTERVAL_S = 2.0
+CHANNEL = 4
+"""Of the datagrams. An empty one asks, the answer is a `NodeUse`."""
+INTERVAL_S = 2.0
+"""How often a node looks at itself, and may be asked by another one."""
+ANSWER_S = 0.3
+"""Who looks at the cluster waits no longer for the answers of all nodes."""
 FREE_BYTES_STEP = 64 << 20
 REBUILD_BYTES_STEP = 1 << 20
 SECONDS_STEP = 5
-"""Space and times are told in steps of these sizes, so that they are not news all the time."""
 GROUPS_MAX = 3
 GROUPS_CHARACTERS_MAX = 100
-"""Names of groups that are told beside the first: gossip carries half a kilobyte at most."""
+"""Names of groups that are reported beside the first: gossip carries half a kilobyte at most."""
 
 Weakest = tuple[int, Sequence[str]]
 """How many more voters the weakest groups of a node can lose, -1 when they have lost their
@@ -31,6 +41,10 @@ majority; and their names."""
 
 class Runner(Protocol):
     """Runs tasks."""
+
+    @property
+    def ended(self) -> tuple[int, int, int]:
+        """How many attempts have ended so far, as in `NodeUse`."""
 
     def running(self) -> Sequence[object]:
         """Those that run now."""
@@ -43,28 +57,131 @@ class Groups(Protocol):
         """Those that can lose the fewest voters."""
 
 
-async def tell_load(
-    membership: Membership, runner: Runner, storage: Storage, groups: Groups
-) -> None:
-    """Tell the others whenever something of it has changed, until cancelled."""
-    told = None
-    while True:
-        space = await storage.health.space()
-        load = load_now(
-            len(runner.running()),
-            space.free,
-            storage.health.condition(),
-            storage.layout,
-            storage.handover_s(),
-            groups.weakest(),
-        )
-        if load != told:
-            membership.set_metadata(LOAD_KEY, encode(load))
-            told = load
-        storage.health.news.clear()
+class Datagrams(Protocol):
+    """Encrypted datagrams."""
+
+    def send(self, address: Address, channel: int, payload: bytes) -> bool:
+        """Send to an address; False when dropped."""
+
+    def subscribe(self, channel: int, handler: Callable[[str, Address, bytes], None]) -> None:
+        """Receive what arrives on a channel."""
+
+
+class Answer(NamedTuple):
+    """What a node answered, and what it had announced by then; it may announce newer figures."""
+
+    use: NodeUse
+    announced: bytes | None
+
+
+class Loads:
+    """The members of the cluster, as `Membership` knows them, and how busy each one is."""
+
+    def __init__(
+        self,
+        me: str,
+        membership: Membership,
+        datagrams: Datagrams,
+        runner: Runner,
+        storage: Storage,
+        groups: Groups,
+    ) -> None:
+        self._me = me
+        self._membership = membership
+        self._datagrams = datagrams
+        self._runner = runner
+        self._storage = storage
+        self._groups = groups
+        self._asked_at = -math.inf
+        self._silent: dict[str, bytes | None] = {}
+        """Nodes that were asked and have not answered, with what they had announced."""
+        self._all_answered = asyncio.Event()
+        self._answers = {me: Answer(NodeUse(), None)}
+        self.members, self.subscribe = membership.members, membership.subscribe
+        datagrams.subscribe(CHANNEL, self._receive)
+
+    async def run(self) -> None:
+        """Report this node until cancelled."""
+        reported, announced = None, b""
+        health = self._storage.health
+        while True:
+            load = load_now(
+                len(self._runner.running()),
+                (await health.space()).free,
+                health.condition(),
+                self._storage.layout,
+                self._storage.handover_s(),
+                self._groups.weakest(),
+            )
+            if news_in(load) != reported:
+                reported, announced = news_in(load), encode(load)
+                self._membership.set_metadata(LOAD_KEY, announced)
+            use = NodeUse(
+                load.slots_busy,
+                load.free_bytes,
+                load.rebuild_bytes,
+                load.rebuild_s,
+                self._runner.ended,
+            )
+            self._answers[self._me] = Answer(use, announced)
+            health.news.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(INTERVAL_S):
+                    await health.news.wait()
+
+    def of(self, member: Member) -> NodeLoad:
+        """The latest that is known of a member, from its last answer or from gossip."""
+        announced, answer = member.metadata.get(LOAD_KEY), self._answers.get(member.id)
+        load = load_of(announced)
+        if answer is None:
+            return load
+        if answer.announced != announced:
+            return replace(load, ended=answer.use.ended)
+        return replace(load, **asdict(answer.use))
+
+    async def refresh(self) -> None:
+        """Ask all nodes that answer, unless that was done a moment ago."""
+        now = asyncio.get_running_loop().time()
+        if now >= self._asked_at + INTERVAL_S:
+            self._asked_at = now
+            self._ask()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(LOAD_INTERVAL_S):
-                await storage.health.news.wait()
+            async with asyncio.timeout_at(self._asked_at + ANSWER_S):
+                await self._all_answered.wait()
+
+    def _ask(self) -> None:
+        self._all_answered.clear()
+        others = [
+            member
+            for member in self._membership.members()
+            if member.state in (MemberState.ALIVE, MemberState.SUSPECT) and member.id != self._me
+        ]
+        self._silent = {member.id: member.metadata.get(LOAD_KEY) for member in others}
+        self._answers = {
+            node: answer
+            for node, answer in self._answers.items()
+            if node in self._silent or node == self._me
+        }
+        for member in others:
+            self._datagrams.send(member.address, CHANNEL, b"")
+        if not others:
+            self._all_answered.set()
+
+    def _receive(self, sender: str, address: Address, payload: bytes) -> None:
+        if not payload:
+            self._datagrams.send(address, CHANNEL, encode(self._answers[self._me].use))
+        elif sender in self._silent:
+            announced = self._silent.pop(sender)
+            with contextlib.suppress(BadMessage):
+                self._answers[sender] = Answer(decode(payload, NodeUse), announced)
+            if not self._silent:
+                self._all_answered.set()
+
+
+def news_in(load: NodeLoad) -> NodeLoad:
+    """What all nodes must know of a load without a request; of the free space the magnitude."""
+    magnitude = load.free_bytes.bit_length()
+    return replace(load, slots_busy=0, free_bytes=magnitude, rebuild_bytes=0, rebuild_s=0)
 
 
 def load_now(
@@ -75,7 +192,7 @@ def load_now(
     handover_s: float,
     weakest: Weakest,
 ) -> NodeLoad:
-    """What to tell of a node whose parts are like that."""
+    """The load of a node whose parts are in this condition."""
     repair = storage.repair
     rebuild_s = -1.0 if repair.left_s is None else repair.left_s
     waits = [handover_s, 0.0 if repair.since == layout.since else repair.walk_s]
@@ -91,7 +208,7 @@ def load_now(
         copies=repair.fewest,
         spare=spare,
         groups=_few(groups) if spare < layout.bearable else (),
-        safe_s=-1 if min(waits) < 0 else _in_steps(max(waits)),
+        safe_s=-1 if min(waits) < 0 else _roughly(max(waits)),
     )
 
 
@@ -99,9 +216,14 @@ def _in_steps(seconds: float) -> int:
     return -1 if seconds < 0 else round(seconds / SECONDS_STEP) * SECONDS_STEP
 
 
+def _roughly(seconds: float) -> int:
+    """Steps that grow with the time, so that a long repair is not news every few seconds."""
+    return int(float(f"{_in_steps(seconds):.1g}"))
+
+
 def _few(groups: Sequence[str]) -> tuple[str, ...]:
-    told = list(groups[:1])
+    named = list(groups[:1])
     for group in groups[1:GROUPS_MAX]:
-        if sum(map(len, told[1:])) + len(group) <= GROUPS_CHARACTERS_MAX:
-            told.append(group)
-    return tuple(told)
+        if sum(map(len, named[1:])) + len(group) <= GROUPS_CHARACTERS_MAX:
+            named.append(group)
+    return tuple(named)

@@ -1,8 +1,8 @@
-"""What has yet to hold before a machine may be lost, from what all living nodes tell: pure.
+"""What has yet to hold before a machine may be lost, from the reports of all living nodes: pure.
 
-Each node tells in gossip what it lacks (`load.py`), and for which placement that holds. So nobody
-takes old news for good ones after the layout has changed; and what a node has not told, or an older
-version cannot tell, is not promised.
+Each node reports in gossip what it lacks (`load.py`), and for which placement that holds. So old
+reports do not count after a change of the layout; and what a node has not reported, or an older
+version cannot report, is not promised.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from peerdisco_webui.present import few
 SETTLE_S = 4.0
 """So long after a node came or went, some may not have told yet what follows from that."""
 UNTOLD = -1
-"""The `since` of a node whose version does not tell."""
+"""The `since` of a node whose version does not report it."""
 
 
 def lacking(layout: Layout, living: Sequence[Member], quiet_s: float) -> tuple[Lack, ...]:
@@ -28,7 +28,7 @@ def lacking(layout: Layout, living: Sequence[Member], quiet_s: float) -> tuple[L
     Args:
         layout: As this node knows it.
         living: The members that answer.
-        quiet_s: How long ago somebody came or went last.
+        quiet_s: How long ago a node last joined or left.
     """
     lacks = [*_untold(living), *_unsettled(layout, _loads(living))]
     if quiet_s < SETTLE_S:
@@ -38,13 +38,13 @@ def lacking(layout: Layout, living: Sequence[Member], quiet_s: float) -> tuple[L
 
 
 def stuck(living: Sequence[Member]) -> tuple[str, ...]:
-    """Groups of which a living node tells that they have lost their majority."""
+    """Groups that have lost their majority, as reported by a living node."""
     loads = [load for load in _loads(living).values() if load.spare < 0]
     return _groups(loads)
 
 
 def standing_still(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """Groups that do, and the layout's although nobody may live who could tell."""
+    """These groups, and the layout's, even if no living node can report it."""
     groups, alive = stuck(living), [member.id for member in living]
     votes = sum(voter in alive for voter in layout.voters)
     is_lost = bool(layout.voters) and votes <= len(layout.voters) // 2
@@ -52,12 +52,12 @@ def standing_still(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
 
 
 def fewest_copies(living: Sequence[Member]) -> int:
-    """How many nodes have the rarest file of which one tells; -1 when none is rare."""
+    """Number of nodes with the rarest file that one reports; -1 when none is rare."""
     return min((load.copies for load in _loads(living).values() if load.copies), default=-1)
 
 
 def _loads(living: Sequence[Member]) -> Mapping[str, NodeLoad]:
-    """What each node tells, by its name."""
+    """The report of each node, by its name."""
     return {name_of(each): load_of(each.metadata[LOAD_KEY]) for each in living if _tells(each)}
 
 

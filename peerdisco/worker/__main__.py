@@ -23,12 +23,13 @@ from peerdisco.worker.process.task import run_tasks
 
 
 def main(arguments: list[str]) -> None:
-    """Play the role that the arguments name."""
+    """Run as the parent or as a task process, by the arguments."""
     is_task = arguments[0] == TASK_ROLE
-    # The parent has to end what would be left of its tasks.
+    # The parent gets SIGTERM, since it has to end its task processes.
     die_with_parent(signal.SIGKILL if is_task else signal.SIGTERM)
     root = Path.cwd()
     sys.path[:] = [path for path in sys.path if path not in ("", str(root))]  # data, not code
+    sys.path.append("lib")  # in the working directory of a task: files that its job requires
     if is_task:
         frames, output = map(int, arguments[1:3])
         functions = FunctionCache(LocalFiles(root), Definitions)

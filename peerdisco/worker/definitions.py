@@ -3,7 +3,7 @@
 cloudpickle sends what a program defines by value, and rebuilds it in namespaces that no name leads
 to. Here these are real modules again, `__main__` first of all: so `pickle`, `multiprocessing` and
 `typing.get_type_hints` work in a task as they do in the program, and functions of one module share
-its globals. Whatever cloudpickle might write otherwise one day is loaded by itself, without that.
+its globals. What a later cloudpickle may write in another way is loaded as it does by default.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ import cloudpickle
 
 MAIN = "__main__"
 PROGRAM = "peerdisco.worker.process.program"
-"""What stands for the program's main module where `multiprocessing` has to import it."""
+"""The module that `multiprocessing` imports in place of the program's main module."""
 
 
 class Definitions:
     """Loads the definitions of a job's program into new modules of this process.
 
     Attributes:
-        functions: Those that were loaded.
+        functions: The functions that were loaded.
     """
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ class Definitions:
             parent, _, child = name.rpartition(".")
             if parent:
                 setattr(self._package(parent), child, module)
-            # What a task yields is read where there is no such module.
+            # Records are read by processes that do not have this module.
             cloudpickle.register_pickle_by_value(module)
         return module
 

@@ -4,19 +4,20 @@ What a map function gets, as an entry:
 
 - of a text, also of one that is compressed or in a chunk, each line as `str` *with* its newline;
   `dataflow/decoding.py` tells what encodings, line ends and bytes that do not decode become;
+- of a job with `encoding="bytes"`, each line as bytes, as it is in the file;
 - of a `raw://` input, its whole text, without a newline;
 - of a result of another job, each record as a (key, value) pair;
 - of a stream in Disco's format, each record as it is, strings of Python 2 as `str`;
 - of a chunk that a reader made, each record as that yielded it;
 - of a job with `map_reader(fd, size, url[, params])`, whatever that yields. `fd` is a binary file:
   the text in a chunk or in a compressed file, the bytes of any other, such as an archive. In a job
-  with an `encoding` it is UTF-8. `size` is 0 where nobody knows it, and `url` the name of the file
+  with an `encoding` it is UTF-8. `size` is 0 where it is unknown, and `url` the name of the file
   if it has one. `chain_reader` gets chunks as they are.
 
 A reduce function gets the records of the stage before it. If it is the first stage itself, it gets
 entries as above, with `reduce_reader` in place of `map_reader`.
 
-Counting costs no step of Python's per entry: `itertools.repeat` knows how often it was asked.
+Counting runs no Python code per entry: `itertools.repeat` counts how often it was called.
 """
 
 from __future__ import annotations
@@ -27,27 +28,42 @@ from contextlib import contextmanager
 from functools import partial
 from itertools import chain, compress, islice, repeat
 from operator import length_hint
-from typing import Any, BinaryIO
+from typing import IO, TYPE_CHECKING, Any, BinaryIO
 
 from peerdisco.dataflow.collect import CHUNK_RECORDS, columns
-from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
+from peerdisco.dataflow.columns import table_of, tables_in
+from peerdisco.dataflow.errors import BadRecord, CorruptRecords, UnreadableKind
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.format import Batch, is_record_stream, read_batches
+from peerdisco.dataflow.format import (
+    MAGIC,
+    TABLES_MAGIC,
+    Batch,
+    is_record_stream,
+    read_batches,
+)
 from peerdisco.dataflow.records import chain_reader
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.texts.compression import is_compressed, is_damage, opened, wants_compressed
+from peerdisco.dataflow.texts.csv_rows import csv_reader, header_of
 from peerdisco.dataflow.texts.decoding import line_decoder, lines, utf8
 from peerdisco.dataflow.texts.disco_format import is_disco_stream, read_disco
 from peerdisco.dataflow.texts.lines import decoded
 from peerdisco.dataflow.texts.streams import READ_BYTES, joined
 from peerdisco.dataflow.texts.texts import HEAD_BYTES
+from peerdisco.functions.readers import arrow_reader
+from peerdisco.jobpack import BYTES
+from peerdisco.room import NO_ROOM
 from peerdisco.util import call_reader
 from peerdisco.worker.messages import InputKind, LocalInput
+from peerdisco.worker.remote_inputs import RemoteInputs
 
 TICKS = (1 << 63) - 1
 
 WARNINGS_MAX = 20
-"""A task tells of no more inputs."""
+"""A task warns about no more inputs than this."""
+
+if TYPE_CHECKING:
+    from peerdisco.dataflow.columns.columns import Columns
 
 Reader = Callable[..., Any]
 Read = Callable[[LocalInput, BinaryIO], Iterator[Any]]
@@ -68,6 +84,10 @@ class Ticks:
         """Items that passed so far."""
         return TICKS - length_hint(self._left)
 
+    def add(self, count: int) -> None:
+        """Count items that passed elsewhere; those of earlier iterators no longer count."""
+        self._left = repeat(True, length_hint(self._left) - count)
+
     def through(self, items: Iterator[Any]) -> Iterator[Any]:
         """The same items, counted."""
         return compress(items, self._left)
@@ -79,7 +99,7 @@ class Entries:
     Attributes:
         stream: All entries, counted.
         url: The input being read; empty before the first and after the last.
-        warnings: What the user should know of the inputs.
+        warnings: Warnings about the inputs, for the user.
     """
 
     def __init__(
@@ -89,16 +109,22 @@ class Entries:
         reader: Reader | None,
         params: Any,
         encoding: str | None = None,
+        ticks: Ticks | None = None,
+        remote: RemoteInputs | None = None,
     ) -> None:
         self._files = files
         self._inputs = inputs
         self._reader = reader
         self._params = params
-        self._encoding = encoding
-        self._ticks = Ticks()
+        self._is_raw = encoding == BYTES
+        self._encoding = None if self._is_raw else encoding
+        self._ticks = ticks or Ticks()
+        self._remote = remote or RemoteInputs(files, "", {})
         self._input_began = 0
         self.url = ""
+        self.bytes_in = 0
         self.warnings: dict[str, None] = {}
+        self._heads: dict[bytes, None] = {}
         self._opening = self._opened(self._entries)
         self.stream = self._ticks.through(chain.from_iterable(self._opening))
 
@@ -112,8 +138,13 @@ class Entries:
         """Number of the last entry in the current input, from 0; -1 when there is none."""
         return self.count - self._input_began - 1 if self.url else -1
 
+    @property
+    def are_records(self) -> bool:
+        """Whether all inputs come from a stage before, in its usual format."""
+        return all(local.kind is InputKind.RECORDS for local in self._inputs)
+
     def counted(self, records: Iterator[Any]) -> Iterator[Any]:
-        """Count records that stand for the entries, as the sorted ones do."""
+        """Count records in place of the entries, such as sorted ones."""
         return self._ticks.through(records)
 
     def close(self) -> None:
@@ -121,41 +152,67 @@ class Entries:
         self._opening.close()
 
     def batches(self) -> Iterator[Batch]:
-        """All inputs as batches of records, for sorting. `count` does not see them."""
+        """All inputs as batches of records, for sorting. `count` does not include them."""
         self._opening = self._opened(self._batches)
         return chain.from_iterable(self._opening)
 
+    def tables(self, *, counted: bool = True) -> Iterator[Columns]:
+        """All inputs as tables, whose rows are counted unless they are only stored anew."""
+        self._opening = self._opened(self._tables)
+        for table in chain.from_iterable(self._opening):
+            if counted:
+                self._ticks.add(len(table))
+            yield table
+
+    @property
+    def stored_bytes(self) -> int:
+        """The size of all inputs, as far as it is known."""
+        return sum(local.size for local in self._inputs)
+
     def _opened(self, read: Read) -> Generator[Iterator[Any], None, None]:
-        """What each input holds, one after another; each is closed when the next begins."""
+        """The contents of each input in turn; each is closed when the next is opened."""
         for local in self._inputs:
             self._input_began = self.count
             self.url = local.url
-            with self._open(local) as file:
+            with open_input(self._files, local, self._remote) as file:
+                self.bytes_in += _size(local, file)
                 yield read(local, file)
         self.url = ""
 
-    def _open(self, local: LocalInput) -> BinaryIO:
-        if local.kind is InputKind.TEXT:
-            return io.BytesIO(local.text.encode())
-        if local.data:
-            return io.BytesIO(local.data)
-        failures: list[OSError] = []
-        for path in (local.path, *local.replicas):
-            try:
-                return self._files.open_read(path)
-            except OSError as error:
-                failures.append(error)
-        first = failures[0]
-        raise InputError(f"cannot open {_name(local)}: {first.strerror or first}") from first
-
     def _batches(self, local: LocalInput, file: BinaryIO) -> Iterator[Batch]:
-        if local.kind is InputKind.RECORDS or (self._reader is None and _is_records(local, file)):
-            return read_batches(file, trusted=True)
+        if self._has_records(local, file):
+            return read_batches(file, trusted=True, head=self._head_of(local, file))
         chunks = iter(partial(_take, self._entries(local, file)), [])
         return (Batch(*columns(chunk), None) for chunk in chunks)
 
+    def _tables(self, local: LocalInput, file: BinaryIO) -> Iterator[Columns]:
+        if self._has_records(local, file):
+            return tables_in(file, trusted=True, head=self._head_of(local, file))
+        return map(table_of, self._batches(local, file))
+
+    def _head_of(self, local: LocalInput, file: BinaryIO) -> bytes:
+        """How a record stream begins. Raises BadRecord where a stage made tables and pairs.
+
+        Each have partitions of their own, so equal keys have not met.
+        """
+        head = file.read(len(MAGIC))
+        if local.kind is InputKind.RECORDS:
+            self._heads[head] = None
+            if MAGIC in self._heads and TABLES_MAGIC in self._heads:
+                raise BadRecord(
+                    "some tasks of the stage before have yielded Columns and others pairs, which "
+                    "are partitioned differently: yield Columns everywhere, or nowhere"
+                )
+        return head
+
+    def _has_records(self, local: LocalInput, file: BinaryIO) -> bool:
+        return local.kind is InputKind.RECORDS or (
+            self._reader is None and _is_records(local, file)
+        )
+
     def _entries(self, local: LocalInput, file: BinaryIO) -> Iterator[Any]:
-        if self._reader is not None and local.kind is not InputKind.RECORDS:
+        reads_results = getattr(self._reader, "func", self._reader) is arrow_reader
+        if self._reader is not None and (local.kind is not InputKind.RECORDS or reads_results):
             return self._read_by_user(self._reader, local, file)
         if _is_records(local, file):
             return chain.from_iterable(map(expand, read_batches(file, trusted=True)))
@@ -164,23 +221,28 @@ class Entries:
         name, warn = _name(local), self._warn
         head = _head(file)
         if is_disco_stream(head):
-            line = line_decoder(self._encoding, name=name, warn=warn)
+            line = bytes if self._is_raw else line_decoder(self._encoding, name=name, warn=warn)
             return read_disco(file, trusted=True, line=line)
         text, _ = decoded(file)
         stored = text is not file
         if not stored and is_compressed(head, name):
             text = joined(_decompressed(head, file, name))
+        if self._is_raw:
+            return iter(text)
         return lines(text, self._encoding, name=name, warn=warn, stored=stored)
 
     def _read_by_user(self, reader: Reader, local: LocalInput, file: BinaryIO) -> Iterator[Any]:
         name, encoding = _name(local), self._encoding
 
-        def read(file: BinaryIO, size: int) -> Iterator[Any]:
+        def read(file: IO[Any], size: int) -> Iterator[Any]:
             return iter(call_reader(reader, file, size, name, self._params))
 
+        if self._is_raw and local.kind is InputKind.TEXT:
+            return read(io.StringIO(local.text), len(local.text))
         if reader is chain_reader:
             return read(file, local.size)
-        text, size = decoded(file)
+        knows_beginnings = getattr(reader, "func", reader) is csv_reader
+        text, size = decoded(file, None if knows_beginnings else partial(self._header_of, name))
         stored = text is not file
         if not stored and is_compressed(head := _head(file), name):
             with _blaming(name):
@@ -192,9 +254,44 @@ class Entries:
             return _read_packed(read, text, file, size)
         return read(text, size if encoding is None else 0)
 
+    def _header_of(self, name: str, beginning: bytes) -> bytes:
+        header, is_sure = header_of(beginning)
+        if not is_sure:
+            self._warn(
+                f"{name}: each part of this table begins with its first row, which is taken for a "
+                "header; if it is data, store the file with `ddfs chunk --reader lines`"
+            )
+        return header
+
     def _warn(self, sentence: str) -> None:
         if len(self.warnings) < WARNINGS_MAX:
             self.warnings[sentence] = None
+
+
+def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = None) -> BinaryIO:
+    """The bytes of an input; `remote` opens those that the node did not. Raises InputError."""
+    if local.kind is InputKind.TEXT:
+        return io.BytesIO(local.text.encode())
+    if local.data:
+        return io.BytesIO(local.data)
+    if not local.path:
+        if remote is None:
+            raise InputError(f"cannot read {local.url}: unsupported URL scheme for an input")
+        try:
+            return remote.open(local.url)
+        except Exception as error:  # the opener is the job's, or that of a library
+            if isinstance(error, OSError) and error.errno in NO_ROOM:
+                raise  # it is the copy that fails
+            reason = f"{type(error).__name__}: {error}"
+            raise InputError(f"cannot read {local.url}: {reason}") from error
+    failures: list[OSError] = []
+    for path in (local.path, *local.replicas):
+        try:
+            return files.open_read(path)
+        except OSError as error:
+            failures.append(error)
+    first = failures[0]
+    raise InputError(f"cannot open {_name(local)}: {first.strerror or first}") from first
 
 
 def _is_records(local: LocalInput, file: BinaryIO) -> bool:
@@ -202,6 +299,18 @@ def _is_records(local: LocalInput, file: BinaryIO) -> bool:
     if local.kind is InputKind.LINES:
         return is_record_stream(_head(file))
     return local.kind is InputKind.RECORDS
+
+
+def _size(local: LocalInput, file: BinaryIO) -> int:
+    """How many bytes an input has, as stored; 0 when only reading it would tell."""
+    if local.size or not (local.path or local.text or local.data):
+        return local.size
+    try:
+        size = file.seek(0, io.SEEK_END)
+        file.seek(0)
+    except OSError:
+        return 0
+    return size
 
 
 def _head(file: BinaryIO) -> bytes:
@@ -230,7 +339,7 @@ def _blaming(name: str) -> Iterator[None]:
     try:
         yield
     except UnreadableKind as error:
-        raise InputError(f"{name}: {error}") from error
+        raise UnreadableKind(f"{name}: {error}") from error
     except Exception as error:
         if not is_damage(error):
             raise

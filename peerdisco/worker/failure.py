@@ -1,7 +1,8 @@
-"""From an exception in a task to words for the user: whose fault, where, at which record."""
+"""Turns an exception in a task into a TaskError: whose fault, where, at which record."""
 
 from __future__ import annotations
 
+import io
 import sysconfig
 import traceback
 from collections.abc import Iterator
@@ -13,43 +14,72 @@ from peerdisco.dataflow.errors import BadRecord, BadRow, CorruptRecords, Unreada
 from peerdisco.jobpack import BadPack, PythonMismatch
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.worker.entries import InputError
-from peerdisco.worker.functions import BadFunctions
+from peerdisco.worker.exceptions import as_data
+from peerdisco.worker.functions import BadFunctions, MissingHere, WorkerFailed
 from peerdisco.worker.messages import spelt_out
 
 MESSAGE_CHARACTERS_MAX = 500
 TRACEBACK_CHARACTERS_MAX = 20_000
 
+LASTING = (FileNotFoundError, PermissionError, io.UnsupportedOperation)
+"""Errors of the system that another try does not change."""
+
 _OURS = str(Path(__file__).parents[1])
 _HIDDEN = (_OURS, str(Path(cloudpickle.__file__).parent))
-"""Whose frames say nothing to a user."""
+"""Files whose frames are omitted from tracebacks."""
 _LIBRARY = sysconfig.get_paths()["stdlib"]
 
 
-def explain(error: BaseException, *, url: str, record: int, place: str) -> TaskError:
+def explain(
+    error: BaseException,
+    *,
+    url: str,
+    record: int,
+    place: str,
+    retry_on: tuple[type[Exception], ...] = (),
+) -> TaskError:
     """The TaskError for an exception that ended a task.
 
     `url` and `record` tell where the task was reading; `place` names the worker, in the last line
-    of the traceback.
+    of the traceback; `retry_on` are further exceptions that may pass.
     """
     kind = _blame(error)
     out_of_memory = isinstance(error, MemoryError)
     message = spelt_out(str(error) if _is_plain(error) else _line(error))
     if out_of_memory:
         message = f"the task ran out of memory ({message})"
-    has_trace = out_of_memory or kind is ErrorKind.USER
+    is_format = isinstance(error, BadRow | UnreadableKind)  # the message names file and line
+    has_trace = out_of_memory or (kind is ErrorKind.USER and not is_format)
     trace = spelt_out(_user_traceback(error)) if has_trace else ""
+    is_users = kind is ErrorKind.USER and not _is_plain(error)
     if trace:
         trace = f"{trace[-TRACEBACK_CHARACTERS_MAX:]}  ({place})\n"
     elif isinstance(error, TypeError) and message.endswith("object is not iterable"):
         message += "; map and reduce must return or yield pairs (key, value)"
+        is_users = False  # the program gets this message instead of the exception
     return TaskError(
-        kind, message[:MESSAGE_CHARACTERS_MAX], trace, url, record, out_of_memory=out_of_memory
+        kind,
+        message[:MESSAGE_CHARACTERS_MAX],
+        trace,
+        url,
+        record,
+        out_of_memory=out_of_memory,
+        exception=as_data(error) if is_users else b"",
+        may_pass=kind is ErrorKind.USER and _may_pass(error, retry_on),
     )
 
 
+def _may_pass(error: BaseException, retry_on: tuple[type[Exception], ...]) -> bool:
+    """Whether the same call may succeed later: the network and devices recover, code does not."""
+    is_of_system = isinstance(error, OSError) and not isinstance(error, LASTING)
+    return is_of_system or isinstance(error, retry_on)
+
+
 def _blame(error: BaseException) -> ErrorKind:
-    if isinstance(error, CorruptRecords | InputError | UnreadableKind | BadRow):
+    if isinstance(error, CorruptRecords | InputError):
         return ErrorKind.INPUT
+    if isinstance(error, WorkerFailed | MissingHere):
+        return ErrorKind.WORKER_LOST
     if isinstance(error, MemoryError | PythonMismatch):
         return ErrorKind.NODE
     if isinstance(error, OSError) and _raised_by_us(error):
@@ -58,7 +88,7 @@ def _blame(error: BaseException) -> ErrorKind:
 
 
 def _is_plain(error: BaseException) -> bool:
-    """Our own errors are sentences already; a user's error needs the name of its type."""
+    """Whether the message says it all; a user's error needs the name of its type."""
     ours = (
         CorruptRecords | InputError | UnreadableKind | BadRow | BadRecord | BadFunctions | BadPack
     )
@@ -66,7 +96,7 @@ def _is_plain(error: BaseException) -> bool:
 
 
 def _line(error: BaseException) -> str:
-    """Its type and the first line of what it says, as Python writes them."""
+    """The type and the first line of the message, as in a traceback."""
     kind = type(error)
     is_plain = kind.__module__ in ("builtins", "__main__")
     name = kind.__qualname__ if is_plain else f"{kind.__module__}.{kind.__qualname__}"
@@ -78,7 +108,7 @@ def _line(error: BaseException) -> str:
 
 
 def _raised_by_us(error: BaseException) -> bool:
-    """Whether we made the call that failed: a full disk, say, and not the user's own file."""
+    """Whether peerdisco made the call that failed, as on a full disk, and not the user's code."""
     for frame in reversed(traceback.extract_tb(error.__traceback__)):
         if frame.filename.startswith(_OURS):
             return True

@@ -1,8 +1,8 @@
 """A job's functions, unpickled: the one place in peerdisco where that happens.
 
-Packs are kept, since the tasks of a job come one after another, but unpickled anew for every task:
-what a function leaves in its globals or classes would else reach the tasks that happen to follow in
-this worker. Next: `tasks.py`, which calls the functions.
+Packs are cached for a job's next tasks, but unpickled again for every task: otherwise, changes that
+a function makes to its globals or classes would affect later tasks in this worker. Next:
+`tasks.py`, which calls the functions.
 """
 
 from __future__ import annotations
@@ -17,9 +17,10 @@ import cloudpickle
 
 from peerdisco import jobpack
 from peerdisco.dataflow.files import Files
+from peerdisco.functions.params import Params
 
 PACKS_MAX = 4
-"""Packs that a worker keeps."""
+"""Packs that a worker caches."""
 
 # It has no other door. Where another version has none at all, equal classes may part.
 _CLASSES: dict[str, type] = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_ID", {})
@@ -46,6 +47,14 @@ class BadFunctions(ValueError):
     """The functions of a pack cannot be used on this node; the message is for their author."""
 
 
+class MissingHere(BadFunctions):
+    """They cannot be loaded on this node, as of a missing library, which another node may have."""
+
+
+class WorkerFailed(BadFunctions):
+    """The job's own worker process failed at a task, which another attempt may achieve."""
+
+
 @dataclass(frozen=True, slots=True)
 class Functions:
     """A job's functions by Disco's names, with the pickled parameters and who loads them."""
@@ -59,8 +68,9 @@ class Functions:
         return self.named.get(name)
 
     def params(self) -> Any:
-        """A fresh copy of the job's parameters. Raises BadFunctions."""
-        return _loaded("parameters", self.loader, self.payload.params, self.payload)
+        """A fresh copy of the job's parameters, or empty ones. Raises BadFunctions."""
+        params = _loaded("parameters", self.loader, self.payload.params, self.payload)
+        return Params() if params is None else params
 
 
 class FunctionCache:
@@ -93,7 +103,7 @@ class FunctionCache:
             return prepared
         for class_id in list(_CLASSES):
             if class_id not in self._lasting_classes:
-                _CLASSES.pop(class_id, None)  # the task before may have written to it
+                _CLASSES.pop(class_id, None)  # the previous task may have changed it
         pickled = self._packs.pop(slot, None) or _read(self._files, path)
         self._packs[slot] = pickled
         if len(self._packs) > PACKS_MAX:
@@ -117,7 +127,7 @@ class _Pickled:
             versions = (
                 f"made with cloudpickle {self.cloudpickle}, this node has {cloudpickle.__version__}"
             )
-            raise BadFunctions(f"{error} ({versions})") from error
+            raise type(error)(f"{error} ({versions})") from error
         if not isinstance(named, dict):
             raise BadFunctions("the job pack does not contain named functions")
         return Functions(named, self.payload, loader)
@@ -135,7 +145,7 @@ def _loaded(what: str, loader: Loader, data: bytes, payload: jobpack.Payload) ->
         return loader.load(data, payload.modules)
     except Exception as error:
         reason = f"{type(error).__name__}: {error}"
-        raise BadFunctions(
+        raise MissingHere(
             f"cannot load the job's {what} on this node: {reason}. Modules that are "
             "installed on your machine must also be installed on the nodes"
         ) from error

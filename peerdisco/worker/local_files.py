@@ -38,7 +38,7 @@ class LocalFiles:
 
 
 class _Bulk(io.FileIO):
-    """A file that leaves the last of its disk to others."""
+    """A file that keeps the node's reserve of disk space free."""
 
     def write(self, data: ReadableBuffer, /) -> int | None:  # type: ignore[override]  # overloads
         with memoryview(data) as view:

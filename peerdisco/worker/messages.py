@@ -1,8 +1,9 @@
-"""What a node and its worker processes say to each other.
+"""The messages between a node and its worker processes.
 
-One RunTask goes in; any number of Progress and one Completed come out. Frames are CBOR arrays
-like those of `peerdisco/messages.py`. Paths are relative to the node's data directory, which is
-the worker's working directory; only `file://` inputs have absolute ones.
+The node sends a RunTask; the worker responds with any number of Progress and one Completed. The
+node answers each Wanted with a Found, and each InputsWanted with InputsBrought. Frames are CBOR
+arrays like those of `peerdisco/messages.py`. Paths are relative to the node's data directory, which
+is the worker's working directory; only `file://` inputs have absolute ones.
 """
 
 from __future__ import annotations
@@ -25,14 +26,14 @@ class LocalInput(Message, frozen=True, array_like=True):
     """An input that the worker can open by itself.
 
     Attributes:
-        url: Where it came from, for messages and for `map_reader`.
-        kind: LINES of a text file, RECORDS of a record stream, or one TEXT that stands here.
-        path: The file; empty for TEXT.
+        url: Its original URL, for messages and for `map_reader`.
+        kind: LINES of a text file, RECORDS of a record stream, or one TEXT, included here.
+        path: The file; empty for TEXT, and for what the worker opens by its URL.
         text: The entry itself, for TEXT.
         size: Bytes, 0 when unknown.
         replicas: Further files with the same content, for when `path` cannot be opened.
         data: The content itself, of a small input that has no file.
-        origin: What people call it, such as the name of a file; empty when its URL says it all.
+        origin: The name that users know, such as that of a file; empty when that is its URL.
     """
 
     url: str
@@ -52,9 +53,11 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         assignment: The attempt.
         pack_path: The job pack.
         inputs: The assignment's inputs, in its order.
-        output_directory: Where outputs and spills go; exists for this attempt alone.
-        memory_bytes_max: What the records held by this task may take.
-        work_directory: The working directory of the user's code; it exists for this attempt alone.
+        output_directory: For outputs and spilled records; only of this attempt.
+        memory_bytes_max: What records in memory may take.
+        work_directory: The working directory of the user's code; only of this attempt.
+        node: The node's name, for messages.
+        client: Where clients in the task reach the cluster; empty if they need a client string.
     """
 
     assignment: Assignment
@@ -63,10 +66,12 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
     output_directory: str
     memory_bytes_max: int
     work_directory: str = ""
+    node: str = ""
+    client: str = ""
 
 
 class Progress(Message, frozen=True, array_like=True, tag="progress"):
-    """The task goes on.
+    """The task is still running.
 
     Attributes:
         records_in: Entries read so far.
@@ -89,7 +94,46 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
     again: bool = False
 
 
-Response = Progress | Completed
+class Wanted(Message, frozen=True, array_like=True, tag="wanted"):
+    """The task's code requests a side result of the job; the node responds with a `Found`."""
+
+    key: str
+
+
+class Found(Message, frozen=True, array_like=True):
+    """The side results of the task that `put` one under that key last.
+
+    Attributes:
+        records: The stream that it wrote, which only workers decode; None when there is none.
+        error: Why they cannot be read.
+    """
+
+    records: bytes | None
+    error: str = ""
+
+
+class InputsWanted(Message, frozen=True, array_like=True, tag="inputs"):
+    """The task has read all inputs that it has, and more follow: its Assignment names `missing`."""
+
+
+class InputsBrought(Message, frozen=True, array_like=True):
+    """Inputs that came while the task ran.
+
+    Attributes:
+        inputs: As in RunTask; there may be none.
+        labels: Of each.
+        is_last: Whether none follow.
+    """
+
+    inputs: tuple[LocalInput, ...]
+    labels: tuple[int, ...]
+    is_last: bool
+
+
+Question = Progress | Wanted | InputsWanted
+"""A frame from a worker that goes on with its task."""
+
+Response = Question | Completed
 """A frame from the worker."""
 
 
@@ -104,7 +148,7 @@ def decode_response(frame: bytes) -> Response:
 
 
 def spelt_out(text: str) -> str:
-    """The text as a frame can carry it: half an emoji, which has no UTF-8, becomes a number."""
+    """The text with its lone surrogates escaped, since these cannot be encoded as UTF-8."""
     return text.encode("utf-8", "backslashreplace").decode()
 
 
@@ -113,6 +157,11 @@ __all__ = [
     "LocalInput",
     "InputKind",
     "Progress",
+    "Wanted",
+    "Found",
+    "InputsWanted",
+    "InputsBrought",
+    "Question",
     "Completed",
     "Response",
     "decode_request",

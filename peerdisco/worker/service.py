@@ -1,15 +1,15 @@
-"""A worker without its process: one request frame in, response frames out.
+"""`Service`: a worker without its process. Takes a request frame and yields response frames.
 
-The real process (`__main__.py`) and the simulator drive the same Service. It runs to the end of a
-task inside `handle`, pausing only to hand out a frame, and it never raises for what a job does:
-that is what Completed(Failed) is for.
+The real process (`__main__.py`) and the simulator use the same Service. `handle` runs a whole task,
+and pauses only to yield a frame. Errors of a job are responses, never exceptions.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator
 
+from peerdisco.codec import decode
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment
 from peerdisco.messages import ErrorKind, Failed, Finished, Output, TaskError
@@ -18,12 +18,16 @@ from peerdisco.worker.functions import FunctionCache, Functions
 from peerdisco.worker.messages import (
     BadMessage,
     Completed,
+    InputsBrought,
+    InputsWanted,
     Progress,
     Response,
     RunTask,
     decode_request,
     encode,
 )
+from peerdisco.worker.stages import TaskKind, no_foreign_task, task_for
+from peerdisco.worker.surroundings import Surroundings
 from peerdisco.worker.tasks import Task
 
 PROGRESS_SECONDS = 0.5
@@ -43,10 +47,11 @@ class Service:
     Arguments:
         files: The node's files.
         functions: The jobs' functions.
-        name: Names this worker in tracebacks.
-        clock: Seconds of any origin, to pace progress; without one, steps alone pace it.
+        name: The name of this worker in tracebacks.
+        clock: Seconds since any time, to limit reports of progress; without it, only steps count.
         cpu_clock: CPU seconds that the process has used.
-        warnings: What the users of all tasks should know of this worker.
+        warnings: Warnings about this worker, for the users of all its tasks.
+        foreign: Makes the tasks of workers in other languages.
     """
 
     def __init__(
@@ -58,6 +63,7 @@ class Service:
         clock: Callable[[], float] = _no_clock,
         cpu_clock: Callable[[], float] = _no_clock,
         warnings: tuple[str, ...] = (),
+        foreign: TaskKind = no_foreign_task,
     ) -> None:
         self._files = files
         self._functions = functions or FunctionCache(files)
@@ -65,28 +71,40 @@ class Service:
         self._clock = clock
         self._cpu_clock = cpu_clock
         self._warnings = warnings
+        self._foreign = foreign
 
-    def handle(self, frame: bytes) -> Iterator[bytes]:
-        """Run what a frame asks for; the frames to answer, the last being Completed.
+    def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
+        """Run the task of a request frame; the response frames, the last being Completed.
 
-        The first comes before any work: who dies without it had died before, while it was idle.
+        The first one is sent before any work: without it, the process had exited while it was idle.
+        The node's answer to InputsWanted must be sent into the generator.
         """
         try:
             request = decode_request(frame)
         except BadMessage as error:
             yield encode(Completed(Failed(TaskError(ErrorKind.NODE, str(error)))))
             return
-        for response in self.run(request):
-            yield encode(response)
+        responses = self.run(request)
+        response = next(responses, None)
+        while response is not None:
+            answer = yield encode(response)
+            if answer is None:
+                response = next(responses, None)
+            else:
+                response = responses.send(decode(answer, InputsBrought))
 
-    def run(self, request: RunTask) -> Iterator[Response]:
-        """Run a task; what to answer, as in `handle`."""
+    def run(self, request: RunTask) -> Generator[Response, InputsBrought | None, None]:
+        """Run a task; the responses, as in `handle`. InputsWanted must be answered."""
         yield Progress(0, 0)
-        attempt = _Attempt(request, self._functions, self._files)
+        attempt = _Attempt(request, self._functions, self._files, self._foreign)
         cpu_start = self._cpu_clock()
         steps, reported = 0, self._clock()
         try:
             while (segments := attempt.step()) is None:
+                if attempt.task.is_waiting:
+                    brought = yield InputsWanted()
+                    assert brought is not None
+                    attempt.bring(brought)
                 steps += 1
                 if steps >= PROGRESS_STEPS or self._clock() - reported >= PROGRESS_SECONDS:
                     yield attempt.progress()
@@ -106,23 +124,28 @@ class Service:
 
 
 class _Attempt:
-    """A task with its steps; the task comes to be in the first one, as loading runs user code."""
+    """A task with its steps. The first one creates it, since loading runs user code."""
 
-    def __init__(self, request: RunTask, functions: FunctionCache, files: Files) -> None:
+    def __init__(
+        self, request: RunTask, functions: FunctionCache, files: Files, foreign: TaskKind
+    ) -> None:
         self._request = request
+        self._foreign = foreign
         self._functions = functions
         self._files = files
         self._loaded: Functions | None = None
         self._task: Task | None = None
+        self._surroundings: Surroundings | None = None
         self._steps: Generator[None, None, list[Segment]] | None = None
 
     def step(self) -> list[Segment] | None:
-        """Go on until the next pause; the segments when the task is done."""
+        """Continue until the next pause; the segments when the task is done."""
         if self._steps is None:
             request = self._request
             self._loaded = self._functions.load(request.assignment.pack, request.pack_path)
-            self._task = Task(request, self._loaded, self._files)
-            self._steps = self._task.run()
+            self._task = task_for(request, self._loaded, self._files, self._foreign)
+            self._surroundings = Surroundings(request, self._loaded, self._files)
+            self._steps = self._surroundings.steps(self._task)
         try:
             next(self._steps)
         except StopIteration as end:
@@ -142,21 +165,35 @@ class _Attempt:
         """Whether no other task may run in this process."""
         return self._loaded is None or bool(self._loaded.get("isolated"))
 
-    def progress(self) -> Progress:
+    @property
+    def task(self) -> Task:
+        """The task, after the first step."""
         assert self._task is not None
-        return Progress(self._task.records_in, self._task.records_out)
+        return self._task
+
+    def bring(self, brought: InputsBrought) -> None:
+        assert self._surroundings is not None
+        self._surroundings.bring(brought.inputs)
+        self.task.bring(brought)
+
+    def progress(self) -> Progress:
+        return Progress(self.task.records_in, self.task.records_out)
 
     def finished(
         self, segments: list[Segment], cpu_s: float, warnings: tuple[str, ...]
     ) -> Finished:
-        assert self._task is not None
-        outputs = tuple(Output(part.label, part.path, part.size, part.records) for part in segments)
+        assert self._surroundings is not None
+        outputs = tuple(
+            Output(part.label, part.path, part.size, part.records, part.by_url) for part in segments
+        )
         return Finished(
             outputs,
-            self._task.records_in,
-            self._task.records_out,
+            self.task.records_in,
+            self.task.records_out,
             cpu_s,
-            warnings=(*warnings, *self._task.entries.warnings),
+            warnings=(*warnings, *self.task.entries.warnings),
+            side_results=self._surroundings.side_results,
+            bytes_in=self.task.entries.bytes_in,
         )
 
     def failed(self, error: BaseException, worker: str, warnings: tuple[str, ...]) -> Failed:
@@ -166,7 +203,8 @@ class _Attempt:
             error,
             url=entries.url if entries is not None else "",
             record=entries.position if entries is not None else -1,
-            place=f"{worker}: {task.stage_name} task {task.task}, attempt {task.attempt}",
+            place=f"{worker}: {task.stage_name} task {task.task}",
+            retry_on=(self._loaded.get("retry_on") if self._loaded is not None else None) or (),
         )
-        told = entries.warnings if entries is not None else ()
-        return Failed(explained, warnings=(*warnings, *told))
+        of_inputs = entries.warnings if entries is not None else ()
+        return Failed(explained, warnings=(*warnings, *of_inputs))

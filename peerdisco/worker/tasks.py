@@ -1,42 +1,50 @@
 """The two kinds of task: map, from entries to segments, and reduce, from records to one segment.
 
-A task is a generator that pauses between chunks of records, so that whoever drives it can report
-progress; nothing here is done once per record. Disco's classic worker defines what the functions
-get and when. Next: `service.py`, which drives tasks; `entries.py`, where their input comes from.
+A task is a generator that pauses between chunks of records, so that its caller can report progress;
+nothing here is done once per record. The functions are called as by Disco's classic worker. Next:
+`service.py`, which runs tasks; `entries.py`, which reads their input.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Sequence
 from itertools import chain, islice, repeat
 from typing import Any
 
 from peerdisco.dataflow.collect import CHUNK_BYTES, CHUNK_RECORDS, Collector, RunCollector, labeller
-from peerdisco.dataflow.combine import CombiningCollector
+from peerdisco.dataflow.columns import EitherCollector, record_count
+from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.ordering import sorted_records
 from peerdisco.dataflow.segments import Segment, SegmentWriter
-from peerdisco.dataflow.snapshot_records import settled, take
+from peerdisco.dataflow.snapshot_records import settled, take_chunk
+from peerdisco.functions.ready import sum_combiner
 from peerdisco.util import argument_count
 from peerdisco.worker.entries import Entries, Ticks
 from peerdisco.worker.functions import BadFunctions, Functions
-from peerdisco.worker.messages import RunTask
+from peerdisco.worker.messages import InputsBrought, LocalInput, RunTask
+from peerdisco.worker.reduce_input import Reading, ReduceInput
+from peerdisco.worker.remote_inputs import RemoteInputs
+from peerdisco.worker.streams import OwnSegments, has_own_format, reader_of, unknown
 
 ENTRIES_PER_STEP = 1024
-"""A map task pauses at least this often, also when its function yields next to nothing."""
+"""A map task pauses after so many entries, even if its function yields hardly anything."""
 
 MAP, REDUCE = "map", "reduce"
 """The stages of a classic job."""
 
 
 class Task:
-    """One attempt at work.
+    """One attempt of a map or reduce task.
 
     Attributes:
-        entries: Its input, which knows where it is being read.
+        arrived: Its inputs that it has not read yet, each with its label.
+        lacks_inputs: Whether more will arrive.
+        is_waiting: Whether it pauses until they do.
+        entries: Its input, with the current position.
         records_out: Records produced so far.
-        chunk_records: So many make the next chunk.
+        chunk_records: Number of records in the next chunk.
     """
 
     def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
@@ -45,11 +53,17 @@ class Task:
         self._functions = functions
         self._files = files
         self._params = functions.params()
-        reader = functions.get(f"{request.assignment.stage_name}_reader")
-        encoding = functions.get("encoding")
-        self.entries = Entries(files, request.inputs, reader, self._params, encoding)
+        given = self._assignment.inputs
+        labels = [one.label for one in given] or [self._assignment.label] * len(request.inputs)
+        self.arrived = list(zip(labels, request.inputs, strict=True))
+        self.lacks_inputs = bool(self._assignment.missing)
+        self.is_waiting = False
+        self._ticks = Ticks()
+        self.entries = self._read(request.inputs)
+        self.entries.warnings.update(dict.fromkeys(functions.get("warnings") or ()))
         self.records_out = 0
         self.chunk_records = 1
+        self._sorts = 0
 
     @property
     def records_in(self) -> int:
@@ -57,15 +71,45 @@ class Task:
         return self.entries.count
 
     def run(self) -> Generator[None, None, list[Segment]]:
-        """Do the work, pausing now and then; the segments in label order.
+        """Run the task, with pauses; returns the segments in label order.
 
         Raises what the user's functions raise, BadRecord, CorruptRecords, InputError, OSError.
         """
+        if self.lacks_inputs:
+            yield from self._wait_for_all()
+            self.entries = self._read([local for _, local in self.arrived])
         if self._assignment.stage_name == MAP:
             return (yield from self._map())
         if self._assignment.stage_name == REDUCE:
             return (yield from self._reduce())
         raise BadFunctions(f"stage {self._assignment.stage_name!r} is neither map nor reduce")
+
+    def bring(self, brought: InputsBrought) -> None:
+        """More inputs have arrived."""
+        self.arrived += zip(brought.labels, brought.inputs, strict=True)
+        self.lacks_inputs, self.is_waiting = not brought.is_last, False
+
+    def _wait_for_more(self) -> Iterator[None]:
+        self.is_waiting = True
+        yield
+
+    def _wait_for_all(self) -> Iterator[None]:
+        while self.lacks_inputs:
+            yield from self._wait_for_more()
+
+    def _setting(self, name: str) -> Any:
+        """A setting of the job for this stage."""
+        return self._functions.get(f"{self._assignment.stage_name}_{name}")
+
+    def _read(self, inputs: Sequence[LocalInput]) -> Entries:
+        streams = self._setting("input_stream")
+        encoding = self._functions.get("encoding")
+        reader = reader_of(streams or (), self._setting("reader"), encoding)
+        if streams or has_own_format(self._functions):
+            inputs = unknown(inputs)
+        schemes = self._functions.get("schemes") or {}
+        remote = RemoteInputs(self._files, self._request.output_directory, schemes)
+        return Entries(self._files, inputs, reader, self._params, encoding, self._ticks, remote)
 
     def _map(self) -> Generator[None, None, list[Segment]]:
         function = self._function(MAP)
@@ -86,11 +130,14 @@ class Task:
 
     def _reduce(self) -> Generator[None, None, list[Segment]]:
         function = self._function(REDUCE)
-        labels = lambda keys: [self._assignment.label] * len(keys)  # noqa: E731 - three words
-        collector = RunCollector(
-            self._segments(), labels, self._request.memory_bytes_max, ordered=True
+        label = self._assignment.label
+        labels = lambda keys: [label] * len(keys)  # noqa: E731 - three words
+        memory = self._request.memory_bytes_max
+        collector = EitherCollector(
+            RunCollector(self._segments(), labels, memory, ordered=True),
+            lambda: self._table_collector(label=label),
         )
-        records = self._reduce_input()
+        records = self._grouped(sort=bool(self._functions.get("sort")))
         self._initialize("reduce_init", records)
         if argument_count(function) < 3:
             yield from self._collect(iter(function(records, self._params)), collector)
@@ -100,24 +147,29 @@ class Task:
             out.flush()
         return collector.finish()
 
-    def _reduce_input(self) -> Iterator[Any]:
-        if not self._functions.get("sort"):
-            return self.entries.stream
-        directory = f"{self._request.output_directory}/sort"
+    def _grouped(self, *, sort: bool) -> ReduceInput:
+        """The current entries as a function gets them."""
+        directory, memory = self._request.output_directory, self._request.memory_bytes_max
+        ordered = self._sorted if sort else None
+        reading = Reading(self._read, ordered, self._files, directory, memory)
+        return ReduceInput(self.entries, reading)
+
+    def _sorted(self, entries: Entries) -> Iterator[Any]:
+        """Entries in the order of their keys."""
+        self._sorts += 1
+        directory = f"{self._request.output_directory}/sort-{self._sorts}"
         memory = self._request.memory_bytes_max
-        return self.entries.counted(
-            sorted_records(self.entries.batches(), self._files, directory, memory)
-        )
+        return entries.counted(sorted_records(entries.batches(), self._files, directory, memory))
 
     def _collect(self, records: Iterator[Any], collector: Collector) -> Generator[None, None, None]:
-        while pairs := take(records, self.chunk_records):
+        while pairs := take_chunk(records, self.chunk_records):
             self.collect(pairs, collector)
             yield
 
-    def collect(self, pairs: list[Any], collector: Collector) -> None:
-        """Take a chunk of records."""
+    def collect(self, pairs: Sequence[Any], collector: Collector) -> None:
+        """Write a chunk of records."""
         fitting = CHUNK_BYTES // collector.add(pairs)
-        self.records_out += len(pairs)
+        self.records_out += record_count(pairs)
         # Chunks grow step by step, since the first records may be smaller than those that follow.
         self.chunk_records = max(1, min(2 * self.chunk_records, fitting, CHUNK_RECORDS))
 
@@ -126,12 +178,32 @@ class Task:
         memory = self._request.memory_bytes_max
         job = self._assignment
         labels = labeller(job.partitions, get("partition"), params, job.wire)
-        if (combiner := get("combiner")) is not None:
-            return CombiningCollector(self._segments(), labels, memory, combiner, params)
-        return RunCollector(self._segments(), labels, memory, ordered=self._assignment.final)
+        pairs: Collector
+        if (combiner := get("combiner")) is sum_combiner:
+            pairs = SummingCollector(self._segments(), labels, memory)
+        elif combiner is not None:
+            pairs = CombiningCollector(self._segments(), labels, memory, combiner, params)
+        else:
+            pairs = RunCollector(self._segments(), labels, memory, ordered=self._assignment.final)
+        return EitherCollector(pairs, self._map_tables)
+
+    def _map_tables(self) -> Collector:
+        for name in ("combiner", "partition"):
+            if self._functions.get(name) is not None:
+                raise BadRecord(f"a map that yields Columns cannot have a {name} function")
+        return self._table_collector(partitions=self._assignment.partitions)
+
+    def _table_collector(self, partitions: int = 0, label: int = 0) -> Collector:
+        from peerdisco.dataflow.columns.collect import TableCollector, Target
+
+        target = Target(partitions, label)
+        return TableCollector(self._segments(), self._request.memory_bytes_max, target)
 
     def _segments(self) -> SegmentWriter:
-        return SegmentWriter(self._files, self._request.output_directory)
+        directory = self._request.output_directory
+        if streams := self._setting("output_stream"):
+            return OwnSegments(self._files, directory, streams, self._params)
+        return SegmentWriter(self._files, directory)
 
     def _function(self, name: str) -> Any:
         function = self._functions.get(name)
@@ -159,7 +231,7 @@ class Out:
             self.flush()
 
     def flush(self) -> None:
-        """Hand on what was added since the last time."""
+        """Write the records that were added since the last call."""
         if self._pairs:
             self._task.collect(self._pairs, self._collector)
             self._pairs = []

@@ -1,1 +1,1 @@
-"""Whole clusters of the real daemon under seeded disasters, in a world of their own."""
+"""Whole clusters of the real daemon under seeded faults, in a world of their own."""

@@ -13,7 +13,3 @@ class EscapedSimulation(RuntimeError):
 
 class Deadlock(RuntimeError):
     """Something was awaited, but no event is left that could ever complete it."""
-
-
-class SimulationFailed(AssertionError):
-    """At least one failure was recorded; the message is the report, with the replay line."""

@@ -1,4 +1,4 @@
-"""A pytest fixture that runs your job under disasters: `simulate_job`.
+"""A pytest fixture that runs your job under faults: `simulate_job`.
 
     def test_counts_survive_anything(simulate_job):
         trial = simulate_job(WordCount, input=["tests/words.txt"], nodes=5, seeds=20)
@@ -32,21 +32,21 @@ SimulateJob = Callable[..., "Trial"]
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Two options, to repeat one seed or to take more."""
-    group = parser.getgroup("peerdisco", "jobs under simulated disasters")
-    group.addoption("--peerdisco-seed", type=int, help="play this seed only")
+    group = parser.getgroup("peerdisco", "jobs under simulated faults")
+    group.addoption("--peerdisco-seed", type=int, help="run this seed only")
     group.addoption("--peerdisco-seeds", type=int, help="how many seeds instead of the tests' own")
 
 
 @pytest.fixture
 def simulate_job(request: pytest.FixtureRequest) -> SimulateJob:
-    """Runs a job under disasters; the test fails when a result is ever wrong.
+    """Runs a job under faults; the test fails when a result is ever wrong.
 
     The function takes:
 
     - `job`: a Job class or object, a path, or a mapping of functions;
     - `input`: what it reads instead of its own `input`;
-    - `nodes`, `seeds`, `first_seed`: how big a cluster, and which disasters;
-    - `duration_s`: how long each storm lasts, in virtual seconds;
+    - `nodes`, `seeds`, `first_seed`: how big a cluster, and which faults;
+    - `duration_s`: how long each fault phase lasts, in virtual seconds;
     - `processes`: how many clusters at a time, one unless told otherwise;
 
     and returns the Trial, whose `facts()` tell what the failures cost.

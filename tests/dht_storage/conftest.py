@@ -1,7 +1,7 @@
 """A cluster of storages in one process: virtual time, and a network, disks and stores that fail.
 
-Nothing here waits in real time, and everything random comes from one seed. A crashed node loses
-what it had not synced; a partitioned one hears nothing until the caller's patience ends.
+Nothing here waits in real time, and all randomness comes from one seed. A crashed node loses what
+it had not synced; a partitioned one is unreachable until the caller's timeout.
 """
 
 from __future__ import annotations
@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import base64
 import errno
+import functools
 import hashlib
+import inspect
 import random
-import selectors
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -31,8 +32,7 @@ from peerdisco_dht import (
     StorageConfig,
     StorageNode,
 )
-from peerdisco_dht.layout import cache as layouts
-from peerdisco_dht.layout.placement import Table, place
+from tests.virtual_time import VirtualLoop
 
 T = TypeVar("T")
 Handler = Callable[..., Any]
@@ -47,28 +47,6 @@ CONFIG = StorageConfig(
 
 def node_id(name):
     return base64.b32encode(hashlib.sha256(name.encode()).digest()[:20]).decode().lower()
-
-
-class _VirtualSelector(selectors.SelectSelector):
-    now = 0.0
-
-    def select(self, timeout=None):
-        ready = super().select(0)
-        if not ready:
-            assert timeout is not None, "everybody waits for ever"
-            self.now += timeout
-        return ready
-
-
-class VirtualLoop(asyncio.SelectorEventLoop):
-    """A loop whose clock jumps to the next timer instead of waiting for it."""
-
-    def __init__(self):
-        self._virtual = _VirtualSelector()
-        super().__init__(self._virtual)
-
-    def time(self):
-        return self._virtual.now
 
 
 class MemoryStore:
@@ -171,6 +149,11 @@ class MemoryDisk:
         self.synced.pop(path, None)
         return _MemoryWriter(self, path)
 
+    async def sync(self, path):
+        await asyncio.sleep(0.002)
+        self._check()
+        self.synced[path] = bytes(self.files[path])
+
     async def rename(self, source, target):
         self._check()
         await asyncio.sleep(0.001)
@@ -219,16 +202,14 @@ class _MemoryWriter:
             self._disk.files[self._path] += chunk
 
     async def sync(self):
-        await asyncio.sleep(0.002)
-        self._disk._check()
-        self._disk.synced[self._path] = bytes(self._disk.files[self._path])
+        await self._disk.sync(self._path)
 
     async def close(self):
         pass
 
 
 class Network:
-    """Who reaches whom, how fast, and what gets lost."""
+    """Which nodes reach each other, how fast, and what gets lost."""
 
     def __init__(self, rng):
         self.rng = rng
@@ -240,7 +221,7 @@ class Network:
         self.calls: dict[str, int] = {}
         self.pushes: list[tuple[str, str]] = []
         self.pushed_bytes = 0
-        """Who has streamed to whom."""
+        """Senders and receivers of streams."""
 
     def reaches(self, a, b):
         return self.island.get(a, 0) == self.island.get(b, 0)
@@ -378,6 +359,7 @@ class Node:
             entropy=cluster.rng.randbytes,
             config=cluster.config,
             wall_time=lambda: cluster.wall_time(),
+            token_key=b"k" * 32,
         )
         self.storage = Storage(
             site,
@@ -445,7 +427,7 @@ class Cluster:
         await asyncio.gather(node.task, *node.handling, return_exceptions=True)
 
     def change(self, command):
-        """Change the layout and tell everybody who can be reached."""
+        """Change the layout on all nodes that can be reached."""
         result = self.machine.apply(0, encode(command))
         assert not result.refused, result.refused
         for node in list(self.network.up.values()):
@@ -483,55 +465,57 @@ Story = Callable[[Cluster], Awaitable[None]]
 World = Callable[..., None]
 
 
-@pytest.fixture(scope="session")
-def shared_tables():
-    """All nodes of all clusters compute the same table for the same nodes; once will do."""
-    with pytest.MonkeyPatch.context() as patch:
-        computed: dict[object, Table] = {}
+def run_in_cluster(
+    story,
+    nodes=3,
+    *,
+    seed=1,
+    config=CONFIG,
+    zone=lambda number: "",
+    limit_s=3600.0,
+):
+    """Run a coroutine function in a cluster of this many nodes whose layout is complete."""
 
-        def placed(candidates, replicas):
-            key = (tuple(candidates), replicas)
-            if key not in computed:
-                computed[key] = place(candidates, replicas)
-            return computed[key]
+    async def main():
+        cluster = Cluster(seed, config)
+        for number in range(nodes):
+            cluster.start(f"n{number}")
+        if nodes:
+            cluster.add(*range(nodes), zone=zone)
+        for node in cluster.nodes.values():
+            await node.storage.wait_started()
+        async with asyncio.timeout(limit_s):
+            await story(cluster)
+        for name, node in cluster.nodes.items():
+            if node.id in cluster.network.up:
+                assert node.task is not None
+                assert not node.task.done(), f"{name} ended: {node.task}"
+                await cluster.crash(name)
 
-        patch.setattr(layouts, "place", placed)
-        yield
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        runner.run(main())
+
+
+def in_cluster(*arguments, **options):
+    """Run an async test in a cluster, see `run_in_cluster`; it is passed as `cluster`."""
+
+    def decorate(test):
+        @functools.wraps(test)
+        def run(**fixtures):
+            run_in_cluster(lambda cluster: test(cluster, **fixtures), *arguments, **options)
+
+        _, *others = inspect.signature(test).parameters
+        keyword = inspect.Parameter.KEYWORD_ONLY
+        run.__signature__ = inspect.Signature([inspect.Parameter(name, keyword) for name in others])
+        return run
+
+    return decorate
 
 
 @pytest.fixture
-def world(shared_tables):
-    """Runs a story in a cluster of so many nodes whose layout is complete."""
-
-    def run(
-        story,
-        nodes=3,
-        *,
-        seed=1,
-        config=CONFIG,
-        zone=lambda number: "",
-        limit_s=3600.0,
-    ):
-        async def main():
-            cluster = Cluster(seed, config)
-            for number in range(nodes):
-                cluster.start(f"n{number}")
-            if nodes:
-                cluster.add(*range(nodes), zone=zone)
-            for node in cluster.nodes.values():
-                await node.storage.wait_started()
-            async with asyncio.timeout(limit_s):
-                await story(cluster)
-            for name, node in cluster.nodes.items():
-                if node.id in cluster.network.up:
-                    assert node.task is not None
-                    assert not node.task.done(), f"{name} ended: {node.task}"
-                    await cluster.crash(name)
-
-        with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-            runner.run(main())
-
-    return run
+def world():
+    """Runs a story in a cluster, see `run_in_cluster`; for options that depend on parameters."""
+    return run_in_cluster
 
 
 @pytest.fixture

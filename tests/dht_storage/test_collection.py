@@ -8,26 +8,26 @@ from dataclasses import replace
 
 import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.codec import encode
 from peerdisco_dht import Conflict, Durability, NoSuchBlob, Unavailable
 from peerdisco_dht.blobs.blob_store import CHUNKS, INLINE, ROWS, file_path
+from peerdisco_dht.blobs.bloom_filter import BloomFilter
 from peerdisco_dht.blobs.identity import chunk_list_of
-from peerdisco_dht.blobs.messages import BlobRow, Condemned, Role, Verdict, Where
+from peerdisco_dht.blobs.messages import BlobRow, Role, Trashed, Verdict, Where
 from peerdisco_dht.blobs.pins import LIVE_MAX, Pins
 from peerdisco_dht.collection import collector, participant
 from peerdisco_dht.collection.collector import DUE_CHECK_MAX_S
-from peerdisco_dht.collection.filter import MarkFilter
 from peerdisco_dht.collection.marker import MARK
 from peerdisco_dht.collection.participant import BEGIN, SWEEP
 from peerdisco_dht.collection.rules import MEMORY_S, Terms, judge
 from peerdisco_dht.layout.epochs import Answer, Status
 from peerdisco_dht.registers.acceptors import ACCEPT
 from peerdisco_dht.registers.service import SUBMIT
-from tests.dht_storage.conftest import CONFIG, MemoryDisk
-from tests.dht_storage.test_scrub import rot
+from tests.dht_storage.conftest import CONFIG, MemoryDisk, in_cluster
+from tests.dht_storage.test_scrub import corrupt
 
 LEASE_S = 100.0
 TRASH_S = 50.0
@@ -53,7 +53,7 @@ async def until_gone(cluster, *blobs):
     await asyncio.sleep(LEASE_S + 1)
     await collect(cluster)
     for blob in blobs:
-        assert cluster.replicas(blob), "a condemned blob is still there"
+        assert cluster.replicas(blob), "a blob in the trash is still there"
     await asyncio.sleep(TRASH_S + 1)
     await collect(cluster, 1)
     for blob in blobs:
@@ -94,450 +94,393 @@ def test_what_no_tag_names_goes_when_its_lease_and_its_time_in_the_trash_are_ove
     world(story, 4, config=COLLECTED)
 
 
-def test_what_a_tag_names_stays_however_it_names_it(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        blobs, tags = cluster[0].storage.blobs, cluster[1].storage.tags
-        kept = [(await blobs.put_bytes(f"kept {n}".encode())).id for n in range(3)]
-        many = [(await blobs.put_bytes(f"many {n}".encode())).id for n in range(300)]
-        lost = (await blobs.put_bytes(b"lost")).id
-        await tags.append("plain", [[f"blob:{kept[0]}"], ["http://elsewhere/b3-x"]])
-        await tags.append("replicas", [["http://elsewhere/", f"blob:{kept[1]}"]])
-        await tags.append("brief", [[f"blob:{lost}"], [f"blob:{kept[2]}"]])
-        await tags.replace("brief", [[f"blob:{kept[2]}"]])
-        await tags.append("many", [[f"blob:{blob}"] for blob in many])
-        segments = [i.blob for i in (await tags._head("many", stale_ok=False))[1].items]
-        await until_gone(cluster, lost)
-        for blob in (*kept, *many, *segments):
-            assert len(cluster.replicas(blob)) == 3
-        await tags.delete("many", now=True)
-        await collect(cluster)
-        await asyncio.sleep(TRASH_S + 1)
-        await collect(cluster)
-        assert not any(cluster.replicas(blob) for blob in (*many, *segments))
-
-    world(story, 3, config=COLLECTED)
-
-
-def test_what_a_living_owner_has_put_stays_until_the_owner_is_gone(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        registers = cluster[0].storage.registers
-        blob = (await cluster[0].storage.blobs.put_bytes(b"half a job", owner="job@1")).id
-        other = (await cluster[0].storage.blobs.put_bytes(b"a dead job", owner="job@2")).id
-        await registers.create("alive/job@1", b"yes")
-        await until_gone(cluster, other)
+@in_cluster(3, config=COLLECTED)
+async def test_what_a_tag_names_stays_however_it_names_it(cluster):
+    with_calendar(cluster)
+    blobs, tags = cluster[0].storage.blobs, cluster[1].storage.tags
+    kept = [(await blobs.put_bytes(f"kept {n}".encode())).id for n in range(3)]
+    many = [(await blobs.put_bytes(f"many {n}".encode())).id for n in range(300)]
+    lost = (await blobs.put_bytes(b"lost")).id
+    await tags.append("plain", [[f"blob:{kept[0]}"], ["http://elsewhere/b3-x"]])
+    await tags.append("replicas", [["http://elsewhere/", f"blob:{kept[1]}"]])
+    await tags.append("brief", [[f"blob:{lost}"], [f"blob:{kept[2]}"]])
+    await tags.replace("brief", [[f"blob:{kept[2]}"]])
+    await tags.append("many", [[f"blob:{blob}"] for blob in many])
+    segments = [i.blob for i in (await tags._head("many", stale_ok=False))[1].items]
+    await until_gone(cluster, lost)
+    for blob in (*kept, *many, *segments):
         assert len(cluster.replicas(blob)) == 3
-        assert await registers.compare_and_set("alive/job@1", 1, b"no")
-        await collect(cluster)
-        await asyncio.sleep(TRASH_S + 1)
-        await collect(cluster)
-        assert not cluster.replicas(blob)
-
-    world(story, 3, config=COLLECTED)
+    await tags.delete("many", now=True)
+    await collect(cluster)
+    await asyncio.sleep(TRASH_S + 1)
+    await collect(cluster)
+    assert not any(cluster.replicas(blob) for blob in (*many, *segments))
 
 
-def test_what_very_many_owners_have_put_goes_when_those_who_may_be_among_them_are_gone(
-    world,
+@in_cluster(3, config=COLLECTED)
+async def test_what_a_living_owner_has_put_stays_until_the_owner_is_gone(cluster):
+    with_calendar(cluster)
+    registers = cluster[0].storage.registers
+    blob = (await cluster[0].storage.blobs.put_bytes(b"half a job", owner="job@1")).id
+    other = (await cluster[0].storage.blobs.put_bytes(b"a dead job", owner="job@2")).id
+    await registers.create("alive/job@1", b"yes")
+    await until_gone(cluster, other)
+    assert len(cluster.replicas(blob)) == 3
+    assert await registers.compare_and_set("alive/job@1", 1, b"no")
+    await collect(cluster)
+    await asyncio.sleep(TRASH_S + 1)
+    await collect(cluster)
+    assert not cluster.replicas(blob)
+
+
+@in_cluster(3, config=COLLECTED)
+async def test_a_blob_of_very_many_owners_is_collected_when_all_that_could_have_put_it_are_gone(
+    cluster,
 ):
-    async def story(cluster):
-        with_calendar(cluster)
-        blobs, registers = cluster[0].storage.blobs, cluster[0].storage.registers
-        await registers.create("alive/job@0", b"yes")
-        for number in range(LIVE_MAX + 1):
-            blob = (await blobs.put_bytes(b"the input of all", owner=f"job@{number}")).id
-        await asyncio.sleep(LEASE_S + 1)
-        for number in range(1000, 1004):
-            await registers.create(f"alive/job@{number}", b"yes")
-            await collect(cluster)
-            await asyncio.sleep(TRASH_S + 1)
-        assert len(cluster.replicas(blob)) == 3, "one of them lives"
-        assert await registers.compare_and_set("alive/job@0", 1, b"no")
-        assert await registers.compare_and_set("alive/job@1000", 1, b"no")
+    with_calendar(cluster)
+    blobs, registers = cluster[0].storage.blobs, cluster[0].storage.registers
+    await registers.create("alive/job@0", b"yes")
+    for number in range(LIVE_MAX + 1):
+        blob = (await blobs.put_bytes(b"the input of all", owner=f"job@{number}")).id
+    await asyncio.sleep(LEASE_S + 1)
+    for number in range(1000, 1004):
+        await registers.create(f"alive/job@{number}", b"yes")
         await collect(cluster)
         await asyncio.sleep(TRASH_S + 1)
-        await collect(cluster)
-        assert not cluster.replicas(blob), "those who live came later"
-
-    world(story, 3, config=COLLECTED)
-
-
-def test_a_dry_run_says_what_would_happen_and_changes_nothing(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        blob = (await cluster[0].storage.blobs.put_bytes(bytes(1000))).id
-        await asyncio.sleep(LEASE_S + 1)
-        for _ in range(3):
-            dry = await collect(cluster, dry_run=True)
-            assert dry.counts == {Verdict.CONDEMN: (3, 3000)}
-            assert [entry[0] for entry in dry.sample] == [blob] * 3
-            assert "not referenced by a tag" in dry.sample[0][3]
-            await asyncio.sleep(TRASH_S + 1)
-        assert (await cluster[1].storage.collector.state()).last is None
-
-    world(story, 3, config=COLLECTED)
+    assert len(cluster.replicas(blob)) == 3, "one of them lives"
+    assert await registers.compare_and_set("alive/job@0", 1, b"no")
+    assert await registers.compare_and_set("alive/job@1000", 1, b"no")
+    await collect(cluster)
+    await asyncio.sleep(TRASH_S + 1)
+    await collect(cluster)
+    assert not cluster.replicas(blob), "those who live came later"
 
 
-def test_an_operator_can_hold_collections(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        await cluster[2].storage.collector.hold(held=True)
-        with pytest.raises(Conflict):
-            await cluster[0].storage.collector.start()
-        await cluster[1].storage.collector.hold(held=False)
+@in_cluster(3, config=COLLECTED)
+async def test_a_dry_run_says_what_would_happen_and_changes_nothing(cluster):
+    with_calendar(cluster)
+    blob = (await cluster[0].storage.blobs.put_bytes(bytes(1000))).id
+    await asyncio.sleep(LEASE_S + 1)
+    for _ in range(3):
+        dry = await collect(cluster, dry_run=True)
+        assert dry.counts == {Verdict.TRASH: (3, 3000)}
+        assert [entry[0] for entry in dry.sample] == [blob] * 3
+        assert "not referenced by a tag" in dry.sample[0][3]
+        await asyncio.sleep(TRASH_S + 1)
+    assert (await cluster[1].storage.collector.state()).last is None
+
+
+@in_cluster(3, config=COLLECTED)
+async def test_an_operator_can_hold_collections(cluster):
+    with_calendar(cluster)
+    await cluster[2].storage.collector.hold(held=True)
+    with pytest.raises(Conflict):
         await cluster[0].storage.collector.start()
-        with pytest.raises(Conflict):
-            await cluster[0].storage.collector.start()
-        await cluster[1].storage.collector.hold(held=True)
-        collector = cluster[2].storage.collector
-        await cluster.eventually(lambda: not cluster[0].storage.collector._running)
-        assert "on hold" in (await collector.progress()).failed
-
-    world(story, 3, config=COLLECTED)
-
-
-def test_without_a_majority_of_some_partition_nothing_is_condemned(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        for number in range(20):
-            await cluster[0].storage.blobs.put_bytes(
-                f"{number}".encode(), durability=Durability.ALL
-            )
-        await asyncio.sleep(LEASE_S + 1)
-        for number in (2, 3):
-            await cluster.crash(f"n{number}")
-        for _ in range(3):
-            try:
-                progress = await cluster[0].storage.collector.collect()
-            except Unavailable:
-                continue
-            assert "partition" in progress.failed or "few" in progress.failed
-            assert progress.counts == {}
-            await asyncio.sleep(TRASH_S + 1)
-        for node in (cluster[0], cluster[1], cluster[4]):
-            for _, row in node.storage._blob_store.scan("", 1000):
-                assert row.condemned is None
-
-    world(story, 5, config=COLLECTED)
+    await cluster[1].storage.collector.hold(held=False)
+    await cluster[0].storage.collector.start()
+    with pytest.raises(Conflict):
+        await cluster[0].storage.collector.start()
+    await cluster[1].storage.collector.hold(held=True)
+    collector = cluster[2].storage.collector
+    await cluster.eventually(lambda: not cluster[0].storage.collector._running)
+    assert "on hold" in (await collector.progress()).failed
 
 
-def test_collection_goes_on_without_one_node_and_waits_for_a_layout_that_moves(
-    world,
-):
-    async def story(cluster):
-        with_calendar(cluster)
-        blob = (await cluster[0].storage.blobs.put_bytes(b"x", durability=Durability.ALL)).id
-        await asyncio.sleep(LEASE_S + 1)
-        cluster.start("n3")
-        cluster.add(3)
-        progress = await cluster[0].storage.collector.collect()
-        assert "layout" in progress.failed
-        await cluster.hand_over()
-        await asyncio.sleep(COLLECTED.repair_interval_s + 5)
-        await cluster.crash("n2")
-        await collect(cluster)
+@in_cluster(5, config=COLLECTED)
+async def test_without_a_majority_of_some_partition_nothing_is_trashed(cluster):
+    with_calendar(cluster)
+    for number in range(20):
+        await cluster[0].storage.blobs.put_bytes(f"{number}".encode(), durability=Durability.ALL)
+    await asyncio.sleep(LEASE_S + 1)
+    for number in (2, 3):
+        await cluster.crash(f"n{number}")
+    for _ in range(3):
+        try:
+            progress = await cluster[0].storage.collector.collect()
+        except Unavailable:
+            continue
+        assert "partition" in progress.failed or "few" in progress.failed
+        assert progress.counts == {}
         await asyncio.sleep(TRASH_S + 1)
+    for node in (cluster[0], cluster[1], cluster[4]):
+        for _, row in node.storage._blob_store.scan("", 1000):
+            assert row.trashed is None
+
+
+@in_cluster(3, config=COLLECTED)
+async def test_collection_goes_on_without_one_node_and_waits_for_a_layout_that_moves(cluster):
+    with_calendar(cluster)
+    blob = (await cluster[0].storage.blobs.put_bytes(b"x", durability=Durability.ALL)).id
+    await asyncio.sleep(LEASE_S + 1)
+    cluster.start("n3")
+    cluster.add(3)
+    progress = await cluster[0].storage.collector.collect()
+    assert "layout" in progress.failed
+    await cluster.hand_over()
+    await asyncio.sleep(COLLECTED.repair_interval_s + 5)
+    await cluster.crash("n2")
+    await collect(cluster)
+    await asyncio.sleep(TRASH_S + 1)
+    await collect(cluster)
+    assert not cluster.replicas(blob)
+
+
+@in_cluster(3, config=COLLECTED)
+async def test_trashed_blobs_are_deleted_although_their_partition_moves(cluster):
+    with_calendar(cluster)
+    blobs = [
+        (await cluster[0].storage.blobs.put_bytes(b"%d" % n, durability=Durability.ALL)).id
+        for n in range(20)
+    ]
+    await asyncio.sleep(LEASE_S + 1)
+    await collect(cluster)
+    cluster.start("n3")
+    cluster.add(3)
+    await cluster.hand_over()
+    for _ in range(4):
+        await asyncio.sleep(TRASH_S + COLLECTED.repair_interval_s)
         await collect(cluster)
-        assert not cluster.replicas(blob)
-
-    world(story, 3, config=COLLECTED)
+    assert not [blob for blob in blobs if cluster.replicas(blob)]
 
 
-def test_what_lies_in_the_trash_when_its_home_moves_goes_too(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        blobs = [
-            (await cluster[0].storage.blobs.put_bytes(b"%d" % n, durability=Durability.ALL)).id
-            for n in range(20)
-        ]
-        await asyncio.sleep(LEASE_S + 1)
-        await collect(cluster)
-        cluster.start("n3")
-        cluster.add(3)
-        await cluster.hand_over()
-        for _ in range(4):
-            await asyncio.sleep(TRASH_S + COLLECTED.repair_interval_s)
-            await collect(cluster)
-        assert not [blob for blob in blobs if cluster.replicas(blob)]
-
-    world(story, 3, config=COLLECTED)
+@in_cluster(5, config=COLLECTED)
+async def test_a_collection_without_anything_to_read_asks_each_node_once(cluster):
+    await collect(cluster)
+    cluster.network.calls.clear()
+    await collect(cluster, 3)
+    calls = cluster.network.calls
+    own_register = calls.pop(ACCEPT.name) + calls.pop(SUBMIT.name)
+    assert own_register < 20
+    assert calls.pop(MARK.name) == 1
+    assert set(calls.values()) == {5}, calls
 
 
-def test_a_collection_without_anything_to_read_asks_each_node_once(world):
-    async def story(cluster):
-        await collect(cluster)
-        cluster.network.calls.clear()
-        await collect(cluster, 3)
-        calls = cluster.network.calls
-        own_register = calls.pop(ACCEPT) + calls.pop(SUBMIT)
-        assert own_register < 20
-        assert calls.pop(MARK) == 1
-        assert set(calls.values()) == {5}, calls
+@in_cluster(4, config=COLLECTED)
+async def test_a_node_that_answers_nonsense_counts_as_silent(cluster):
+    async def nonsense(peer, body):
+        del peer, body
+        return encode(Answer(Status.DONE, b"\xff nonsense"))
 
-    world(story, 5, config=COLLECTED)
+    cluster[3].rpc.handlers[BEGIN.name] = nonsense
+    progress = await collect(cluster)
+    assert progress.participants == 3
 
 
-def test_a_node_that_answers_nonsense_counts_as_silent(world):
-    async def story(cluster):
-        async def nonsense(peer, body):
-            del peer, body
-            return encode(Answer(Status.DONE, b"\xff nonsense"))
-
-        cluster[3].rpc.handlers[BEGIN] = nonsense
-        progress = await collect(cluster)
-        assert progress.participants == 3
-
-    world(story, 4, config=COLLECTED)
-
-
-def test_naming_a_condemned_blob_revives_it_and_naming_a_removed_one_is_refused(
-    world,
-):
-    async def story(cluster):
-        with_calendar(cluster)
-        blobs, tags = cluster[0].storage.blobs, cluster[1].storage.tags
-        named = (await blobs.put_bytes(b"named late")).id
-        again = (await blobs.put_bytes(b"put again")).id
-        lost = (await blobs.put_bytes(b"lost")).id
-        await asyncio.sleep(LEASE_S + 1)
-        assert (await collect(cluster)).counts[Verdict.CONDEMN] == (9, 69)
-        await tags.append("late", [[f"blob:{named}"]])
-        assert (await blobs.put_bytes(b"put again")).id == again
-        await asyncio.sleep(TRASH_S + 1)
-        await collect(cluster)
-        assert [len(cluster.replicas(blob)) for blob in (named, again, lost)] == [3, 3, 0]
-        with pytest.raises(NoSuchBlob):
-            await tags.append("late", [[f"blob:{lost}"]])
-        await tags.replace("record", [[f"blob:{lost}"]], missing_ok=True)
-        assert (await tags.get("late")).urls == ((f"blob:{named}",),)
-
-    world(story, 3, config=COLLECTED)
+@in_cluster(3, config=COLLECTED)
+async def test_naming_a_trashed_blob_restores_it_and_naming_a_deleted_one_is_refused(cluster):
+    with_calendar(cluster)
+    blobs, tags = cluster[0].storage.blobs, cluster[1].storage.tags
+    named = (await blobs.put_bytes(b"named late")).id
+    again = (await blobs.put_bytes(b"put again")).id
+    lost = (await blobs.put_bytes(b"lost")).id
+    await asyncio.sleep(LEASE_S + 1)
+    assert (await collect(cluster)).counts[Verdict.TRASH] == (9, 69)
+    await tags.append("late", [[f"blob:{named}"]])
+    assert (await blobs.put_bytes(b"put again")).id == again
+    await asyncio.sleep(TRASH_S + 1)
+    await collect(cluster)
+    assert [len(cluster.replicas(blob)) for blob in (named, again, lost)] == [3, 3, 0]
+    with pytest.raises(NoSuchBlob):
+        await tags.append("late", [[f"blob:{lost}"]])
+    await tags.replace("record", [[f"blob:{lost}"]], missing_ok=True)
+    assert (await tags.get("late")).urls == ((f"blob:{named}",),)
 
 
-def test_a_lone_copy_is_read_before_a_tag_may_name_it(world):
-    """The others were garbage and are gone; it missed the collection, and rotted (seed 30216)."""
-
-    async def story(cluster):
-        put = cluster[0].storage.blobs.put_bytes
-        blob = (await put(bytes(100_000), durability=Durability.ALL)).id
-        for node in (cluster[0], cluster[1]):
-            await node.storage._blob_store.drop(blob)
-        rot(cluster[2], blob)
-        with pytest.raises(NoSuchBlob):
-            await cluster[1].storage.tags.append("t", [[f"blob:{blob}"]])
-
-    world(story, 3)
+@in_cluster(3)
+async def test_a_lone_copy_is_read_before_a_tag_may_name_it(cluster):
+    """The other copies were garbage and are deleted; this one missed that, and is corrupt (seed
+    30216)."""
+    put = cluster[0].storage.blobs.put_bytes
+    blob = (await put(bytes(100_000), durability=Durability.ALL)).id
+    for node in (cluster[0], cluster[1]):
+        await node.storage._blob_store.drop(blob)
+    corrupt(cluster[2], blob)
+    with pytest.raises(NoSuchBlob):
+        await cluster[1].storage.tags.append("t", [[f"blob:{blob}"]])
 
 
-def test_no_rotten_copy_is_taken_out_of_the_trash(world):
-    """A tag could name a blob of which nobody had a good copy any more (seed 10537)."""
-
-    async def story(cluster):
-        with_calendar(cluster)
-        tags = cluster[1].storage.tags
-        sizes = (100_000, 200_000)
-        saved, lost = [(await cluster[0].storage.blobs.put_bytes(bytes(n))).id for n in sizes]
-        await asyncio.sleep(LEASE_S + 1)
-        await collect(cluster)
-        first, *others = cluster.nodes.values()
-        for node in (first, *others):
-            rot(node, lost)
-        for node in others:
-            rot(node, saved)
-        with pytest.raises(NoSuchBlob):
-            await tags.append("late", [[f"blob:{lost}"]])
-        await tags.append("late", [[f"blob:{saved}"]])
-        good = first.disk.files[file_path(saved)]
-        await cluster.eventually(
-            lambda: all(node.disk.files.get(file_path(saved)) == good for node in others)
-        )
-
-    world(story, 3, config=COLLECTED)
+@in_cluster(3, config=COLLECTED)
+async def test_no_corrupt_copy_is_taken_out_of_the_trash(cluster):
+    """A tag could name a blob without any good copy (seed 10537)."""
+    with_calendar(cluster)
+    tags = cluster[1].storage.tags
+    sizes = (100_000, 200_000)
+    saved, lost = [(await cluster[0].storage.blobs.put_bytes(bytes(n))).id for n in sizes]
+    await asyncio.sleep(LEASE_S + 1)
+    await collect(cluster)
+    first, *others = cluster.nodes.values()
+    for node in (first, *others):
+        corrupt(node, lost)
+    for node in others:
+        corrupt(node, saved)
+    with pytest.raises(NoSuchBlob):
+        await tags.append("late", [[f"blob:{lost}"]])
+    await tags.append("late", [[f"blob:{saved}"]])
+    good = first.disk.files[file_path(saved)]
+    await cluster.eventually(
+        lambda: all(node.disk.files.get(file_path(saved)) == good for node in others)
+    )
 
 
-def test_a_record_names_what_is_gone_although_a_node_is_silent(world):
+@in_cluster(3)
+async def test_a_record_names_what_is_gone_although_a_node_is_silent(cluster):
     """A killed job whose pack was gone could not be archived while a node was away (seed 51)."""
-
-    async def story(cluster):
-        gone = chunk_list_of(b"never stored").id
-        await cluster.crash("n2")
-        tags = cluster[0].storage.tags
-        with pytest.raises(Unavailable, match="does not respond"):
-            await tags.append("tag", [[f"blob:{gone}"]])
-        await tags.record("record", [[f"blob:{gone}"]], owner="job@1")
-        assert (await tags.get("record")).urls == ((f"blob:{gone}",),)
-
-    world(story, 3)
+    gone = chunk_list_of(b"never stored").id
+    await cluster.crash("n2")
+    tags = cluster[0].storage.tags
+    with pytest.raises(Unavailable, match="does not respond"):
+        await tags.append("tag", [[f"blob:{gone}"]])
+    await tags.record("record", [[f"blob:{gone}"]], owner="job@1")
+    assert (await tags.get("record")).urls == ((f"blob:{gone}",),)
 
 
-def test_a_tag_keeps_what_a_job_made_when_the_job_is_purged(world):
-    async def story(cluster):
-        blobs, tags = cluster[0].storage.blobs, cluster[1].storage.tags
-        own = (await blobs.put_bytes(b"its own", owner="job@1")).id
-        shared = (await blobs.put_bytes(b"shared", owner="job@1")).id
-        await tags.replace("archive", [[f"blob:{own}"], [f"blob:{shared}"]], owner="job@1")
-        await tags.append("mine", [[f"blob:{shared}"]])
-        for blob in (own, shared):
-            await blobs.delete(blob, owner="job@1")
-        await cluster.eventually(lambda: not cluster.replicas(own))
-        assert await blobs.read(shared, limit_bytes=99) == b"shared"
-
-    world(story, 3, config=COLLECTED)
+@in_cluster(3, config=COLLECTED)
+async def test_a_tag_keeps_what_a_job_made_when_the_job_is_purged(cluster):
+    blobs, tags = cluster[0].storage.blobs, cluster[1].storage.tags
+    own = (await blobs.put_bytes(b"its own", owner="job@1")).id
+    shared = (await blobs.put_bytes(b"shared", owner="job@1")).id
+    await tags.replace("archive", [[f"blob:{own}"], [f"blob:{shared}"]], owner="job@1")
+    await tags.append("mine", [[f"blob:{shared}"]])
+    for blob in (own, shared):
+        await blobs.delete(blob, owner="job@1")
+    await cluster.eventually(lambda: not cluster.replicas(own))
+    assert await blobs.read(shared, limit_bytes=99) == b"shared"
 
 
-def test_a_writers_cache_and_the_files_of_a_crash_are_cleared_away(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        data = random.Random(1).randbytes(100_000)
-        blob = (await cluster[0].storage.blobs.put_bytes(data)).id
-        home = cluster[0].storage.blobs.home(blob)
-        writer = next(n for n in cluster.nodes.values() if n.id not in home)
-        assert (await writer.storage.blobs.put_bytes(data)).id == blob
-        await cluster[1].storage.tags.append("kept", [[f"blob:{blob}"]])
-        await cluster.eventually(lambda: set(cluster.replicas(blob)) >= {*home, writer.id})
-        orphan = file_path("b3-" + 64 * "7")
-        cluster[2].disk.files[orphan] = bytearray(b"unfinished")
-        await asyncio.sleep(LEASE_S + 1)
-        await collect(cluster)
-        assert sorted(cluster.replicas(blob)) == sorted(home)
-        assert orphan not in cluster[2].disk.files
-
-    world(story, 5, config=COLLECTED)
+@in_cluster(5, config=COLLECTED)
+async def test_a_writers_cache_and_the_files_of_a_crash_are_cleared_away(cluster):
+    with_calendar(cluster)
+    data = random.Random(1).randbytes(100_000)
+    blob = (await cluster[0].storage.blobs.put_bytes(data)).id
+    replica_set = cluster[0].storage.blobs.replica_set(blob)
+    writer = next(n for n in cluster.nodes.values() if n.id not in replica_set)
+    assert (await writer.storage.blobs.put_bytes(data)).id == blob
+    await cluster[1].storage.tags.append("kept", [[f"blob:{blob}"]])
+    await cluster.eventually(lambda: set(cluster.replicas(blob)) >= {*replica_set, writer.id})
+    orphan = file_path("b3-" + 64 * "7")
+    cluster[2].disk.files[orphan] = bytearray(b"unfinished")
+    await asyncio.sleep(LEASE_S + 1)
+    await collect(cluster)
+    assert sorted(cluster.replicas(blob)) == sorted(replica_set)
+    assert orphan not in cluster[2].disk.files
 
 
-def test_others_have_their_turn_while_very_many_files_are_looked_through(world):
-    async def story(cluster):
-        disk, loop = cluster[0].disk, asyncio.get_running_loop()
-        for number in range(5000):
-            disk.files[file_path(f"b3-77{number:062}")] = bytearray()
-        left = [5000]
+@in_cluster(1, config=COLLECTED)
+async def test_others_have_their_turn_while_very_many_files_are_looked_through(cluster):
+    disk, loop = cluster[0].disk, asyncio.get_running_loop()
+    for number in range(5000):
+        disk.files[file_path(f"b3-77{number:062}")] = bytearray()
+    left = [5000]
 
-        def watch():
-            left.append(len(disk.files))
-            if left[-1] < left[-2] or left[-1] == 5000:
-                loop.call_soon(watch)
+    def watch():
+        left.append(len(disk.files))
+        if left[-1] < left[-2] or left[-1] == 5000:
+            loop.call_soon(watch)
 
-        async def list_and_watch(directory):
-            names = await MemoryDisk.list(disk, directory)
-            if len(names) == 5000:
-                loop.call_soon(watch)
-            return names
+    async def list_and_watch(directory):
+        names = await MemoryDisk.list(disk, directory)
+        if len(names) == 5000:
+            loop.call_soon(watch)
+        return names
 
-        disk.list = list_and_watch
-        await collect(cluster)
-        assert not disk.files
-        assert max(before - after for before, after in itertools.pairwise(left)) <= 500
-
-    world(story, 1, config=COLLECTED)
+    disk.list = list_and_watch
+    await collect(cluster)
+    assert not disk.files
+    assert max(before - after for before, after in itertools.pairwise(left)) <= 500
 
 
-def test_garbage_does_not_come_back_from_a_node_that_keeps_no_data(world):
+@in_cluster(4, config=replace(COLLECTED, repair_interval_s=20.0))
+async def test_garbage_does_not_come_back_from_a_node_that_keeps_no_data(cluster):
     """It has the cache of what was put through it, and no collection sweeps it."""
-
-    async def story(cluster):
-        with_calendar(cluster)
-        guest = cluster.start("guest")
-        guest.storage.adopt(cluster.layout)
-        await guest.storage.wait_started()
-        small = (await guest.storage.blobs.put_bytes(b"small")).id
-        large = (await guest.storage.blobs.put_bytes(bytes(200_000))).id
-        assert guest.id in cluster.replicas(small)
-        await until_gone(cluster, small, large)
-        await asyncio.sleep(60)
-        assert not cluster.replicas(small)
-        assert not cluster.replicas(large)
-
-    world(story, 4, config=replace(COLLECTED, repair_interval_s=20.0))
+    with_calendar(cluster)
+    guest = cluster.start("guest")
+    guest.storage.adopt(cluster.layout)
+    await guest.storage.wait_started()
+    small = (await guest.storage.blobs.put_bytes(b"small")).id
+    large = (await guest.storage.blobs.put_bytes(bytes(200_000))).id
+    assert guest.id in cluster.replicas(small)
+    await until_gone(cluster, small, large)
+    await asyncio.sleep(60)
+    assert not cluster.replicas(small)
+    assert not cluster.replicas(large)
 
 
-def test_a_cache_that_is_the_last_copy_of_what_a_tag_names_stays(world):
-    """The homes have lost theirs, and are too full to get others."""
-
-    async def story(cluster):
-        with_calendar(cluster)
-        data = random.Random(1).randbytes(100_000)
-        home = cluster[0].storage.blobs.home(chunk_list_of(data).id)
-        writer = next(n for n in cluster.nodes.values() if n.id not in home)
-        blob = (await writer.storage.blobs.put_bytes(data, durability=Durability.ALL)).id
-        await writer.storage.tags.append("kept", [[f"blob:{blob}"]])
-        for node in map(cluster.by_id, home):
-            await node.storage._blob_store.drop(blob)
-            node.disk.total_bytes = 1 << 20
-            node.disk.files["ballast"] = bytearray(1 << 20)
-        await asyncio.sleep(LEASE_S + 1)
-        await collect(cluster)
-        assert cluster.replicas(blob) == [writer.id]
-        for node in map(cluster.by_id, home):
-            node.disk.files.pop("ballast")
-        await cluster.eventually(lambda: set(cluster.replicas(blob)) >= set(home), 120.0)
-        await collect(cluster)
-        assert sorted(cluster.replicas(blob)) == sorted(home)
-
-    world(story, 4, config=COLLECTED)
+@in_cluster(4, config=COLLECTED)
+async def test_a_cache_that_is_the_last_copy_of_what_a_tag_names_stays(cluster):
+    """The replicas have lost theirs, and are too full to receive others."""
+    with_calendar(cluster)
+    data = random.Random(1).randbytes(100_000)
+    replica_set = cluster[0].storage.blobs.replica_set(chunk_list_of(data).id)
+    writer = next(n for n in cluster.nodes.values() if n.id not in replica_set)
+    blob = (await writer.storage.blobs.put_bytes(data, durability=Durability.ALL)).id
+    await writer.storage.tags.append("kept", [[f"blob:{blob}"]])
+    for node in map(cluster.by_id, replica_set):
+        await node.storage._blob_store.drop(blob)
+        node.disk.total_bytes = 1 << 20
+        node.disk.files["ballast"] = bytearray(1 << 20)
+    await asyncio.sleep(LEASE_S + 1)
+    await collect(cluster)
+    assert cluster.replicas(blob) == [writer.id]
+    for node in map(cluster.by_id, replica_set):
+        node.disk.files.pop("ballast")
+    await cluster.eventually(lambda: set(cluster.replicas(blob)) >= set(replica_set), 120.0)
+    await collect(cluster)
+    assert sorted(cluster.replicas(blob)) == sorted(replica_set)
 
 
 @pytest.mark.parametrize("size", [300, 100_000])
-def test_garbage_goes_although_one_of_its_homes_is_full(world, size):
-    """Another node stands in for that one, and brought the blob back to the other homes."""
-
-    async def story(cluster):
-        with_calendar(cluster)
-        data = random.Random(1).randbytes(size)
-        home = cluster[0].storage.blobs.home(chunk_list_of(data).id)
-        full = cluster.by_id(home[2]).disk
-        full.total_bytes, full.files["ballast"] = 1 << 20, bytearray(1 << 20)
-        blob = (await cluster.by_id(home[0]).storage.blobs.put_bytes(data)).id
-        await cluster.eventually(lambda: len(cluster.replicas(blob)) == 3, 100.0)
-        await asyncio.sleep(LEASE_S + 1)
-        await collect(cluster)
-        await asyncio.sleep(COLLECTED.repair_interval_s + TRASH_S)
-        await collect(cluster)
-        await asyncio.sleep(COLLECTED.repair_interval_s + 1)
-        assert not cluster.replicas(blob)
-
-    world(story, 6, config=COLLECTED)
+@in_cluster(6, config=COLLECTED)
+async def test_garbage_is_deleted_although_one_of_its_replicas_is_full(cluster, size):
+    """Another node replaces that one, and used to restore the blob on the other replicas."""
+    with_calendar(cluster)
+    data = random.Random(1).randbytes(size)
+    replica_set = cluster[0].storage.blobs.replica_set(chunk_list_of(data).id)
+    full = cluster.by_id(replica_set[2]).disk
+    full.total_bytes, full.files["ballast"] = 1 << 20, bytearray(1 << 20)
+    blob = (await cluster.by_id(replica_set[0]).storage.blobs.put_bytes(data)).id
+    await cluster.eventually(lambda: len(cluster.replicas(blob)) == 3, 100.0)
+    await asyncio.sleep(LEASE_S + 1)
+    await collect(cluster)
+    await asyncio.sleep(COLLECTED.repair_interval_s + TRASH_S)
+    await collect(cluster)
+    await asyncio.sleep(COLLECTED.repair_interval_s + 1)
+    assert not cluster.replicas(blob)
 
 
-def test_a_tag_that_holds_up_all_collections_is_named_and_can_be_deleted(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        tags = cluster[0].storage.tags
-        await tags.append("damaged", [[f"raw://{number}"] for number in range(300)])
-        for node in cluster.nodes.values():
-            for blob, _ in node.storage._blob_store.scan("", 10):
-                await node.storage._blob_store.drop(blob)
-        progress = await cluster[0].storage.collector.collect()
-        assert "tag damaged" in progress.failed
-        await tags.delete("damaged", now=True)
-        await collect(cluster)
-
-    world(story, 3, config=COLLECTED)
+@in_cluster(3, config=COLLECTED)
+async def test_a_tag_that_holds_up_all_collections_is_named_and_can_be_deleted(cluster):
+    with_calendar(cluster)
+    tags = cluster[0].storage.tags
+    await tags.append("damaged", [[f"raw://{number}"] for number in range(300)])
+    for node in cluster.nodes.values():
+        for blob, _ in node.storage._blob_store.scan("", 10):
+            await node.storage._blob_store.drop(blob)
+    progress = await cluster[0].storage.collector.collect()
+    assert "tag damaged" in progress.failed
+    await tags.delete("damaged", now=True)
+    await collect(cluster)
 
 
-def test_collections_start_by_themselves_when_they_are_due(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        blob = (await cluster[0].storage.blobs.put_bytes(b"forgotten")).id
-        await asyncio.sleep(5 * 300)
-        assert not cluster.replicas(blob)
-        state = await cluster[0].storage.collector.state()
-        assert state.generation in (3, 4)
-        assert state.last is not None
-        assert not state.last.failed
-
-    world(story, 3, config=replace(COLLECTED, collection_interval_s=300.0))
+@in_cluster(3, config=replace(COLLECTED, collection_interval_s=300.0))
+async def test_collections_start_by_themselves_when_they_are_due(cluster):
+    with_calendar(cluster)
+    blob = (await cluster[0].storage.blobs.put_bytes(b"forgotten")).id
+    await asyncio.sleep(5 * 300)
+    assert not cluster.replicas(blob)
+    state = await cluster[0].storage.collector.state()
+    assert state.generation in (3, 4)
+    assert state.last is not None
+    assert not state.last.failed
 
 
-def test_collections_go_on_after_a_clock_was_ahead(world):
-    async def story(cluster):
-        loop, ahead_s = asyncio.get_running_loop(), 1e7
-        cluster.wall_time = lambda: 1.5e9 + ahead_s + loop.time()
-        await collect(cluster)
-        ahead_s = 0.0
-        await asyncio.sleep(300)
-        assert (await cluster[0].storage.collector.state()).generation == 2
-
-    world(story, 3, config=replace(COLLECTED, collection_interval_s=300.0))
+@in_cluster(3, config=replace(COLLECTED, collection_interval_s=300.0))
+async def test_collections_go_on_after_a_clock_was_ahead(cluster):
+    loop, ahead_s = asyncio.get_running_loop(), 1e7
+    cluster.wall_time = lambda: 1.5e9 + ahead_s + loop.time()
+    await collect(cluster)
+    ahead_s = 0.0
+    await asyncio.sleep(300)
+    assert (await cluster[0].storage.collector.state()).generation == 2
 
 
 def test_a_collection_that_failed_is_tried_again_soon_and_then_ever_more_seldom(
@@ -550,14 +493,14 @@ def test_a_collection_that_failed_is_tried_again_soon_and_then_ever_more_seldom(
             raise ConnectionError(peer, body)
 
         with_calendar(cluster)
-        sweep, cluster[2].rpc.handlers[SWEEP] = cluster[2].rpc.handlers[SWEEP], broken
+        sweep, cluster[2].rpc.handlers[SWEEP.name] = cluster[2].rpc.handlers[SWEEP.name], broken
         await asyncio.sleep(day_s + 2 * DUE_CHECK_MAX_S + 1)
         tried = await cluster[0].storage.collector.state()
         assert tried.last is not None
         assert tried.last.failed
         await asyncio.sleep(day_s / 2)
         assert 5 < (await cluster[0].storage.collector.state()).generation < 15
-        cluster[2].rpc.handlers[SWEEP] = sweep
+        cluster[2].rpc.handlers[SWEEP.name] = sweep
         await asyncio.sleep(day_s / 2)
         done = await cluster[0].storage.collector.state()
         assert done.last is not None
@@ -569,103 +512,88 @@ def test_a_collection_that_failed_is_tried_again_soon_and_then_ever_more_seldom(
     world(story, 3, config=quiet, limit_s=3 * day_s)
 
 
-def test_a_collection_whose_collector_died_is_begun_again_soon(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        await collect(cluster)
-        collector = cluster[1]
-        await collector.storage.collector.start()
-        await cluster.crash(collector.name)
-        await asyncio.sleep(2 * DUE_CHECK_MAX_S)
-        state = await cluster[0].storage.collector.state()
-        assert state.last is not None
-        assert state.last.generation == 3
-
-    world(story, 3, config=COLLECTED)
+@in_cluster(3, config=COLLECTED)
+async def test_a_collection_whose_collector_died_is_begun_again_soon(cluster):
+    with_calendar(cluster)
+    await collect(cluster)
+    collector = cluster[1]
+    await collector.storage.collector.start()
+    await cluster.crash(collector.name)
+    await asyncio.sleep(2 * DUE_CHECK_MAX_S)
+    state = await cluster[0].storage.collector.state()
+    assert state.last is not None
+    assert state.last.generation == 3
 
 
-def test_a_dry_run_is_no_reason_to_begin_a_collection_early(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        await asyncio.sleep(1.5 * DUE_CHECK_MAX_S)
-        first = cluster.by_id(cluster.layout.nodes[0].id)  # it begins those that are due
-        await first.storage.collector.collect(dry_run=True)
-        await asyncio.sleep(3 * DUE_CHECK_MAX_S)
-        assert (await first.storage.collector.state()).generation == 1
-
-    world(story, 3, config=replace(COLLECTED, collection_interval_s=86400.0), limit_s=1e4)
+@in_cluster(3, config=replace(COLLECTED, collection_interval_s=86400.0), limit_s=10000.0)
+async def test_a_dry_run_is_no_reason_to_begin_a_collection_early(cluster):
+    with_calendar(cluster)
+    await asyncio.sleep(1.5 * DUE_CHECK_MAX_S)
+    first = cluster.by_id(cluster.layout.nodes[0].id)  # it begins those that are due
+    await first.storage.collector.collect(dry_run=True)
+    await asyncio.sleep(3 * DUE_CHECK_MAX_S)
+    assert (await first.storage.collector.state()).generation == 1
 
 
 @pytest.mark.parametrize("collected", [False, True])
-def test_what_was_put_or_condemned_by_a_clock_that_was_a_year_ahead_goes_like_the_rest(
-    world, *, collected
-):
-    async def story(cluster):
-        loop, ahead_s = asyncio.get_running_loop(), 365 * 86400.0
-        cluster.wall_time = lambda: 1.5e9 + ahead_s + loop.time()
-        blob = (await cluster[0].storage.blobs.put_bytes(b"x", durability=Durability.ALL)).id
-        if collected:
-            await asyncio.sleep(LEASE_S + 1)
-            await collect(cluster)
-        ahead_s = 0.0
-        for _ in range(2):
-            assert (await collect(cluster)).counts.keys() == {Verdict.KEEP}
-        for _ in range(3):
-            await asyncio.sleep(LEASE_S + 1)
-            await collect(cluster)
-        assert not cluster.replicas(blob)
-
-    world(story, 3, config=COLLECTED)
-
-
-def test_dry_runs_do_not_put_off_collections(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        for _ in range(6):
-            await asyncio.sleep(100)
-            await collect(cluster, dry_run=True)
-        assert (await cluster[0].storage.collector.state()).last is not None
-
-    world(story, 3, config=replace(COLLECTED, collection_interval_s=300.0))
-
-
-def test_nobody_is_asked_whether_a_collection_is_due_before_it_can_be(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        await asyncio.sleep(300 + 2 * 50 + 1)  # a look every 50 s, and the first one sets the date
-        assert (await cluster[0].storage.collector.state()).generation == 1
-        cluster.network.calls.clear()
-        await asyncio.sleep(200)
-        assert ACCEPT not in cluster.network.calls
-        await asyncio.sleep(100 + 50)
-        assert (await cluster[0].storage.collector.state()).generation == 2
-
-    world(story, 3, config=replace(COLLECTED, collection_interval_s=300.0))
-
-
-def test_the_bytes_beside_a_row_that_has_rotted_are_kept(world):
-    """They may be the last there are."""
-
-    async def story(cluster):
-        with_calendar(cluster)
-        small, large = b"small", bytes(200_000)
-        blobs = [(await cluster[0].storage.blobs.put_bytes(data)).id for data in (small, large)]
-        await cluster[0].storage.tags.append("kept", [[f"blob:{blob}"] for blob in blobs])
-        index = cluster[0].index
-        for blob in blobs:
-            index.rows[ROWS + blob.encode()] = b"\xff"
+@in_cluster(3, config=COLLECTED)
+async def test_a_clock_that_was_a_year_ahead_does_not_keep_garbage(cluster, *, collected):
+    loop, ahead_s = asyncio.get_running_loop(), 365 * 86400.0
+    cluster.wall_time = lambda: 1.5e9 + ahead_s + loop.time()
+    blob = (await cluster[0].storage.blobs.put_bytes(b"x", durability=Durability.ALL)).id
+    if collected:
         await asyncio.sleep(LEASE_S + 1)
-        for _ in range(2):
-            await collect(cluster)
-            await asyncio.sleep(TRASH_S + 1)
-        assert index.rows[INLINE + blobs[0].encode()] == small
-        assert index.rows[CHUNKS + blobs[1].encode()] == chunk_list_of(large).hashes
-        assert cluster[0].disk.files[file_path(blobs[1])] == large
+        await collect(cluster)
+    ahead_s = 0.0
+    for _ in range(2):
+        assert (await collect(cluster)).counts.keys() == {Verdict.KEEP}
+    for _ in range(3):
+        await asyncio.sleep(LEASE_S + 1)
+        await collect(cluster)
+    assert not cluster.replicas(blob)
 
-    world(story, 1, config=COLLECTED)
+
+@in_cluster(3, config=replace(COLLECTED, collection_interval_s=300.0))
+async def test_dry_runs_do_not_put_off_collections(cluster):
+    with_calendar(cluster)
+    for _ in range(6):
+        await asyncio.sleep(100)
+        await collect(cluster, dry_run=True)
+    assert (await cluster[0].storage.collector.state()).last is not None
 
 
-def test_a_key_that_has_rotted_ends_no_collection(world, monkeypatch):
+@in_cluster(3, config=replace(COLLECTED, collection_interval_s=300.0))
+async def test_no_node_is_asked_before_a_collection_can_be_due(cluster):
+    with_calendar(cluster)
+    await asyncio.sleep(300 + 2 * 50 + 1)  # a look every 50 s, and the first one sets the date
+    assert (await cluster[0].storage.collector.state()).generation == 1
+    cluster.network.calls.clear()
+    await asyncio.sleep(200)
+    assert ACCEPT.name not in cluster.network.calls
+    await asyncio.sleep(100 + 50)
+    assert (await cluster[0].storage.collector.state()).generation == 2
+
+
+@in_cluster(1, config=COLLECTED)
+async def test_the_bytes_of_a_blob_with_a_corrupt_row_are_kept(cluster):
+    """They may be the last there are."""
+    with_calendar(cluster)
+    small, large = b"small", bytes(200_000)
+    blobs = [(await cluster[0].storage.blobs.put_bytes(data)).id for data in (small, large)]
+    await cluster[0].storage.tags.append("kept", [[f"blob:{blob}"] for blob in blobs])
+    index = cluster[0].index
+    for blob in blobs:
+        index.rows[ROWS + blob.encode()] = b"\xff"
+    await asyncio.sleep(LEASE_S + 1)
+    for _ in range(2):
+        await collect(cluster)
+        await asyncio.sleep(TRASH_S + 1)
+    assert index.rows[INLINE + blobs[0].encode()] == small
+    assert index.rows[CHUNKS + blobs[1].encode()] == chunk_list_of(large).hashes
+    assert cluster[0].disk.files[file_path(blobs[1])] == large
+
+
+def test_a_corrupt_key_ends_no_collection(world, monkeypatch):
     monkeypatch.setattr(participant, "PAGE_ROWS", 5)
 
     async def story(cluster):
@@ -679,40 +607,40 @@ def test_a_key_that_has_rotted_ends_no_collection(world, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("row", "home", "named", "held", "verdict"),
+    ("row", "is_replica", "named", "held", "verdict"),
     [
-        (ROW, True, False, False, Verdict.CONDEMN),
+        (ROW, True, False, False, Verdict.TRASH),
         (ROW, True, True, False, Verdict.KEEP),
         (ROW, True, False, True, Verdict.KEEP),
         (msgspec.structs.replace(ROW, lease=100.0), True, False, False, Verdict.KEEP),
         (msgspec.structs.replace(ROW, touched=5), True, False, False, Verdict.KEEP),
         (
-            msgspec.structs.replace(ROW, condemned=Condemned(4, 70.0)),
+            msgspec.structs.replace(ROW, trashed=Trashed(4, 70.0)),
             True,
             False,
             False,
             Verdict.REMOVE,
         ),
         (
-            msgspec.structs.replace(ROW, condemned=Condemned(4, 71.0)),
+            msgspec.structs.replace(ROW, trashed=Trashed(4, 71.0)),
             True,
             False,
             False,
             Verdict.KEEP,
         ),
         (
-            msgspec.structs.replace(ROW, condemned=Condemned(5, 0.0)),
+            msgspec.structs.replace(ROW, trashed=Trashed(5, 0.0)),
             True,
             False,
             False,
             Verdict.KEEP,
         ),
         (
-            msgspec.structs.replace(ROW, condemned=Condemned(4, 70.0)),
+            msgspec.structs.replace(ROW, trashed=Trashed(4, 70.0)),
             True,
             True,
             False,
-            Verdict.REVIVE,
+            Verdict.RESTORE,
         ),
         (ROW, False, False, False, Verdict.KEEP),
         (msgspec.structs.replace(ROW, role=Role.CACHE), False, False, False, Verdict.REMOVE),
@@ -733,19 +661,18 @@ def test_a_key_that_has_rotted_ends_no_collection(world, monkeypatch):
         ),
     ],
 )
-def test_the_rules_of_a_verdict(row, home, named, held, verdict):
-    finding = judge(row, TERMS, home=home, named=named, held=held, spare=True)
+def test_the_rules_of_a_verdict(row, is_replica, named, held, verdict):
+    finding = judge(row, TERMS, is_replica=is_replica, named=named, held=held, spare=True)
     assert finding.verdict is verdict
     assert finding.reason
-    if verdict is Verdict.CONDEMN:
-        assert finding.condemned == Condemned(5, 100.0)
+    if verdict is Verdict.TRASH:
+        assert finding.trashed == Trashed(5, 100.0)
 
 
-@settings(max_examples=50, deadline=None)
 @given(st.integers(0, 400), st.integers(1, 10_000))
 def test_a_filter_never_forgets_and_rarely_invents(count, generation):
     rng = random.Random(generation)
-    marks = MarkFilter(count, generation)
+    marks = BloomFilter(count, generation)
     added = [rng.randbytes(32) for _ in range(count)]
     for digest in added:
         marks.add(digest)

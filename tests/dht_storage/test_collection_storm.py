@@ -19,7 +19,7 @@ import pytest
 from peerdisco_dht import TAG_OWNER, RemoveNodes, StorageError
 from peerdisco_dht.blobs import pinning
 from peerdisco_dht.blobs.blob_store import BlobStore
-from peerdisco_dht.blobs.messages import Condemned, Copy, Stored, Verdict
+from peerdisco_dht.blobs.messages import Copy, Stored, Trashed, Verdict
 from peerdisco_dht.collection import collector, marker, participant, rules
 from peerdisco_dht.collection.rules import Finding
 from peerdisco_dht.registers import quorum
@@ -36,9 +36,10 @@ STORMY = replace(
     collection_interval_s=1e9,
     mark_timeout_s=2.0,
 )
-STORM_S = 70.0
+STORM_S = 35.0
 WRITERS = 4
-SEEDS = 8
+LATE_WRITERS = 3
+SEEDS = 24
 
 
 @dataclass
@@ -49,6 +50,7 @@ class Story:
     renamed: int = 0
     collections: int = 0
     removed: int = 0
+    collecting: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 async def write(cluster, story, number, until):
@@ -83,20 +85,23 @@ async def collect(cluster, story, until):
     rng = random.Random(f"{cluster.seed}/collector")
     loop = asyncio.get_running_loop()
     while loop.time() < until:
+        story.collecting.set()
         try:
             progress = await node(cluster, rng).storage.collector.collect()
         except (StorageError, OSError, asyncio.CancelledError):
             progress = None
+        story.collecting.clear()
         if progress is not None:
             story.collections += not progress.failed
             story.removed += progress.counts.get(Verdict.REMOVE, (0, 0))[0]
         await asyncio.sleep(rng.uniform(0.5, 3))
+    story.collecting.set()
 
 
-async def name_late(cluster, story, until):
+async def name_late(cluster, story, number, until):
     """Name blobs that nothing has named for long, just while a collection decides about them."""
     loop = asyncio.get_running_loop()
-    rng = random.Random(f"{cluster.seed}/late")
+    rng = random.Random(f"{cluster.seed}/late/{number}")
     old: deque[tuple[float, str, bytes]] = deque()
     count = 0
     while loop.time() < until:
@@ -108,17 +113,15 @@ async def name_late(cluster, story, until):
             await asyncio.sleep(0.2)
             continue
         old.append((loop.time() + STORMY.lease_s + rng.uniform(0, 10), blob, data))
-        while not any(n.storage.collector._running for n in cluster.network.up.values()):
-            if loop.time() >= until:
-                return
-            await asyncio.sleep(0.005)
-        await asyncio.sleep(rng.uniform(0, 0.1))
+        await story.collecting.wait()
+        await asyncio.sleep(rng.uniform(0, 0.03))
         if old[0][0] > loop.time():
             continue
         _, blob, data = old.popleft()
+        tag = f"needle-{number}-{count}"
         try:
-            await node(cluster, rng).storage.tags.append(f"needle-{count}", [[f"blob:{blob}"]])
-            story.named[f"needle-{count}"] = {blob: data}
+            await node(cluster, rng).storage.tags.append(tag, [[f"blob:{blob}"]])
+            story.named[tag] = {blob: data}
             story.renamed += 1
         except (StorageError, OSError, asyncio.CancelledError):
             continue
@@ -174,7 +177,8 @@ def storm(world, seed, known=None):
             for number in range(WRITERS):
                 group.create_task(write(cluster, known, number, until))
             group.create_task(collect(cluster, known, until))
-            group.create_task(name_late(cluster, known, until))
+            for number in range(LATE_WRITERS):
+                group.create_task(name_late(cluster, known, number, until))
             group.create_task(disturb(cluster, until))
         cluster.network.loss = 0.0
         await cluster.hand_over()
@@ -223,7 +227,7 @@ def removes_at_once_although_a_partition_is_missing(patch):
 
     def judge(row, terms, **seen):
         finding = real(row, terms, **seen)
-        at_once = finding.verdict is Verdict.CONDEMN
+        at_once = finding.verdict is Verdict.TRASH
         return Finding(Verdict.REMOVE, "") if at_once else finding
 
     patch.setattr(rules, "judge", judge)
@@ -247,22 +251,22 @@ def takes_the_word_of_one_home(patch):
 
 
 def ignores_leases_and_touches(patch):
-    def judge(row, terms, *, home, named, **seen):
-        if named or not home:
+    def judge(row, terms, *, is_replica, named, **seen):
+        if named or not is_replica:
             return Finding(Verdict.KEEP, "named")
-        if row.condemned is None:
-            return Finding(Verdict.CONDEMN, "", Condemned(terms.number, terms.began))
+        if row.trashed is None:
+            return Finding(Verdict.TRASH, "", Trashed(terms.number, terms.began))
         return Finding(Verdict.REMOVE, "")
 
     patch.setattr(rules, "judge", judge)
 
 
 def leaves_the_named_in_the_trash(patch):
-    """A copy that was condemned goes, whatever the next generation finds."""
+    """A copy that was trashed is deleted, whatever the next generation finds."""
     real = rules.judge
 
     def judge(row, terms, **seen):
-        if row.condemned is not None and row.condemned.generation < terms.number:
+        if row.trashed is not None and row.trashed.generation < terms.number:
             return Finding(Verdict.REMOVE, "")
         return real(row, terms, **seen)
 
@@ -294,6 +298,7 @@ def forgets_what_appends_named(patch):
     ids=lambda plant: plant.__name__,
 )
 @pytest.mark.slow
+@pytest.mark.timeout(300)
 def test_a_planted_bug_is_found(world, monkeypatch, plant):
     plant(monkeypatch)
     for seed in range(SEEDS):

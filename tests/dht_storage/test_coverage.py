@@ -39,9 +39,9 @@ def test_a_blob_that_shall_have_one_copy_lacks_none():
 
 def test_a_placement_counts_as_seen_when_the_walk_is_over():
     coverage = Coverage()
-    coverage.walk_begins(100.0, 7)
+    coverage.scan_begins(100.0, 7)
     assert (0, -1.0) == (told(coverage).since, told(coverage).walk_s)
-    coverage.walk_passes("b3-" + "3fff" + "0" * 60, 5)
+    coverage.scan_passes("b3-" + "3fff" + "0" * 60, 5)
     progress = told(coverage, now=110.0)
     assert (0, 5, True, 30.0) == (
         progress.since,
@@ -49,20 +49,20 @@ def test_a_placement_counts_as_seen_when_the_walk_is_over():
         progress.walking,
         progress.walk_s,
     )
-    coverage.walk_ends()
+    coverage.scan_ends()
     assert (7, 0.0) == (told(coverage).since, told(coverage).walk_s)
 
 
 def test_what_is_too_much_to_remember_is_looked_for_again(monkeypatch):
     monkeypatch.setattr(coverage_module, "SCARCE_MAX", 1)
     coverage = Coverage()
-    coverage.walk_begins(0.0, 7)
+    coverage.scan_begins(0.0, 7)
     coverage.note(A, 1, 3)
     coverage.note(B, 1, 3)
-    coverage.walk_ends()
+    coverage.scan_ends()
     assert told(coverage).since == 0
     coverage.note(A, 3, 3)
-    coverage.walk_begins(0.0, 7)
+    coverage.scan_begins(0.0, 7)
     coverage.note(B, 1, 3)
-    coverage.walk_ends()
+    coverage.scan_ends()
     assert told(coverage).since == 7

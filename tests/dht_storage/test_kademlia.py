@@ -1,4 +1,4 @@
-"""Kademlia: the true nearest living nodes are found, whoever is dead."""
+"""Kademlia: lookups find the nearest living nodes, whichever are dead."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ from peerdisco_dht.kademlia.table import BUCKET_SIZE, Table
 from peerdisco_dht.keys import key_of_node, node_of_key
 from peerdisco_dht.layout.cache import LayoutCache
 from peerdisco_dht.layout.layout import Layout, change
+from tests.dht_storage.conftest import in_cluster
 
 RTT_S = 0.0005
 
@@ -163,7 +164,7 @@ def test_a_silent_contact_costs_a_hedge_and_is_not_in_the_result():
     assert crawl.result(9) == [silent, living]
 
 
-def test_an_answer_that_nobody_asked_for_is_ignored():
+def test_an_unexpected_answer_is_ignored():
     crawl = Crawl(b"\xff" * 20, bytes(20), [])
     assert crawl.done
     assert crawl.answered(b"\x09" * 20, [Contact(b"\x08" * 20, "x", 1)], 0.0) == []
@@ -209,7 +210,7 @@ class Port:
 
 
 class Alone:
-    """Members that nobody has told of any."""
+    """A membership without other members."""
 
     def __init__(self, me):
         self.me = me
@@ -221,87 +222,80 @@ class Alone:
         return None
 
 
-def test_a_node_that_knows_one_address_finds_the_home_of_a_key(world, store):
-    async def story(cluster):
-        bus, rng = Bus(), random.Random(5)
-        names = [node_of_key(rng.randbytes(20)) for _ in range(40)]
-        layout = change(Layout(), AddNodes(tuple(StorageNode(name) for name in names))).layout
-        informed = LayoutCache(store())
-        informed.adopt(layout)
-        kademlias: list[Kademlia] = []
-        async with asyncio.TaskGroup() as group:
-            tasks = []
-            for number, name in enumerate([*names, node_of_key(rng.randbytes(20))]):
-                layouts = informed if number < len(names) else LayoutCache(store())
-                port = bus.port(name, ("10.0.0.1", number))
-                kademlia = Kademlia(name, port, Alone(name), layouts, random.Random(number))
-                kademlias.append(kademlia)
-                tasks.append(group.create_task(kademlia.run()))
-                if number:
-                    kademlia.introduce(("10.0.0.1", rng.randrange(number)))
-            await asyncio.sleep(60)
-            client = kademlias[-1]
-            for _ in range(10):
-                key = rng.randbytes(20)
-                found = await client.find(key)
-                nearest = sorted(
-                    names,
-                    key=lambda n: (
-                        int.from_bytes(key_of_node(n), "big") ^ int.from_bytes(key, "big")
-                    ),
-                )
-                assert found == Found(1, informed.home_of_key(key), nearest[0], found.nearest)
-                assert list(found.nearest[:3]) == nearest[:3]
-            bus.handlers[("10.0.0.1", 40)][1](names[0], ("10.0.0.1", 0), b"\xffgarbage")
-            short = encode(Nodes(1, (Contact(b"short", "h", 1),)))
-            bus.handlers[("10.0.0.1", 40)][1](names[0], ("10.0.0.1", 0), short)
-            assert client.malformed == 2
-            for task in tasks:
-                task.cancel()
-
-    world(story, 0)
+@in_cluster(0)
+async def test_a_node_that_knows_one_address_finds_the_replica_set_of_a_key(cluster, store):
+    bus, rng = Bus(), random.Random(5)
+    names = [node_of_key(rng.randbytes(20)) for _ in range(40)]
+    layout = change(Layout(), AddNodes(tuple(StorageNode(name) for name in names))).layout
+    informed = LayoutCache(store())
+    informed.adopt(layout)
+    kademlias: list[Kademlia] = []
+    async with asyncio.TaskGroup() as group:
+        tasks = []
+        for number, name in enumerate([*names, node_of_key(rng.randbytes(20))]):
+            layouts = informed if number < len(names) else LayoutCache(store())
+            port = bus.port(name, ("10.0.0.1", number))
+            kademlia = Kademlia(name, port, Alone(name), layouts, random.Random(number))
+            kademlias.append(kademlia)
+            tasks.append(group.create_task(kademlia.run()))
+            if number:
+                kademlia.introduce(("10.0.0.1", rng.randrange(number)))
+        await asyncio.sleep(60)
+        client = kademlias[-1]
+        for _ in range(10):
+            key = rng.randbytes(20)
+            found = await client.find(key)
+            nearest = sorted(
+                names,
+                key=lambda n: int.from_bytes(key_of_node(n), "big") ^ int.from_bytes(key, "big"),
+            )
+            assert found == Found(1, informed.replica_set_of_key(key), nearest[0], found.nearest)
+            assert list(found.nearest[:3]) == nearest[:3]
+        bus.handlers[("10.0.0.1", 40)][1](names[0], ("10.0.0.1", 0), b"\xffgarbage")
+        short = encode(Nodes(1, (Contact(b"short", "h", 1),)))
+        bus.handlers[("10.0.0.1", 40)][1](names[0], ("10.0.0.1", 0), short)
+        assert client.malformed == 2
+        for task in tasks:
+            task.cancel()
 
 
-def test_a_small_network_is_found_by_looking_oneself_up(world, store):
-    """Nodes that have found everybody must not go on asking for random keys."""
+@in_cluster(0)
+async def test_a_small_network_is_found_by_looking_oneself_up(cluster, store):
+    """Nodes that know all others must not continue with random keys."""
+    bus, rng = Bus(), random.Random(3)
+    names = [node_of_key(rng.randbytes(20)) for _ in range(4)]
+    asked: dict[bytes, None] = {}
+    async with asyncio.TaskGroup() as group:
+        tasks = []
+        for number, name in enumerate(names):
+            port = bus.port(name, ("10.0.0.1", number))
+            layouts = LayoutCache(store())
+            kademlia = Kademlia(name, port, Alone(name), layouts, random.Random(number))
+            receive = bus.handlers[port.local_address][1]
 
-    async def story(cluster):
-        bus, rng = Bus(), random.Random(3)
-        names = [node_of_key(rng.randbytes(20)) for _ in range(4)]
-        asked: dict[bytes, None] = {}
-        async with asyncio.TaskGroup() as group:
-            tasks = []
-            for number, name in enumerate(names):
-                port = bus.port(name, ("10.0.0.1", number))
-                layouts = LayoutCache(store())
-                kademlia = Kademlia(name, port, Alone(name), layouts, random.Random(number))
-                receive = bus.handlers[port.local_address][1]
+            def heard(
+                sender,
+                address,
+                payload,
+                receive=receive,
+            ):
+                message: object = decode(payload, Datagram)
+                if isinstance(message, FindNode):
+                    asked[message.target] = None
+                receive(sender, address, payload)
 
-                def heard(
-                    sender,
-                    address,
-                    payload,
-                    receive=receive,
-                ):
-                    message: object = decode(payload, Datagram)
-                    if isinstance(message, FindNode):
-                        asked[message.target] = None
-                    receive(sender, address, payload)
-
-                bus.handlers[port.local_address] = (name, heard)
-                tasks.append(group.create_task(kademlia.run()))
-                if number:
-                    kademlia.introduce(("10.0.0.1", 0))
-            await asyncio.sleep(60)
-            assert sorted(asked) == sorted(map(key_of_node, names))
-            for task in tasks:
-                task.cancel()
-
-    world(story, 0)
+            bus.handlers[port.local_address] = (name, heard)
+            tasks.append(group.create_task(kademlia.run()))
+            if number:
+                kademlia.introduce(("10.0.0.1", 0))
+        await asyncio.sleep(60)
+        assert sorted(asked) == sorted(map(key_of_node, names))
+        for task in tasks:
+            task.cancel()
 
 
 class Introduced(Alone):
-    """Members who know each other, and where they are."""
+    """Members that know each other's addresses."""
 
     def __init__(self, me, names):
         super().__init__(me)
@@ -314,28 +308,26 @@ class Introduced(Alone):
         return ("10.0.0.1", self.names.index(node))
 
 
-def test_a_few_members_greet_each_other_and_look_for_nobody(world, store):
-    async def story(cluster):
-        bus, rng = Bus(), random.Random(3)
-        names = [node_of_key(rng.randbytes(20)) for _ in range(4)]
-        kademlias = []
-        async with asyncio.TaskGroup() as group:
-            tasks = []
-            for number, name in enumerate(names):
-                port = bus.port(name, ("10.0.0.1", number))
-                members, layouts = Introduced(name, names), LayoutCache(store())
-                kademlias.append(Kademlia(name, port, members, layouts, random.Random(number)))
-                tasks.append(group.create_task(kademlias[-1].run()))
-            await asyncio.sleep(0.5)
-            assert [3, 3, 3, 3] == [len(kademlia._table) for kademlia in kademlias]
-            bus.handlers.clear()
-            sent = bus.sent
-            await asyncio.sleep(60)
-            assert sent == bus.sent
-            for task in tasks:
-                task.cancel()
-
-    world(story, 0)
+@in_cluster(0)
+async def test_a_few_members_greet_each_other_without_lookups(cluster, store):
+    bus, rng = Bus(), random.Random(3)
+    names = [node_of_key(rng.randbytes(20)) for _ in range(4)]
+    kademlias = []
+    async with asyncio.TaskGroup() as group:
+        tasks = []
+        for number, name in enumerate(names):
+            port = bus.port(name, ("10.0.0.1", number))
+            members, layouts = Introduced(name, names), LayoutCache(store())
+            kademlias.append(Kademlia(name, port, members, layouts, random.Random(number)))
+            tasks.append(group.create_task(kademlias[-1].run()))
+        await asyncio.sleep(0.5)
+        assert [3, 3, 3, 3] == [len(kademlia._table) for kademlia in kademlias]
+        bus.handlers.clear()
+        sent = bus.sent
+        await asyncio.sleep(60)
+        assert sent == bus.sent
+        for task in tasks:
+            task.cancel()
 
 
 class Known(Alone):
@@ -345,32 +337,27 @@ class Known(Alone):
         return ("10.0.0.7", 8990) if node == "b" * 32 else None
 
 
-def test_a_datagram_sent_again_from_elsewhere_moves_no_member(world, store):
-    """Found by the intruder of seed 36: lookups asked whoever had recorded a datagram."""
-
-    async def story(cluster):
-        bus, me = Bus(), "a" * 32
-        port = bus.port(me, ("10.0.0.1", 1))
-        kademlia = Kademlia(me, port, Known(me), LayoutCache(store()), random.Random(1))
-        ping = encode(Ping(1))
-        for name in ("b" * 32, "c" * 32):
-            bus.handlers[port.local_address][1](name, ("6.6.6.6", 666), ping)
-        nearest = kademlia._table.nearest(key_of_node(me), 9)
-        where = {contact.key: (contact.host, contact.port) for contact in nearest}
-        assert where == {
-            key_of_node("b" * 32): ("10.0.0.7", 8990),
-            key_of_node("c" * 32): ("6.6.6.6", 666),
-        }
-
-    world(story, 0)
+@in_cluster(0)
+async def test_a_datagram_sent_again_from_elsewhere_moves_no_member(cluster, store):
+    """Found by the intruder of seed 36: lookups asked the node that had recorded a datagram."""
+    bus, me = Bus(), "a" * 32
+    port = bus.port(me, ("10.0.0.1", 1))
+    kademlia = Kademlia(me, port, Known(me), LayoutCache(store()), random.Random(1))
+    ping = encode(Ping(1))
+    for name in ("b" * 32, "c" * 32):
+        bus.handlers[port.local_address][1](name, ("6.6.6.6", 666), ping)
+    nearest = kademlia._table.nearest(key_of_node(me), 9)
+    where = {contact.key: (contact.host, contact.port) for contact in nearest}
+    assert where == {
+        key_of_node("b" * 32): ("10.0.0.7", 8990),
+        key_of_node("c" * 32): ("6.6.6.6", 666),
+    }
 
 
-def test_finding_fails_when_nobody_knows_a_layout(world, store):
-    async def story(cluster):
-        name = node_of_key(b"\x01" * 20)
-        port = Bus().port(name, ("10.0.0.1", 1))
-        kademlia = Kademlia(name, port, Alone(name), LayoutCache(store()), random.Random(1))
-        with pytest.raises(Unavailable):
-            await kademlia.find(b"\x05" * 20)
-
-    world(story, 0)
+@in_cluster(0)
+async def test_finding_fails_when_no_node_has_a_layout(cluster, store):
+    name = node_of_key(b"\x01" * 20)
+    port = Bus().port(name, ("10.0.0.1", 1))
+    kademlia = Kademlia(name, port, Alone(name), LayoutCache(store()), random.Random(1))
+    with pytest.raises(Unavailable):
+        await kademlia.find(b"\x05" * 20)

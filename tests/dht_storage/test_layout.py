@@ -24,7 +24,7 @@ from peerdisco_dht import (
     choose_voters,
     plan,
 )
-from peerdisco_dht.layout.cache import left_of
+from peerdisco_dht.layout.cache import remaining_of
 from peerdisco_dht.layout.layout import PREVIOUS_MAX, change
 from peerdisco_dht.registers.quorum import acceptors, reached
 
@@ -96,7 +96,7 @@ def test_a_new_log_goes_on_from_the_newest_layout_that_was_in_force():
     assert grown_from(layout, Resume(grown(add("c")))) == layout
 
 
-def test_nobody_waits_for_homes_that_are_given_up():
+def test_replicas_that_are_given_up_are_not_waited_for():
     layout = grown(add("a", "b", "c"), RemoveNodes(("b",)), GiveUp(("b",)))
     assert layout.lost == ("b",)
     layout = change(layout, GiveUp(("c",))).layout
@@ -114,13 +114,13 @@ def test_however_many_handovers_wait_nodes_can_be_given_up():
 
 
 def test_all_that_are_left_of_a_lost_majority_must_answer():
-    home = ("a", "b", "c", "d", "e")
-    assert left_of(home, ("c", "d")) == (("a", "b", "", "", "e"),)
-    assert acceptors(left_of(home, ("c", "d"))) == ("a", "b", "e")
-    needed = left_of(home, ("c", "d", "e"))
+    replica_set = ("a", "b", "c", "d", "e")
+    assert remaining_of(replica_set, ("c", "d")) == (("a", "b", "", "", "e"),)
+    assert acceptors(remaining_of(replica_set, ("c", "d"))) == ("a", "b", "e")
+    needed = remaining_of(replica_set, ("c", "d", "e"))
     assert reached(["a", "b"], needed)
     assert not reached(["a", "c", "d", "e"], needed), "also when one of the others is back"
-    assert left_of(home, home) == ()
+    assert remaining_of(replica_set, replica_set) == ()
 
 
 def test_unfinished_handovers_are_limited():

@@ -9,13 +9,12 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.codec import BadMessage, encode
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.acceptor import accept, prepare
-from peerdisco_dht.registers.leads import LEADS_BYTES_MAX, LEADS_MAX, Lead, Leads
 from peerdisco_dht.registers.messages import (
     Accept,
     AcceptorRow,
@@ -27,6 +26,7 @@ from peerdisco_dht.registers.messages import (
     Result,
 )
 from peerdisco_dht.registers.plain import CompareAndSet, Create, Delete, PlainKind
+from peerdisco_dht.registers.promises import PROMISES_BYTES_MAX, PROMISES_MAX, Promise, Promises
 from peerdisco_dht.registers.rows import AcceptorRows, row_key
 from peerdisco_dht.registers.value import (
     RECENT_MAX,
@@ -168,7 +168,7 @@ def test_refusals_that_are_forgotten_are_not_judged_again():
     assert (reply.result, same) == (Result.FORGOTTEN, opened)
 
 
-def test_a_crowd_that_loses_a_race_does_not_make_the_register_forget_who_won():
+def test_many_losers_of_a_race_do_not_displace_the_winners_session():
     opened, won = perform(EMPTY, write(0, 1, "winner"), KIND)
     for number in range(3 * SESSIONS_MAX):
         opened, reply = perform(opened, write(0, 1, f"loser {number}"), KIND)
@@ -250,7 +250,7 @@ def test_a_broken_action_is_refused():
     assert reply.result is Result.REFUSED
 
 
-def test_round_0_is_for_those_who_never_heard_of_the_register():
+def test_round_0_is_for_acceptors_without_the_register():
     row, held = accept(AcceptorRow(), propose(Ballot(0, "a/1"), b"first", Ballot(1, "a")))
     assert (held.granted, row.accepted, row.promised) == (True, Ballot(0, "a/1"), Ballot(1, "a"))
     same, held = accept(row, propose(Ballot(0, "b/1"), b"other", Ballot(1, "b")))
@@ -260,7 +260,7 @@ def test_round_0_is_for_those_who_never_heard_of_the_register():
     assert not held.granted
 
 
-def test_round_0_counts_only_when_everybody_took_it():
+def test_round_0_counts_only_when_all_acceptors_accepted():
     sets = (("a", "b", "c"),)
     first = Held(True, accepted=Ballot(0, "a/1"))
     assert quorum.unanimous(["a", "b", "c"], sets)
@@ -270,14 +270,13 @@ def test_round_0_counts_only_when_everybody_took_it():
     assert quorum.settled({"a": first, "b": first, "c": first}, sets) == first
 
 
-@settings(max_examples=100, deadline=None)
 @given(seed=st.integers(0, 10**6), moves=st.booleans())
 def test_two_values_are_never_chosen_one_after_the_other_without_the_first(seed, moves):
     """Three proposers append to a list with lost messages, restarts and a joint layout change.
 
-    Proposals of round 0 are made at any time and arrive whenever it pleases the network, and
-    readers look on: whatever was chosen or read, one is always the beginning of the other, and
-    nobody reads less than what was chosen before.
+    Proposals of round 0 are made at any time and arrive in any order, while readers read: of two
+    chosen or read values, one is always a prefix of the other, and no read returns less than what
+    was chosen before.
     """
     rng = random.Random(seed)
     rows = {name: AcceptorRow() for name in "abcde"}
@@ -377,12 +376,13 @@ def test_names_that_no_register_can_have_are_malformed(name):
 
 
 @pytest.mark.parametrize(
-    ("size", "kept"), [(100, LEADS_MAX), (1 << 20, LEADS_BYTES_MAX >> 20), (LEADS_BYTES_MAX + 1, 1)]
+    ("size", "kept"),
+    [(100, PROMISES_MAX), (1 << 20, PROMISES_BYTES_MAX >> 20), (PROMISES_BYTES_MAX + 1, 1)],
 )
 def test_a_coordinator_remembers_the_newest_values_as_far_as_they_fit(size, kept):
-    leads = Leads()
+    promises = Promises()
     for round_ in range(2):
-        for number in range(LEADS_MAX + 10):
-            leads.keep(f"r/{number}", Lead((), Ballot(round_, "a"), EMPTY, size))
-    found = [number for number in range(LEADS_MAX + 10) if leads.take(f"r/{number}")]
-    assert found == list(range(LEADS_MAX + 10 - kept, LEADS_MAX + 10))
+        for number in range(PROMISES_MAX + 10):
+            promises.keep(f"r/{number}", Promise((), Ballot(round_, "a"), EMPTY, size))
+    found = [number for number in range(PROMISES_MAX + 10) if promises.take(f"r/{number}")]
+    assert found == list(range(PROMISES_MAX + 10 - kept, PROMISES_MAX + 10))

@@ -1,4 +1,4 @@
-"""Placement: balanced, spread, stable, and the same for everybody."""
+"""Placement: balanced, spread, stable, and the same on all nodes."""
 
 import base64
 import hashlib
@@ -6,7 +6,7 @@ import random
 from collections import Counter
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco_dht.keys import PARTITIONS
@@ -23,10 +23,9 @@ def equals(count):
 
 
 def load(table):
-    return Counter(member for home in table for member in home)
+    return Counter(member for replica_set in table for member in replica_set)
 
 
-@settings(max_examples=12, deadline=None)
 @given(
     nodes=st.lists(
         st.tuples(st.sampled_from(["", "a", "b", "c"]), st.integers(1, 8)), min_size=1, max_size=12
@@ -34,14 +33,14 @@ def load(table):
     replicas=st.integers(3, 5),
     seed=st.integers(),
 )
-def test_homes_are_distinct_spread_and_depend_on_the_set_only(nodes, replicas, seed):
+def test_replicas_are_distinct_and_spread_and_depend_on_the_nodes_only(nodes, replicas, seed):
     candidates = [Candidate(node(i), zone, capacity) for i, (zone, capacity) in enumerate(nodes)]
     table = place(candidates, replicas)
     zone = {candidate.id: candidate.zone or candidate.id for candidate in candidates}
     zones = len(set(zone.values()))
-    for home in table:
-        assert len(home) == len(set(home)) == min(replicas, len(nodes))
-        assert len({zone[member] for member in home[:2]}) == min(2, zones, len(home))
+    for replica_set in table:
+        assert len(replica_set) == len(set(replica_set)) == min(replicas, len(nodes))
+        assert len({zone[member] for member in replica_set[:2]}) == min(2, zones, len(replica_set))
     shuffled = random.Random(seed).sample(candidates, len(candidates))
     assert place(shuffled, replicas) == table
 
@@ -61,7 +60,9 @@ def test_a_join_moves_little_more_than_it_must(count):
 
 def test_many_peers_rebuild_a_lost_node():
     table = place(equals(50), 3)
-    peers = {member for home in table if node(7) in home for member in home} - {node(7)}
+    peers = {
+        member for replica_set in table if node(7) in replica_set for member in replica_set
+    } - {node(7)}
     assert len(peers) >= 30
 
 
@@ -78,11 +79,11 @@ def test_three_zones_are_used_where_there_is_room():
     candidates = [Candidate(node(i), "abc"[i % 3], 1) for i in range(30)]
     zone = {candidate.id: candidate.zone for candidate in candidates}
     table = place(candidates, 3)
-    spread = sum(len({zone[member] for member in home}) == 3 for home in table)
+    spread = sum(len({zone[member] for member in replica_set}) == 3 for replica_set in table)
     assert spread >= 0.95 * PARTITIONS
 
 
-def test_nobody_is_asked_to_hold_more_than_everything():
+def test_no_share_exceeds_all_partitions():
     assert fair_shares([1, 1], [0, 1], 2) == [PARTITIONS, PARTITIONS]
     assert fair_shares([100, 1, 1, 1], [0, 1, 2, 3], 3) == [PARTITIONS, *[PARTITIONS * 2 / 3] * 3]
 
@@ -104,15 +105,15 @@ def test_a_small_zone_holds_one_copy_of_everything_and_shares_it_fairly():
         (200, [""], [1], 3, "4ea384ad58dbf06b"),
     ],
 )
-def test_all_releases_compute_the_same_homes(count, zones, capacities, replicas, expected):
+def test_all_releases_compute_the_same_replica_sets(count, zones, capacities, replicas, expected):
     """Nodes of two releases must agree; a change here needs a number in the layout."""
     candidates = [
         Candidate(node(i), zones[i % len(zones)], capacities[i % len(capacities)])
         for i in range(count)
     ]
-    text = "\n".join(" ".join(home) for home in place(candidates, replicas))
+    text = "\n".join(" ".join(replica_set) for replica_set in place(candidates, replicas))
     assert hashlib.sha256(text.encode()).hexdigest()[:16] == expected
 
 
-def test_without_nodes_there_are_no_homes():
+def test_without_nodes_there_are_no_replicas():
     assert place([], 3) == ((),) * PARTITIONS

@@ -1,4 +1,4 @@
-"""Deleted tags: how they come back, who may bring them back, and when they are gone for good."""
+"""Deleted tags: how they are restored, who may do so, and when they are gone for good."""
 
 import asyncio
 from dataclasses import replace
@@ -12,16 +12,16 @@ from peerdisco_dht.capacity.usage import Question
 from peerdisco_dht.registers.value import Change, Keep, Opened, Refuse, close_value, open_value
 from peerdisco_dht.tags.head import (
     Append,
+    Compact,
     DeleteTag,
     EndQuarantine,
     Entry,
-    Seal,
     Segment,
     TagHead,
     TagKind,
     Undelete,
 )
-from tests.dht_storage.conftest import CONFIG
+from tests.dht_storage.conftest import CONFIG, in_cluster
 from tests.dht_storage.test_collection import LEASE_S, TRASH_S, collect, with_calendar
 
 KIND = TagKind()
@@ -49,7 +49,7 @@ def test_a_deleted_tag_is_there_for_undelete_alone():
     assert not KIND.is_hidden(old)
     assert KIND.apply(gone, 4, encode(DeleteTag())) == Keep()
     assert isinstance(KIND.apply(gone, 4, encode(DeleteTag(if_version=4))), Refuse)
-    assert isinstance(KIND.apply(gone, 4, encode(Seal(0, (("x",),), Segment("b", 1)))), Refuse)
+    assert isinstance(KIND.apply(gone, 4, encode(Compact(0, (("x",),), Segment("b", 1)))), Refuse)
     fresh = KIND.apply(gone, 4, encode(Append((), 8.0, 0)))
     assert isinstance(fresh, Change)
     assert isinstance(fresh.content, TagHead)
@@ -88,137 +88,125 @@ def test_nodes_that_know_no_quarantine_see_no_tag():
     assert open_value(data, KIND) == opened
 
 
-def test_a_deleted_tag_comes_back_with_all_that_it_had(world):
-    async def story(cluster):
-        tags = cluster[0].storage.tags
-        ann = Caller("secret", "ann")
-        many = [[f"u{number}"] for number in range(400)]
-        await tags.append("a", many, caller=ann)
-        await tags.set_attribute("a", "colour", "red", caller=ann)
-        before = await tags.get("a", caller=ann)
-        await tags.delete("a", caller=ann)
-        assert (await tags.list()).names == ()
-        assert (await cluster[1].storage.tags.list(deleted=True)).names == ("a",)
-        with pytest.raises(NoSuchTag):
-            await tags.get("a", caller=ann)
-        others = cluster[2].storage.tags
-        with pytest.raises(Denied):
-            await others.undelete("a")
-        await others.undelete("a", caller=ann)
-        with pytest.raises(Denied):
-            await others.get("a")
-        after = await others.get("a", caller=ann)
-        assert (after.urls, after.attrs, after.owner) == (before.urls, before.attrs, "ann")
-        assert (after.read_protected, after.write_protected) == (True, True)
-        history = await others.history("a", caller=ann)
-        assert [event.what for event in history.events] == [
-            "undelete",
-            "delete",
-            "attribute",
-            "append",
-        ]
-        assert (await tags.list()).names == ("a",)
-        assert (await tags.list(deleted=True)).names == ()
-
-    world(story)
+@in_cluster()
+async def test_a_deleted_tag_comes_back_with_all_that_it_had(cluster):
+    tags = cluster[0].storage.tags
+    ann = Caller("secret", "ann")
+    many = [[f"u{number}"] for number in range(400)]
+    await tags.append("a", many, caller=ann)
+    await tags.set_attribute("a", "colour", "red", caller=ann)
+    before = await tags.get("a", caller=ann)
+    await tags.delete("a", caller=ann)
+    assert (await tags.list()).names == ()
+    assert (await cluster[1].storage.tags.list(deleted=True)).names == ("a",)
+    with pytest.raises(NoSuchTag):
+        await tags.get("a", caller=ann)
+    others = cluster[2].storage.tags
+    with pytest.raises(Denied):
+        await others.undelete("a")
+    await others.undelete("a", caller=ann)
+    with pytest.raises(Denied):
+        await others.get("a")
+    after = await others.get("a", caller=ann)
+    assert (after.urls, after.attrs, after.owner) == (before.urls, before.attrs, "ann")
+    assert (after.read_protected, after.write_protected) == (True, True)
+    history = await others.history("a", caller=ann)
+    assert [event.what for event in history.events] == [
+        "undelete",
+        "delete",
+        "attribute",
+        "append",
+    ]
+    assert (await tags.list()).names == ("a",)
+    assert (await tags.list(deleted=True)).names == ()
 
 
-def test_a_new_tag_takes_the_place_of_the_deleted_one(world):
-    async def story(cluster):
-        tags = cluster[0].storage.tags
-        await tags.append("a", [["old"]])
-        await tags.delete("a")
-        await tags.append("a", [["new"]])
-        with pytest.raises(Conflict, match="a tag of this name already exists"):
-            await tags.undelete("a")
-        await tags.delete("a")
+@in_cluster()
+async def test_a_new_tag_takes_the_place_of_the_deleted_one(cluster):
+    tags = cluster[0].storage.tags
+    await tags.append("a", [["old"]])
+    await tags.delete("a")
+    await tags.append("a", [["new"]])
+    with pytest.raises(Conflict, match="a tag of this name already exists"):
         await tags.undelete("a")
-        assert (await tags.get("a")).urls == (("new",),)
-
-    world(story)
-
-
-def test_what_is_deleted_now_is_gone_for_good(world):
-    async def story(cluster):
-        tags = cluster[0].storage.tags
-        for name in ("a", "b"):
-            await tags.append(name, [["x"]], caller=Caller("secret"))
-        await tags.delete("a", now=True, caller=Caller("secret"))
-        await tags.delete("b", caller=Caller("secret"))
-        with pytest.raises(Denied):
-            await tags.delete("b", now=True)
-        await tags.delete("b", now=True, caller=Caller("secret"))
-        assert (await tags.list(deleted=True)).names == ()
-        for name in ("a", "b", "never"):
-            with pytest.raises(NoSuchTag):
-                await tags.undelete(name)
-
-    world(story)
+    await tags.delete("a")
+    await tags.undelete("a")
+    assert (await tags.get("a")).urls == (("new",),)
 
 
-def test_the_blobs_of_a_deleted_tag_stay_for_its_quarantine_and_go_after_it(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        tags, blobs = cluster[0].storage.tags, cluster[1].storage.blobs
-        kept = [(await blobs.put_bytes(f"{number}".encode())).id for number in range(2)]
-        lost = [(await blobs.put_bytes(f"-{number}".encode())).id for number in range(300)]
-        await tags.append("kept", [[f"blob:{blob}"] for blob in kept])
-        await tags.append("lost", [[f"blob:{blob}"] for blob in lost])
-        segments = [i.blob for i in (await tags._head("lost", stale_ok=False))[1].items]
-        await tags.delete("kept")
-        await tags.delete("lost")
-        used = (await cluster[0].storage.usage.count([Question()]))[0]
-        assert (used.tags, used.bytes) == (0, 0)
-        for number in range(4):
-            await asyncio.sleep(LEASE_S + TRASH_S)
-            await collect(cluster, number % 3)
-        assert all(len(cluster.replicas(blob)) == 3 for blob in (*kept, *lost, *segments))
-        await tags.undelete("kept")
-        await asyncio.sleep(QUARANTINE_S)
-        for _ in range(3):
-            await collect(cluster, dry_run=True)
-        assert (await tags.list(deleted=True)).names == ("lost",), "a dry run ends no quarantine"
-        await collect(cluster)
-        assert (await tags.list(deleted=True)).names == ("lost",), "one generation is not enough"
-        for _ in range(2):
-            await collect(cluster)
-            await asyncio.sleep(TRASH_S + 1)
-        assert not any(cluster.replicas(blob) for blob in (*lost, *segments))
-        assert all(len(cluster.replicas(blob)) == 3 for blob in kept)
+@in_cluster()
+async def test_what_is_deleted_now_is_gone_for_good(cluster):
+    tags = cluster[0].storage.tags
+    for name in ("a", "b"):
+        await tags.append(name, [["x"]], caller=Caller("secret"))
+    await tags.delete("a", now=True, caller=Caller("secret"))
+    await tags.delete("b", caller=Caller("secret"))
+    with pytest.raises(Denied):
+        await tags.delete("b", now=True)
+    await tags.delete("b", now=True, caller=Caller("secret"))
+    assert (await tags.list(deleted=True)).names == ()
+    for name in ("a", "b", "never"):
         with pytest.raises(NoSuchTag):
-            await tags.undelete("lost")
-
-    world(story, 3, config=COLLECTED)
+            await tags.undelete(name)
 
 
-def test_dry_runs_between_the_collections_do_not_keep_a_deleted_tag_for_ever(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        tags = cluster[0].storage.tags
-        await tags.append("a", [["x"]])
-        await tags.delete("a")
-        await asyncio.sleep(QUARANTINE_S + 1)
-        for _ in range(2):
-            assert (await tags.list(deleted=True)).names == ("a",)
-            await collect(cluster, dry_run=True)
-            await collect(cluster)
-        assert (await tags.list(deleted=True)).names == ()
-
-    world(story, 3, config=COLLECTED)
-
-
-def test_a_clock_that_jumps_once_ends_no_quarantine(world):
-    async def story(cluster):
-        with_calendar(cluster)
-        tags = cluster[0].storage.tags
-        await tags.append("a", [["x"]])
-        await tags.delete("a")
-        right = cluster.wall_time
-        cluster.wall_time = lambda: right() + 10 * QUARANTINE_S
+@in_cluster(3, config=COLLECTED)
+async def test_the_blobs_of_a_deleted_tag_stay_for_its_quarantine_and_go_after_it(cluster):
+    with_calendar(cluster)
+    tags, blobs = cluster[0].storage.tags, cluster[1].storage.blobs
+    kept = [(await blobs.put_bytes(f"{number}".encode())).id for number in range(2)]
+    lost = [(await blobs.put_bytes(f"-{number}".encode())).id for number in range(300)]
+    await tags.append("kept", [[f"blob:{blob}"] for blob in kept])
+    await tags.append("lost", [[f"blob:{blob}"] for blob in lost])
+    segments = [i.blob for i in (await tags._head("lost", stale_ok=False))[1].items]
+    await tags.delete("kept")
+    await tags.delete("lost")
+    used = (await cluster[0].storage.usage.count([Question()]))[0]
+    assert (used.tags, used.bytes) == (0, 0)
+    for number in range(4):
+        await asyncio.sleep(LEASE_S + TRASH_S)
+        await collect(cluster, number % 3)
+    assert all(len(cluster.replicas(blob)) == 3 for blob in (*kept, *lost, *segments))
+    await tags.undelete("kept")
+    await asyncio.sleep(QUARANTINE_S)
+    for _ in range(3):
+        await collect(cluster, dry_run=True)
+    assert (await tags.list(deleted=True)).names == ("lost",), "a dry run ends no quarantine"
+    await collect(cluster)
+    assert (await tags.list(deleted=True)).names == ("lost",), "one generation is not enough"
+    for _ in range(2):
         await collect(cluster)
-        cluster.wall_time = right
-        await collect(cluster)
-        await tags.undelete("a")
-        assert (await tags.get("a")).urls == (("x",),)
+        await asyncio.sleep(TRASH_S + 1)
+    assert not any(cluster.replicas(blob) for blob in (*lost, *segments))
+    assert all(len(cluster.replicas(blob)) == 3 for blob in kept)
+    with pytest.raises(NoSuchTag):
+        await tags.undelete("lost")
 
-    world(story, 3, config=COLLECTED)
+
+@in_cluster(3, config=COLLECTED)
+async def test_dry_runs_between_the_collections_do_not_keep_a_deleted_tag_for_ever(cluster):
+    with_calendar(cluster)
+    tags = cluster[0].storage.tags
+    await tags.append("a", [["x"]])
+    await tags.delete("a")
+    await asyncio.sleep(QUARANTINE_S + 1)
+    for _ in range(2):
+        assert (await tags.list(deleted=True)).names == ("a",)
+        await collect(cluster, dry_run=True)
+        await collect(cluster)
+    assert (await tags.list(deleted=True)).names == ()
+
+
+@in_cluster(3, config=COLLECTED)
+async def test_a_clock_that_jumps_once_ends_no_quarantine(cluster):
+    with_calendar(cluster)
+    tags = cluster[0].storage.tags
+    await tags.append("a", [["x"]])
+    await tags.delete("a")
+    right = cluster.wall_time
+    cluster.wall_time = lambda: right() + 10 * QUARANTINE_S
+    await collect(cluster)
+    cluster.wall_time = right
+    await collect(cluster)
+    await tags.undelete("a")
+    assert (await tags.get("a")).urls == (("x",),)

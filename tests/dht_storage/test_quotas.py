@@ -8,6 +8,7 @@ from peerdisco.codec import encode
 from peerdisco_dht import BadName, Caller, Limit, OverQuota, Quota, QuotaKind
 from peerdisco_dht.capacity import quotas, usage
 from peerdisco_dht.capacity.quotas import COUNT_AGE_S, REGISTER, TABLE_AGE_S, Table
+from tests.dht_storage.conftest import in_cluster
 
 PREFIX = Quota(QuotaKind.PREFIX, "logs:", bytes_max=1000, tags_max=2)
 OWNER = Quota(QuotaKind.OWNER, "ann", bytes_max=5000)
@@ -38,70 +39,62 @@ def test_a_refusal_names_the_quota_its_limit_and_its_use(used, more, reason):
     assert refusal == (f"quota of prefix 'logs:' exceeded: {reason}" if reason else "")
 
 
-def test_whoever_is_over_a_quota_is_refused_on_every_node(world):
-    async def story(cluster):
-        await cluster[0].storage.quotas.set(PREFIX)
-        await cluster[1].storage.quotas.set(OWNER)
-        await store(cluster[1], "logs:a", 600, owner="ann")
-        await store(cluster[1], "other", 4000, owner="ann")
-        with pytest.raises(OverQuota, match="600 of 1000 bytes used, 500 more requested"):
-            await store(cluster[2], "logs:a", 500)
-        with pytest.raises(OverQuota, match="owner 'ann' exceeded: 4600 of 5000 bytes"):
-            await store(cluster[0], "third", 401, owner="ann")
-        await store(cluster[0], "third", 4000, owner="bob")
-        await store(cluster[2], "logs:b", 100)
-        with pytest.raises(OverQuota, match="2 of 2 tags used"):
-            await store(cluster[2], "logs:c", 50)
-        assert [used.tags for _, used in await cluster[0].storage.quotas.usage()] == [2, 2]
-
-    world(story, 4)
+@in_cluster(4)
+async def test_writes_over_a_quota_are_refused_on_every_node(cluster):
+    await cluster[0].storage.quotas.set(PREFIX)
+    await cluster[1].storage.quotas.set(OWNER)
+    await store(cluster[1], "logs:a", 600, owner="ann")
+    await store(cluster[1], "other", 4000, owner="ann")
+    with pytest.raises(OverQuota, match="600 of 1000 bytes used, 500 more requested"):
+        await store(cluster[2], "logs:a", 500)
+    with pytest.raises(OverQuota, match="owner 'ann' exceeded: 4600 of 5000 bytes"):
+        await store(cluster[0], "third", 401, owner="ann")
+    await store(cluster[0], "third", 4000, owner="bob")
+    await store(cluster[2], "logs:b", 100)
+    with pytest.raises(OverQuota, match="2 of 2 tags used"):
+        await store(cluster[2], "logs:c", 50)
+    assert [used.tags for _, used in await cluster[0].storage.quotas.usage()] == [2, 2]
 
 
-def test_what_was_deleted_counts_no_more_after_the_next_count(world):
-    async def story(cluster):
-        node = cluster[0]
-        await node.storage.quotas.set(PREFIX)
-        await store(node, "logs:a", 900)
-        with pytest.raises(OverQuota):
-            await store(node, "logs:a", 300)
-        await node.storage.tags.delete("logs:a")
-        await asyncio.sleep(COUNT_AGE_S + 1)
-        with pytest.raises(OverQuota):
-            await store(node, "logs:b", 300)
-        await asyncio.sleep(1)
+@in_cluster(3)
+async def test_what_was_deleted_counts_no_more_after_the_next_count(cluster):
+    node = cluster[0]
+    await node.storage.quotas.set(PREFIX)
+    await store(node, "logs:a", 900)
+    with pytest.raises(OverQuota):
+        await store(node, "logs:a", 300)
+    await node.storage.tags.delete("logs:a")
+    await asyncio.sleep(COUNT_AGE_S + 1)
+    with pytest.raises(OverQuota):
         await store(node, "logs:b", 300)
-
-    world(story, 3)
-
-
-def test_a_quota_that_is_changed_or_removed_holds_everywhere_soon(world):
-    async def story(cluster):
-        first, second = cluster[0].storage.quotas, cluster[1].storage.quotas
-        await first.set(PREFIX)
-        assert await second.covering("logs:x", "") == [PREFIX]
-        larger = Quota(QuotaKind.PREFIX, "logs:", bytes_max=10_000)
-        await first.set(larger)
-        await asyncio.sleep(TABLE_AGE_S)
-        await second.covering("other", "")
-        await asyncio.sleep(0.1)
-        assert await second.covering("logs:x", "") == [larger]
-        assert await second.covering("log", "") == []
-        await second.remove(QuotaKind.PREFIX, "logs:")
-        await second.remove(QuotaKind.PREFIX, "never there")
-        assert await first.all() == ()
-
-    world(story, 3)
+    await asyncio.sleep(1)
+    await store(node, "logs:b", 300)
 
 
-def test_nobody_is_refused_because_nobody_can_count(world):
-    async def story(cluster):
-        await cluster[0].storage.quotas.set(PREFIX)
-        covering = await cluster[0].storage.quotas.covering("logs:a", "")
-        await cluster.crash("n1")
-        await cluster.crash("n2")
-        await cluster[0].storage.quotas.admit(covering, size=10**9)
+@in_cluster(3)
+async def test_a_quota_that_is_changed_or_removed_holds_everywhere_soon(cluster):
+    first, second = cluster[0].storage.quotas, cluster[1].storage.quotas
+    await first.set(PREFIX)
+    assert await second.covering("logs:x", "") == [PREFIX]
+    larger = Quota(QuotaKind.PREFIX, "logs:", bytes_max=10_000)
+    await first.set(larger)
+    await asyncio.sleep(TABLE_AGE_S)
+    await second.covering("other", "")
+    await asyncio.sleep(0.1)
+    assert await second.covering("logs:x", "") == [larger]
+    assert await second.covering("log", "") == []
+    await second.remove(QuotaKind.PREFIX, "logs:")
+    await second.remove(QuotaKind.PREFIX, "never there")
+    assert await first.all() == ()
 
-    world(story, 3)
+
+@in_cluster(3)
+async def test_nothing_is_refused_while_usage_cannot_be_counted(cluster):
+    await cluster[0].storage.quotas.set(PREFIX)
+    covering = await cluster[0].storage.quotas.covering("logs:a", "")
+    await cluster.crash("n1")
+    await cluster.crash("n2")
+    await cluster[0].storage.quotas.admit(covering, size=10**9)
 
 
 def test_a_node_outlives_quotas_that_are_too_much_to_count(world, monkeypatch):
@@ -123,73 +116,63 @@ def test_a_node_outlives_quotas_that_are_too_much_to_count(world, monkeypatch):
     world(story, 3)
 
 
-def test_an_old_count_refuses_nobody_once_there_is_too_much_to_count(world, monkeypatch):
-    async def story(cluster):
-        node = cluster[0]
-        await node.storage.quotas.set(PREFIX)
-        for tag in ("logs:a", "logs:b"):
-            await store(node, tag, 500)
-        with pytest.raises(OverQuota):
-            await store(node, "logs:a", 100)
-        monkeypatch.setattr(usage, "BLOBS_MAX", 1)
-        await asyncio.sleep(COUNT_AGE_S)
-        with pytest.raises(OverQuota):  # it begins the count that fails
-            await store(node, "logs:a", 100)
-        await asyncio.sleep(1)
+@in_cluster(3)
+async def test_an_old_count_refuses_nothing_once_there_is_too_much_to_count(cluster, monkeypatch):
+    node = cluster[0]
+    await node.storage.quotas.set(PREFIX)
+    for tag in ("logs:a", "logs:b"):
+        await store(node, tag, 500)
+    with pytest.raises(OverQuota):
         await store(node, "logs:a", 100)
-
-    world(story, 3)
-
-
-def test_a_prefix_that_no_tag_can_have_is_refused_and_harmless_where_it_is_kept(
-    world,
-):
-    async def story(cluster):
-        bad = Quota(QuotaKind.PREFIX, "logs.", tags_max=1)
-        with pytest.raises(BadName):
-            await cluster[0].storage.quotas.set(bad)
-        await cluster[0].storage.registers.create(REGISTER, encode(Table((bad,))))
-        covering = await cluster[0].storage.quotas.covering("logs.2026", "")
-        assert covering == [bad]
-        await cluster[0].storage.quotas.admit(covering, size=1)
-        await asyncio.sleep(1)  # a storage that ended would be noticed now
-
-    world(story, 1)
+    monkeypatch.setattr(usage, "BLOBS_MAX", 1)
+    await asyncio.sleep(COUNT_AGE_S)
+    with pytest.raises(OverQuota):  # it begins the count that fails
+        await store(node, "logs:a", 100)
+    await asyncio.sleep(1)
+    await store(node, "logs:a", 100)
 
 
-def test_quotas_that_cannot_be_read_hold_nobody_up(world):
-    async def story(cluster):
-        loop = asyncio.get_running_loop()
-        await cluster[0].storage.quotas.set(PREFIX)
-        assert await cluster[0].storage.quotas.covering("logs:a", "") == [PREFIX]
-        await cluster.crash("n1")
-        await cluster.crash("n2")
-        await asyncio.sleep(TABLE_AGE_S + 1)
-        began = loop.time()
-        assert await cluster[0].storage.quotas.covering("logs:a", "") == [PREFIX]
-        assert loop.time() == began
-
-    world(story, 3)
+@in_cluster(1)
+async def test_a_prefix_that_no_tag_can_have_is_refused_and_harmless_where_it_is_kept(cluster):
+    bad = Quota(QuotaKind.PREFIX, "logs.", tags_max=1)
+    with pytest.raises(BadName):
+        await cluster[0].storage.quotas.set(bad)
+    await cluster[0].storage.registers.create(REGISTER, encode(Table((bad,))))
+    covering = await cluster[0].storage.quotas.covering("logs.2026", "")
+    assert covering == [bad]
+    await cluster[0].storage.quotas.admit(covering, size=1)
+    await asyncio.sleep(1)  # a storage that ended would be noticed now
 
 
-def test_a_count_that_takes_long_holds_writers_up_only_once(world, monkeypatch):
-    async def story(cluster):
-        loop, storage = asyncio.get_running_loop(), cluster[0].storage
-        await storage.quotas.set(PREFIX)
-        covering = await storage.quotas.covering("logs:a", "")
+@in_cluster(3)
+async def test_unreadable_quotas_delay_no_write(cluster):
+    loop = asyncio.get_running_loop()
+    await cluster[0].storage.quotas.set(PREFIX)
+    assert await cluster[0].storage.quotas.covering("logs:a", "") == [PREFIX]
+    await cluster.crash("n1")
+    await cluster.crash("n2")
+    await asyncio.sleep(TABLE_AGE_S + 1)
+    began = loop.time()
+    assert await cluster[0].storage.quotas.covering("logs:a", "") == [PREFIX]
+    assert loop.time() == began
 
-        async def endless(_questions):
-            await asyncio.sleep(3600)
-            return []
 
-        monkeypatch.setattr(storage.usage, "count", endless)
+@in_cluster(1)
+async def test_a_count_that_takes_long_holds_writers_up_only_once(cluster, monkeypatch):
+    loop, storage = asyncio.get_running_loop(), cluster[0].storage
+    await storage.quotas.set(PREFIX)
+    covering = await storage.quotas.covering("logs:a", "")
+
+    async def endless(_questions):
+        await asyncio.sleep(3600)
+        return []
+
+    monkeypatch.setattr(storage.usage, "count", endless)
+    await storage.quotas.admit(covering, size=1)
+    waited = loop.time()
+    for _ in range(3):
         await storage.quotas.admit(covering, size=1)
-        waited = loop.time()
-        for _ in range(3):
-            await storage.quotas.admit(covering, size=1)
-        assert loop.time() == waited
-
-    world(story, 1)
+    assert loop.time() == waited
 
 
 def test_there_are_not_too_many_quotas(world, monkeypatch):

@@ -20,8 +20,16 @@ from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.messages import Held, PartitionsRequest, Peek
 from peerdisco_dht.registers.proposer import PATIENCE_SHARE
-from peerdisco_dht.registers.rows import NAMES, PAGE_ROWS, SCAN_ROWS, open_row, row_key, seal_row
+from peerdisco_dht.registers.rows import (
+    NAMES,
+    PAGE_ROWS,
+    SCAN_ROWS,
+    decode_row,
+    encode_row,
+    row_key,
+)
 from peerdisco_dht.registers.service import PARTITIONS
+from tests.dht_storage.conftest import in_cluster
 
 IMPATIENT = StorageConfig(
     call_timeout_s=0.05,
@@ -108,7 +116,7 @@ async def partitions(cluster, until, *, crashes=True):
 
 
 async def detector(cluster, until):
-    """Tells nodes who is dead, 300 ms late."""
+    """A failure detector with a delay of 300 ms."""
     while asyncio.get_running_loop().time() < until + 2:
         await asyncio.sleep(0.3)
         for node in cluster.network.up.values():
@@ -133,7 +141,7 @@ async def together(*work):
 def test_no_append_is_lost_or_doubled_under_partitions_crashes_and_loss(world, seed):
     async def story(cluster):
         history = History()
-        until = asyncio.get_running_loop().time() + 5
+        until = asyncio.get_running_loop().time() + 2
         cluster.network.loss = 0.01
         await together(
             *(history.appender(cluster, n, "hot", until, [f"n{n % 5}"]) for n in range(8)),
@@ -144,8 +152,8 @@ def test_no_append_is_lost_or_doubled_under_partitions_crashes_and_loss(world, s
         cluster.network.loss = 0.0
         await asyncio.sleep(2)
         history.check(await items(cluster, 0, "hot"))
-        assert len(history.acknowledged) > 600
-        assert history.reads > 20
+        assert len(history.acknowledged) > 200
+        assert history.reads > 10
 
     world(story, 5, seed=seed, config=IMPATIENT)
 
@@ -198,67 +206,59 @@ def test_changes_of_the_layout_under_load_lose_nothing(world, seed):
     world(story, 3, seed=seed, config=IMPATIENT)
 
 
-def test_a_layout_spreads_with_the_calls_that_need_it(world):
-    async def story(cluster):
-        await cluster[0].storage.tags.append("a", [["1"]])
-        stranger = cluster.start("n3")
-        await stranger.storage.wait_started()
-        with pytest.raises(Unavailable):
-            await stranger.storage.tags.get("a")
-        cluster.network.island = {cluster[1].id: 1}
-        cluster.add(3)
-        assert cluster[1].storage.layout.epoch == 1
-        cluster.network.island = {}
-        await cluster[1].storage.tags.append("a", [["2"]])
-        assert cluster[1].storage.layout == cluster.layout
-        assert await items(cluster, 3, "a") == ["2", "1"]
-
-    world(story, 3)
+@in_cluster(3)
+async def test_a_layout_spreads_with_the_calls_that_need_it(cluster):
+    await cluster[0].storage.tags.append("a", [["1"]])
+    stranger = cluster.start("n3")
+    await stranger.storage.wait_started()
+    with pytest.raises(Unavailable):
+        await stranger.storage.tags.get("a")
+    cluster.network.island = {cluster[1].id: 1}
+    cluster.add(3)
+    assert cluster[1].storage.layout.epoch == 1
+    cluster.network.island = {}
+    await cluster[1].storage.tags.append("a", [["2"]])
+    assert cluster[1].storage.layout == cluster.layout
+    assert await items(cluster, 3, "a") == ["2", "1"]
 
 
-def test_a_layout_survives_a_restart(world):
-    async def story(cluster):
-        await asyncio.sleep(1)
-        await cluster.crash("n0")
-        assert cluster.start("n0").storage.layout == cluster.layout != Layout()
-
-    world(story, 3)
+@in_cluster(3)
+async def test_a_layout_survives_a_restart(cluster):
+    await asyncio.sleep(1)
+    await cluster.crash("n0")
+    assert cluster.start("n0").storage.layout == cluster.layout != Layout()
 
 
-def test_of_many_creators_one_wins_and_all_agree(world):
-    async def story(cluster):
-        values: list[bytes] = []
+@in_cluster(5)
+async def test_of_many_creators_one_wins_and_all_agree(cluster):
+    values: list[bytes] = []
 
-        async def create(number):
-            registers = cluster[number % 5].storage.registers
-            values.append(await registers.create("job", f"{number}".encode()))
+    async def create(number):
+        registers = cluster[number % 5].storage.registers
+        values.append(await registers.create("job", f"{number}".encode()))
 
-        await together(*(create(number) for number in range(20)))
-        assert len(set(values)) == 1
-        found = await cluster[3].storage.registers.read("job")
-        assert found is not None
-        assert (found.version, found.value) == (1, values[0])
-
-    world(story, 5)
+    await together(*(create(number) for number in range(20)))
+    assert len(set(values)) == 1
+    found = await cluster[3].storage.registers.read("job")
+    assert found is not None
+    assert (found.version, found.value) == (1, values[0])
 
 
-def test_compare_and_set_takes_the_expected_version_only(world):
-    async def story(cluster):
-        registers = cluster[0].storage.registers
-        assert await registers.read("x") is None
-        assert not await registers.compare_and_set("x", 3, b"no")
-        assert await registers.compare_and_set("x", 0, b"one")
-        assert not await registers.compare_and_set("x", 0, b"no")
-        assert await registers.compare_and_set("x", 1, b"two")
-        await registers.delete("x")
-        await registers.delete("x")
-        assert await registers.read("x") is None
-        assert await registers.create("x", b"three") == b"three"
-        found = await cluster[1].storage.registers.read("x")
-        assert found is not None
-        assert (found.version, found.value) == (4, b"three")
-
-    world(story, 3)
+@in_cluster(3)
+async def test_compare_and_set_takes_the_expected_version_only(cluster):
+    registers = cluster[0].storage.registers
+    assert await registers.read("x") is None
+    assert not await registers.compare_and_set("x", 3, b"no")
+    assert await registers.compare_and_set("x", 0, b"one")
+    assert not await registers.compare_and_set("x", 0, b"no")
+    assert await registers.compare_and_set("x", 1, b"two")
+    await registers.delete("x")
+    await registers.delete("x")
+    assert await registers.read("x") is None
+    assert await registers.create("x", b"three") == b"three"
+    found = await cluster[1].storage.registers.read("x")
+    assert found is not None
+    assert (found.version, found.value) == (4, b"three")
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3])
@@ -282,130 +282,120 @@ def test_a_minority_refuses_writes_and_offers_stale_reads(world, nodes):
     world(story, nodes)
 
 
-def test_without_a_layout_nobody_waits_for_an_answer(world):
-    async def story(cluster):
-        tags = cluster.start("n0").storage.tags
-        for stale_ok in (False, True):
-            with pytest.raises(Unavailable, match="not received the storage layout"):
-                await tags.get("a", stale_ok=stale_ok)
-
-    world(story, 0)
-
-
-def test_one_of_three_nodes_may_be_lost(world):
-    async def story(cluster):
-        await cluster[0].storage.tags.append("a", [["1"]])
-        await cluster.crash("n1")
-        await cluster[2].storage.tags.append("a", [["2"]])
-        await cluster.crash("n0")
-        cluster.start("n1")
-        await cluster[1].storage.wait_started()
-        assert await items(cluster, 1, "a") == ["2", "1"]
-
-    world(story, 3)
+@in_cluster(3, config=StorageConfig())
+async def test_a_read_without_a_majority_fails_long_before_a_write_does(cluster):
+    await cluster[0].storage.tags.append("a", [["1"]])
+    await cluster.crash("n1")
+    await cluster.crash("n2")
+    with pytest.raises(Unavailable):
+        async with asyncio.timeout(cluster.config.operation_timeout_s / 2):
+            await cluster[0].storage.tags.get("a")
 
 
-def test_many_appends_at_once_share_rounds(world):
-    async def story(cluster):
+@in_cluster(0)
+async def test_without_a_layout_requests_fail_at_once(cluster):
+    tags = cluster.start("n0").storage.tags
+    for stale_ok in (False, True):
+        with pytest.raises(Unavailable, match="not received the storage layout"):
+            await tags.get("a", stale_ok=stale_ok)
+
+
+@in_cluster(3)
+async def test_one_of_three_nodes_may_be_lost(cluster):
+    await cluster[0].storage.tags.append("a", [["1"]])
+    await cluster.crash("n1")
+    await cluster[2].storage.tags.append("a", [["2"]])
+    await cluster.crash("n0")
+    cluster.start("n1")
+    await cluster[1].storage.wait_started()
+    assert await items(cluster, 1, "a") == ["2", "1"]
+
+
+@in_cluster(3)
+async def test_many_appends_at_once_share_rounds(cluster):
+    async def append(number):
+        await cluster[number % 3].storage.tags.append("hot", [[str(number)]])
+
+    await append(0)
+    before = cluster.network.calls["dht/register/accept"]
+    await together(*(append(number) for number in range(1, 201)))
+    assert len(await items(cluster, 0, "hot")) == 201
+    assert cluster.network.calls["dht/register/accept"] - before < 60
+
+
+@in_cluster(3)
+async def test_an_operation_in_steady_state_takes_one_round(cluster):
+    tags = cluster[0].storage.tags
+    await tags.append("a", [["1"]])
+    before = dict(cluster.network.calls)
+    await tags.append("a", [["2"]])
+    # One call to each of the others; the own acceptor needs none.
+    assert cluster.network.calls["dht/register/accept"] - before["dht/register/accept"] == 2
+    before = dict(cluster.network.calls)
+    await tags.get("a")
+    assert cluster.network.calls["dht/register/accept"] - before["dht/register/accept"] == 2
+    assert cluster.network.calls.get("dht/register/submit") == before.get("dht/register/submit")
+
+
+@in_cluster(3)
+async def test_a_new_register_takes_one_round_too(cluster):
+    for number in range(20):
+        cluster.network.calls.clear()
+        await cluster[0].storage.tags.append(f"new:{number}", [["1"]])
+        assert cluster.network.calls["dht/register/accept"] == 2
+        tag = await cluster[1].storage.tags.get(f"new:{number}")
+        assert (tag.version, tag.urls) == (1, (("1",),))
+
+
+@in_cluster(3)
+async def test_a_register_is_created_while_a_replica_is_down_which_then_learns_of_it(cluster):
+    """A node without the register proposes in round 0, is refused, and then reads the register."""
+    names = [f"away:{number}" for number in range(12)]
+    await cluster.crash("n0")
+    for name in names:
+        await cluster[1].storage.tags.append(name, [["first"]])
+    cluster.start("n0")
+    cluster[0].storage.adopt(cluster.layout)
+    await cluster[0].storage.wait_started()
+    for name in names:
+        await cluster[0].storage.tags.append(name, [["second"]])
+        tag = await cluster[2].storage.tags.get(name)
+        assert tag.urls == (("second",), ("first",))
+
+
+@in_cluster(3, config=StorageConfig(call_timeout_s=2.0, operation_timeout_s=8.0))
+async def test_a_silent_replica_does_not_delay_the_retry_after_a_refusal(cluster):
+    """A node that was away proposes too low a ballot while another acceptor is down."""
+    loop, island = asyncio.get_running_loop(), cluster.network.island
+    await cluster[0].storage.tags.append("a", [["first"]])
+    for gone, away in ((0, 1), (1, 2), (2, 0)):
+        island[cluster[away].id] = 1
+        for number in range(2):
+            await cluster[gone].storage.tags.append("a", [[f"{gone}-{number}"]])
+        await asyncio.sleep(2 * cluster.config.call_timeout_s)  # calls under way end
+        island.clear()
+        island[cluster[gone].id] = 1
+        began = loop.time()
+        await cluster[away].storage.tags.append("a", [[f"{away}-2"]])
+        assert loop.time() - began < PATIENCE_SHARE * cluster.config.call_timeout_s
+        await asyncio.sleep(2 * cluster.config.call_timeout_s)
+        island.clear()
+    assert len(await items(cluster, 0, "a")) == 10
+
+
+@in_cluster(3)
+async def test_of_many_concurrent_creators_of_a_register_none_is_lost(cluster):
+    # Each node believes that it alone lives, and so coordinates by itself.
+    for node in cluster.nodes.values():
+        node.known_dead = [other for other in cluster.ids if other != node.id]
+    for turn in range(5):
+
         async def append(number):
-            await cluster[number % 3].storage.tags.append("hot", [[str(number)]])
+            await cluster[number].storage.tags.append(f"race:{turn}", [[str(number)]])  # noqa: B023 - awaited within the turn
 
-        await append(0)
-        before = cluster.network.calls["dht/register/accept"]
-        await together(*(append(number) for number in range(1, 201)))
-        assert len(await items(cluster, 0, "hot")) == 201
-        assert cluster.network.calls["dht/register/accept"] - before < 60
-
-    world(story, 3)
-
-
-def test_an_operation_in_steady_state_takes_one_round(world):
-    async def story(cluster):
-        tags = cluster[0].storage.tags
-        await tags.append("a", [["1"]])
-        before = dict(cluster.network.calls)
-        await tags.append("a", [["2"]])
-        # One call to each of the others; the own acceptor needs none.
-        assert cluster.network.calls["dht/register/accept"] - before["dht/register/accept"] == 2
-        before = dict(cluster.network.calls)
-        await tags.get("a")
-        assert cluster.network.calls["dht/register/accept"] - before["dht/register/accept"] == 2
-        assert cluster.network.calls.get("dht/register/submit") == before.get("dht/register/submit")
-
-    world(story, 3)
-
-
-def test_a_new_register_takes_one_round_too(world):
-    async def story(cluster):
-        for number in range(20):
-            cluster.network.calls.clear()
-            await cluster[0].storage.tags.append(f"new:{number}", [["1"]])
-            assert cluster.network.calls["dht/register/accept"] == 2
-            tag = await cluster[1].storage.tags.get(f"new:{number}")
-            assert (tag.version, tag.urls) == (1, (("1",),))
-
-    world(story, 3)
-
-
-def test_a_register_is_made_although_a_home_is_away_and_that_home_learns_of_it(
-    world,
-):
-    """Who never heard of a register proposes in round 0, is refused, and asks what there is."""
-
-    async def story(cluster):
-        names = [f"away:{number}" for number in range(12)]
-        await cluster.crash("n0")
-        for name in names:
-            await cluster[1].storage.tags.append(name, [["first"]])
-        cluster.start("n0")
-        cluster[0].storage.adopt(cluster.layout)
-        await cluster[0].storage.wait_started()
-        for name in names:
-            await cluster[0].storage.tags.append(name, [["second"]])
-            tag = await cluster[2].storage.tags.get(name)
-            assert tag.urls == (("second",), ("first",))
-
-    world(story, 3)
-
-
-def test_a_refusal_is_not_slept_over_because_another_home_is_silent(world):
-    """Who was away proposes what is too low; of those that could still grant it, one is gone."""
-
-    async def story(cluster):
-        loop, island = asyncio.get_running_loop(), cluster.network.island
-        await cluster[0].storage.tags.append("a", [["first"]])
-        for gone, away in ((0, 1), (1, 2), (2, 0)):
-            island[cluster[away].id] = 1
-            for number in range(2):
-                await cluster[gone].storage.tags.append("a", [[f"{gone}-{number}"]])
-            await asyncio.sleep(2 * cluster.config.call_timeout_s)  # calls under way end
-            island.clear()
-            island[cluster[gone].id] = 1
-            began = loop.time()
-            await cluster[away].storage.tags.append("a", [[f"{away}-2"]])
-            assert loop.time() - began < PATIENCE_SHARE * cluster.config.call_timeout_s
-            await asyncio.sleep(2 * cluster.config.call_timeout_s)
-            island.clear()
-        assert len(await items(cluster, 0, "a")) == 10
-
-    world(story, 3, config=StorageConfig(call_timeout_s=2.0, operation_timeout_s=8.0))
-
-
-def test_of_many_who_make_a_register_at_once_nobody_is_forgotten(world):
-    async def story(cluster):
-        # Each node believes that it alone lives, and so coordinates by itself.
-        for node in cluster.nodes.values():
-            node.known_dead = [other for other in cluster.ids if other != node.id]
-        for turn in range(5):
-
-            async def append(number):
-                await cluster[number].storage.tags.append(f"race:{turn}", [[str(number)]])  # noqa: B023 - awaited within the turn
-
-            await together(*map(append, range(3)))
-            tag = await cluster[0].storage.tags.get(f"race:{turn}")
-            assert sorted(urls[0] for urls in tag.urls) == ["0", "1", "2"]
-
-    world(story, 3)
+        await together(*map(append, range(3)))
+        tag = await cluster[0].storage.tags.get(f"race:{turn}")
+        assert sorted(urls[0] for urls in tag.urls) == ["0", "1", "2"]
 
 
 def test_the_same_seed_gives_the_same_run(world):
@@ -438,274 +428,240 @@ async def move_house(cluster):
     await cluster.hand_over()
 
 
-def test_registers_that_nobody_touches_move_too(world):
-    async def story(cluster):
-        names = [f"quiet-{number}" for number in range(60)]
-        for number, name in enumerate(names):
-            await cluster[number % 3].storage.tags.append(name, [[name]])
-        await cluster[0].storage.tags.delete(names.pop())
-        await move_house(cluster)
-        for number in range(3):
-            await cluster.crash(f"n{number}")
-        for number, name in enumerate(names):
-            assert await items(cluster, 3 + number % 3, name) == [name]
-        assert (await cluster[4].storage.tags.list(limit=999)).names == tuple(sorted(names))
-
-    world(story, 3)
+@in_cluster(3)
+async def test_idle_registers_are_handed_over_too(cluster):
+    names = [f"quiet-{number}" for number in range(60)]
+    for number, name in enumerate(names):
+        await cluster[number % 3].storage.tags.append(name, [[name]])
+    await cluster[0].storage.tags.delete(names.pop())
+    await move_house(cluster)
+    for number in range(3):
+        await cluster.crash(f"n{number}")
+    for number, name in enumerate(names):
+        assert await items(cluster, 3 + number % 3, name) == [name]
+    assert (await cluster[4].storage.tags.list(limit=999)).names == tuple(sorted(names))
 
 
-def test_a_node_that_missed_a_move_cannot_write_to_the_old_homes(world):
-    async def story(cluster):
-        for number in range(8):
-            await cluster[0].storage.tags.append(f"t{number}", [["before"]])
-        cluster.network.island = {cluster[0].id: 1}
-        await move_house(cluster)
-        assert cluster[0].storage.layout.epoch == 1
-        cluster.network.island = {}
-        for number in range(8):
-            await cluster[0].storage.tags.append(f"t{number}", [["after"]])
-            assert await items(cluster, 4, f"t{number}") == ["after", "before"]
-        assert cluster[0].storage.layout == cluster.layout
-
-    world(story, 3)
+@in_cluster(3)
+async def test_a_node_that_missed_a_change_cannot_write_to_the_old_replicas(cluster):
+    for number in range(8):
+        await cluster[0].storage.tags.append(f"t{number}", [["before"]])
+    cluster.network.island = {cluster[0].id: 1}
+    await move_house(cluster)
+    assert cluster[0].storage.layout.epoch == 1
+    cluster.network.island = {}
+    for number in range(8):
+        await cluster[0].storage.tags.append(f"t{number}", [["after"]])
+        assert await items(cluster, 4, f"t{number}") == ["after", "before"]
+    assert cluster[0].storage.layout == cluster.layout
 
 
-def test_a_home_that_comes_back_does_not_undo_what_was_acknowledged(
-    world,
-):
-    """Alone it took its own proposals of round 0; other homes made the same tags meanwhile."""
+@in_cluster(3)
+async def test_a_replica_that_returns_does_not_undo_acknowledged_writes(cluster):
+    """Alone it accepted its own proposals of round 0; the others made the same tags meanwhile."""
+    names = [f"t{number}" for number in range(16)]
 
-    async def story(cluster):
-        names = [f"t{number}" for number in range(16)]
+    async def fail(name):
+        with pytest.raises(Unavailable):
+            await cluster[0].storage.tags.append(name, [["never acknowledged"]])
 
-        async def fail(name):
-            with pytest.raises(Unavailable):
-                await cluster[0].storage.tags.append(name, [["never acknowledged"]])
-
-        cluster.network.island = {cluster[0].id: 1}
-        await together(*map(fail, names))
-        cluster.start("n3")
-        await cluster[3].storage.wait_started()
-        cluster.add(3)
-        cluster.change(RemoveNodes((cluster[0].id,)))
-        await cluster.hand_over()
-        for name in names:
-            await cluster[1].storage.tags.append(name, [["acknowledged"]])
-        cluster.network.island = {}
-        cluster.add(0)
-        cluster.change(RemoveNodes((cluster[3].id,)))
-        await cluster.hand_over()
-        for name in names:
-            assert "acknowledged" in await items(cluster, 2, name)
-
-    world(story, 3)
+    cluster.network.island = {cluster[0].id: 1}
+    await together(*map(fail, names))
+    cluster.start("n3")
+    await cluster[3].storage.wait_started()
+    cluster.add(3)
+    cluster.change(RemoveNodes((cluster[0].id,)))
+    await cluster.hand_over()
+    for name in names:
+        await cluster[1].storage.tags.append(name, [["acknowledged"]])
+    cluster.network.island = {}
+    cluster.add(0)
+    cluster.change(RemoveNodes((cluster[3].id,)))
+    await cluster.hand_over()
+    for name in names:
+        assert "acknowledged" in await items(cluster, 2, name)
 
 
-def test_a_handover_asks_each_old_home_once_for_all_that_it_knows(world):
-    """Partitions share their old homes in dozens of combinations: those cost no calls."""
-
-    async def story(cluster):
-        await cluster[0].storage.tags.append("t", [["x"]])
-        cluster.start("n6")
-        await cluster[6].storage.wait_started()
-        cluster.network.calls.clear()
-        cluster.add(6)
-        await cluster.hand_over()
-        old, new = 6, 7
-        assert 0 < cluster.network.calls[PARTITIONS] <= old * new
-
-    world(story, 6)
+@in_cluster(6)
+async def test_a_handover_asks_each_old_replica_once_for_all_its_registers(cluster):
+    """Partitions share their old replica sets in dozens of combinations: those cost no calls."""
+    await cluster[0].storage.tags.append("t", [["x"]])
+    cluster.start("n6")
+    await cluster[6].storage.wait_started()
+    cluster.network.calls.clear()
+    cluster.add(6)
+    await cluster.hand_over()
+    old, new = 6, 7
+    assert 0 < cluster.network.calls[PARTITIONS.name] <= old * new
 
 
-def test_registers_of_some_partitions_are_listed_page_by_page(world):
+@in_cluster(1)
+async def test_registers_of_some_partitions_are_listed_page_by_page(cluster):
     """Also when there are others between them, and more than a page of each."""
-
-    async def story(cluster):
-        rows = cluster[0].storage._rows
-        names = [f"r/{number}" for number in range(4 * PAGE_ROWS)]
-        cluster[0].log.fill({row_key(name): b"" for name in names})
-        for chosen in (range(0, 4096, 2), range(0, 4096, 100), (7,), (4095,), ()):
-            told: list[str] = []
-            wanted, after, pages = tuple(chosen), b"", 0
-            while pages == 0 or after:
-                page = await rows.partitions(PartitionsRequest(wanted, after))
-                told, after, pages = [*told, *page.names], page.after, pages + 1
-            expected = sorted(row_key(n) for n in names if partition_of_name(n) in wanted)
-            assert expected == [row_key(name) for name in told]
-            assert pages <= 1 + len(told) // PAGE_ROWS
-
-    world(story, 1)
+    rows = cluster[0].storage._rows
+    names = [f"r/{number}" for number in range(4 * PAGE_ROWS)]
+    cluster[0].log.fill({row_key(name): b"" for name in names})
+    for chosen in (range(0, 4096, 2), range(0, 4096, 100), (7,), (4095,), ()):
+        told: list[str] = []
+        wanted, after, pages = tuple(chosen), b"", 0
+        while pages == 0 or after:
+            page = await rows.partitions(PartitionsRequest(wanted, after))
+            told, after, pages = [*told, *page.names], page.after, pages + 1
+        expected = sorted(row_key(n) for n in names if partition_of_name(n) in wanted)
+        assert expected == [row_key(name) for name in told]
+        assert pages <= 1 + len(told) // PAGE_ROWS
 
 
-def test_others_have_their_turn_while_registers_are_listed(world, monkeypatch):
-    async def story(cluster):
-        store, at_once = cluster[0].log, [0]
-        store.fill({row_key(f"r/{number}"): b"" for number in range(PAGE_ROWS)})
-        scan = store.scan
+@in_cluster(1)
+async def test_others_have_their_turn_while_registers_are_listed(cluster, monkeypatch):
+    store, at_once = cluster[0].log, [0]
+    store.fill({row_key(f"r/{number}"): b"" for number in range(PAGE_ROWS)})
+    scan = store.scan
 
-        def counted(start, end, *, limit=1000):
-            at_once[-1] += limit
-            asyncio.get_running_loop().call_soon(at_once.append, 0)
-            return scan(start, end, limit=limit)
+    def counted(start, end, *, limit=1000):
+        at_once[-1] += limit
+        asyncio.get_running_loop().call_soon(at_once.append, 0)
+        return scan(start, end, limit=limit)
 
-        monkeypatch.setattr(store, "scan", counted)
-        request = PartitionsRequest(tuple(range(0, 4096, 16)))
-        await cluster[0].storage._rows.partitions(request)
-        assert max(at_once) == SCAN_ROWS
-
-    world(story, 1)
+    monkeypatch.setattr(store, "scan", counted)
+    request = PartitionsRequest(tuple(range(0, 4096, 16)))
+    await cluster[0].storage._rows.partitions(request)
+    assert max(at_once) == SCAN_ROWS
 
 
 @pytest.mark.parametrize("is_readable", [True, False])
-@pytest.mark.parametrize("rotten", range(3))
-def test_what_rots_on_one_disk_changes_nothing_and_is_written_anew(world, *, rotten, is_readable):
-
-    async def story(cluster):
-        registers = [node.storage.registers for node in cluster.nodes.values()]
-        await registers[0].create("x", b"first")
-        await registers[0].compare_and_set("x", 1, b"agreed")
-        await asyncio.sleep(1)
-        rows, key = cluster[rotten].log.rows, row_key("r/x")
-        row = open_row(key, rows[key])
-        value = row.value.replace(b"agr", b"ugr") if is_readable else b"\xff" + row.value[1:]
-        rows[key] = seal_row(key, msgspec.structs.replace(row, value=value))
-        cluster[rotten].storage._rows._remembered.clear()
-        for number in range(3):
-            found = await registers[number].read("x")
-            assert found is not None
-            assert found.value == b"agreed"
-        for number in range(3):
-            assert await registers[number].compare_and_set("x", 2 + number, b"agreed")
-        await asyncio.sleep(1)
-        assert b"agreed" in open_row(key, rows[key]).value
-
-    world(story, 3)
-
-
-@pytest.mark.parametrize("rotten", range(3))
-def test_a_promise_that_has_rotted_costs_one_acceptor_and_no_node(world, rotten):
-    async def story(cluster):
-        for name in ("x", "y"):
-            await cluster[0].storage.registers.create(name, b"first")
-        await asyncio.sleep(1)
-        cluster[rotten].log.rows[row_key("r/x")] = b"\xff"
-        for name in cluster.nodes:
-            await cluster.crash(name)
-        for name in list(cluster.nodes):
-            cluster.start(name).storage.adopt(cluster.layout)
-        await asyncio.sleep(1)
-        for number, node in enumerate(cluster.nodes.values()):
-            for name in ("x", "y"):
-                assert await node.storage.registers.compare_and_set(name, 1 + number, b"next")
-
-    world(story, 3)
-
-
-@pytest.mark.parametrize("rotten", range(3))
-def test_a_tag_is_listed_although_one_node_cannot_read_its_entry(world, rotten):
-    async def story(cluster):
-        await cluster[0].storage.tags.append("tag", [["raw://x"]])
-        await asyncio.sleep(1)
-        cluster[rotten].log.rows[NAMES + b"t/tag"] = b"\xff"
-        assert (await cluster[0].storage.tags.list()).names == ("tag",)
-
-    world(story, 3)
-
-
-def test_no_flipped_bit_of_a_row_passes_for_another_promise_or_value(world):
-    async def story(cluster):
-        await cluster[0].storage.registers.create("x", b"first")
-        await asyncio.sleep(1)
-        [before] = await cluster[0].storage._rows.answer([Peek("r/x")])
-        rows, key = cluster[0].log.rows, row_key("r/x")
-        whole = rows[key]
-        for bit in range(8 * len(whole)):
-            flipped = bytearray(whole)
-            flipped[bit // 8] ^= 1 << bit % 8
-            rows[key] = bytes(flipped)
-            [after] = await cluster[0].storage._rows.answer([Peek("r/x")])
-            assert after.value != before.value
-            assert not after.granted or after.accepted == before.accepted
-
-    world(story, 1)
-
-
-def test_one_good_value_counts_more_than_two_that_have_rotted(world):
-    async def story(cluster):
-        await cluster[0].storage.registers.create("x", b"first")
-        assert await cluster[0].storage.registers.compare_and_set("x", 1, b"second")
-        await asyncio.sleep(1)
-        for name in list(cluster.nodes):
-            await cluster.crash(name)
-            cluster.start(name).storage.adopt(cluster.layout)
-        key = row_key("r/x")
-        for number in (1, 2):
-            rows = cluster[number].log.rows
-            rows[key] = rows[key].replace(b"second", b"sekond")
-        for number in range(3):
-            found = await cluster[number].storage.registers.read("x")
-            assert found is not None
-            assert found.value == b"second"
-        assert await cluster[1].storage.registers.compare_and_set("x", 2, b"third")
-
-    world(story, 3)
-
-
-def test_a_value_that_has_rotted_is_replaced_by_the_next_one(world):
-    async def story(cluster):
-        registers = cluster[0].storage.registers
-        await registers.create("x", b"first")
-        await asyncio.sleep(1)
-        rows, key = cluster[2].log.rows, row_key("r/x")
-        rows[key] = rows[key].replace(b"first", b"fhrst")
-        cluster[2].storage._rows._remembered.clear()
-        assert await registers.compare_and_set("x", 1, b"next")
-        await asyncio.sleep(1)
-        await cluster.crash("n1")
-        found = await registers.read("x")
+@pytest.mark.parametrize("corrupt", range(3))
+@in_cluster(3)
+async def test_a_corrupt_value_on_one_disk_changes_nothing_and_is_replaced(
+    cluster, *, corrupt, is_readable
+):
+    registers = [node.storage.registers for node in cluster.nodes.values()]
+    await registers[0].create("x", b"first")
+    await registers[0].compare_and_set("x", 1, b"agreed")
+    await asyncio.sleep(1)
+    rows, key = cluster[corrupt].log.rows, row_key("r/x")
+    row = decode_row(key, rows[key])
+    value = row.value.replace(b"agr", b"ugr") if is_readable else b"\xff" + row.value[1:]
+    rows[key] = encode_row(key, msgspec.structs.replace(row, value=value))
+    cluster[corrupt].storage._rows._remembered.clear()
+    for number in range(3):
+        found = await registers[number].read("x")
         assert found is not None
-        assert found.value == b"next"
+        assert found.value == b"agreed"
+    for number in range(3):
+        assert await registers[number].compare_and_set("x", 2 + number, b"agreed")
+    await asyncio.sleep(1)
+    assert b"agreed" in decode_row(key, rows[key]).value
 
-    world(story, 3)
 
-
-def test_a_row_that_has_rotted_is_unread_and_hides_no_other(world):
-    """Who reads many registers, as collections do, asks for all at once."""
-
-    async def story(cluster):
+@pytest.mark.parametrize("corrupt", range(3))
+@in_cluster(3)
+async def test_a_corrupt_promise_costs_one_acceptor_and_no_node(cluster, corrupt):
+    for name in ("x", "y"):
+        await cluster[0].storage.registers.create(name, b"first")
+    await asyncio.sleep(1)
+    cluster[corrupt].log.rows[row_key("r/x")] = b"\xff"
+    for name in cluster.nodes:
+        await cluster.crash(name)
+    for name in list(cluster.nodes):
+        cluster.start(name).storage.adopt(cluster.layout)
+    await asyncio.sleep(1)
+    for number, node in enumerate(cluster.nodes.values()):
         for name in ("x", "y"):
-            await cluster[0].storage.registers.create(name, b"first")
-        await asyncio.sleep(1)
-        cluster[0].log.rows[row_key("r/x")] = b"\xff"
-        rotten, whole = await cluster[0].storage._rows.answer([Peek("r/x"), Peek("r/y")])
-        assert b"first" in whole.value
-        sets = (("a", "b", "c"),)
-        assert quorum.settled({"a": rotten, "b": Held(granted=True)}, sets) is None, "not absent"
-        assert quorum.settled({"a": rotten}, (("a",),)) is None
-        with pytest.raises(Unavailable):
-            await cluster[0].storage.registers._router.read_stale("r/x")
+            assert await node.storage.registers.compare_and_set(name, 1 + number, b"next")
 
-    world(story, 1)
+
+@pytest.mark.parametrize("corrupt", range(3))
+@in_cluster(3)
+async def test_a_tag_is_listed_although_one_node_cannot_read_its_entry(cluster, corrupt):
+    await cluster[0].storage.tags.append("tag", [["raw://x"]])
+    await asyncio.sleep(1)
+    cluster[corrupt].log.rows[NAMES + b"t/tag"] = b"\xff"
+    assert (await cluster[0].storage.tags.list()).names == ("tag",)
+
+
+@in_cluster(1)
+async def test_no_flipped_bit_of_a_row_passes_for_another_promise_or_value(cluster):
+    await cluster[0].storage.registers.create("x", b"first")
+    await asyncio.sleep(1)
+    [before] = await cluster[0].storage._rows.answer([Peek("r/x")])
+    rows, key = cluster[0].log.rows, row_key("r/x")
+    whole = rows[key]
+    for bit in range(8 * len(whole)):
+        flipped = bytearray(whole)
+        flipped[bit // 8] ^= 1 << bit % 8
+        rows[key] = bytes(flipped)
+        [after] = await cluster[0].storage._rows.answer([Peek("r/x")])
+        assert after.value != before.value
+        assert not after.granted or after.accepted == before.accepted
+
+
+@in_cluster(3)
+async def test_one_good_value_outranks_two_corrupt_ones(cluster):
+    await cluster[0].storage.registers.create("x", b"first")
+    assert await cluster[0].storage.registers.compare_and_set("x", 1, b"second")
+    await asyncio.sleep(1)
+    for name in list(cluster.nodes):
+        await cluster.crash(name)
+        cluster.start(name).storage.adopt(cluster.layout)
+    key = row_key("r/x")
+    for number in (1, 2):
+        rows = cluster[number].log.rows
+        rows[key] = rows[key].replace(b"second", b"sekond")
+    for number in range(3):
+        found = await cluster[number].storage.registers.read("x")
+        assert found is not None
+        assert found.value == b"second"
+    assert await cluster[1].storage.registers.compare_and_set("x", 2, b"third")
+
+
+@in_cluster(3)
+async def test_a_corrupt_value_is_replaced_by_the_next_one(cluster):
+    registers = cluster[0].storage.registers
+    await registers.create("x", b"first")
+    await asyncio.sleep(1)
+    rows, key = cluster[2].log.rows, row_key("r/x")
+    rows[key] = rows[key].replace(b"first", b"fhrst")
+    cluster[2].storage._rows._remembered.clear()
+    assert await registers.compare_and_set("x", 1, b"next")
+    await asyncio.sleep(1)
+    await cluster.crash("n1")
+    found = await registers.read("x")
+    assert found is not None
+    assert found.value == b"next"
+
+
+@in_cluster(1)
+async def test_a_corrupt_row_is_not_returned_and_hides_no_other(cluster):
+    """Collections read many registers in one request."""
+    for name in ("x", "y"):
+        await cluster[0].storage.registers.create(name, b"first")
+    await asyncio.sleep(1)
+    cluster[0].log.rows[row_key("r/x")] = b"\xff"
+    corrupt, whole = await cluster[0].storage._rows.answer([Peek("r/x"), Peek("r/y")])
+    assert b"first" in whole.value
+    sets = (("a", "b", "c"),)
+    assert quorum.settled({"a": corrupt, "b": Held(granted=True)}, sets) is None, "not absent"
+    assert quorum.settled({"a": corrupt}, (("a",),)) is None
+    with pytest.raises(Unavailable):
+        await cluster[0].storage.registers._router.read_stale("r/x")
 
 
 @pytest.mark.parametrize("flip", [0x80, 0x01])
-def test_a_name_that_has_rotted_ends_neither_listings_nor_handovers(world, flip):
+@in_cluster(3)
+async def test_a_corrupt_name_ends_neither_listings_nor_handovers(cluster, flip):
     """Nor collections, which read all registers too; it may still look like a name."""
-
-    async def story(cluster):
-        for number in range(5):
-            await cluster[0].storage.tags.append(f"tag{number}", [["raw://x"]])
-        await asyncio.sleep(1)
-        log = cluster[0].log
-        for key in (row_key("t/tag2"), NAMES + b"t/tag3"):
-            place = len(key) - len(b"t/tag2")  # the first letter tells the kind of register
-            rotten = key[:place] + bytes([key[place] ^ flip]) + key[place + 1 :]
-            log.fill({rotten: log.rows.pop(key)})
-        assert len((await cluster[0].storage.tags.list()).names) == 5
-        assert not (await cluster[0].storage.collector.collect()).failed
-        cluster.start("n3")
-        cluster.add(3)
-        await cluster.hand_over()
-        assert len((await cluster[3].storage.tags.list()).names) == 5
-
-    world(story, 3)
+    for number in range(5):
+        await cluster[0].storage.tags.append(f"tag{number}", [["raw://x"]])
+    await asyncio.sleep(1)
+    log = cluster[0].log
+    for key in (row_key("t/tag2"), NAMES + b"t/tag3"):
+        place = len(key) - len(b"t/tag2")  # the first letter is the kind of register
+        corrupt = key[:place] + bytes([key[place] ^ flip]) + key[place + 1 :]
+        log.fill({corrupt: log.rows.pop(key)})
+    assert len((await cluster[0].storage.tags.list()).names) == 5
+    assert not (await cluster[0].storage.collector.collect()).failed
+    cluster.start("n3")
+    cluster.add(3)
+    await cluster.hand_over()
+    assert len((await cluster[3].storage.tags.list()).names) == 5

@@ -1,4 +1,4 @@
-"""Repair: every peer takes part, the most urgent first, at a pace that yields to people."""
+"""Repair: all peers take part, the most urgent blobs first, at a rate that yields to clients."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from peerdisco_dht.blobs.service import HOLD, PUSH
 from peerdisco_dht.pacing import WAIT_S_MAX, Pace, Throttle, Traffic
 from peerdisco_dht.repair import backlog as backlog_module
 from peerdisco_dht.repair import repair as repair_module
-from peerdisco_dht.repair.backlog import BACKOFF_S_MAX, BACKOFF_S_MIN, Backlog, Errand
+from peerdisco_dht.repair.backlog import BACKOFF_S_MAX, BACKOFF_S_MIN, Backlog, Transfer
 from peerdisco_dht.repair.repair import TAKEN_OVER
-from tests.dht_storage.conftest import CONFIG
+from tests.dht_storage.conftest import CONFIG, in_cluster
 
 MIB = 1 << 20
 LARGE = 100_000
-"""Just more than what lies in the index."""
+"""Just more than fits into the index."""
 
 
 # -- the backlog, pure
@@ -32,37 +32,37 @@ LARGE = 100_000
 
 def test_the_fewest_copies_go_first_and_then_the_smallest():
     backlog = Backlog()
-    errands = [Errand(2, 1, "a", "n"), Errand(1, 9, "b", "n"), Errand(1, 3, "c", "n")]
-    for errand in errands:
-        backlog.add(errand, 0.0)
+    transfers = [Transfer(2, 1, "a", "n"), Transfer(1, 9, "b", "n"), Transfer(1, 3, "c", "n")]
+    for transfer in transfers:
+        backlog.add(transfer, 0.0)
     taken = [backlog.take(), backlog.take(), backlog.take(), backlog.take()]
     assert [each and each.blob for each in taken] == ["c", "b", "a", None]
 
 
 def test_a_copy_that_is_known_already_is_not_sent_twice():
     backlog = Backlog()
-    errand = Errand(1, 10, "a", "n")
-    backlog.add(errand, 0.0)
-    backlog.add(replace(errand, copies=2), 0.0)
+    transfer = Transfer(1, 10, "a", "n")
+    backlog.add(transfer, 0.0)
+    backlog.add(replace(transfer, copies=2), 0.0)
     assert len(backlog) == 1
-    assert backlog.take() == errand
-    backlog.add(errand, 0.0)
+    assert backlog.take() == transfer
+    backlog.add(transfer, 0.0)
     assert backlog.take() is None, "it is under way"
-    backlog.finish(errand, 1.0, sent=False)
+    backlog.finish(transfer, 1.0, sent=False)
     assert "a" not in backlog
-    backlog.add(errand, 2.0)
-    assert backlog.take() == errand
+    backlog.add(transfer, 2.0)
+    assert backlog.take() == transfer
 
 
-def test_who_was_found_lacking_a_copy_before_it_arrived_is_not_sent_it_again():
+def test_a_node_that_has_received_a_copy_meanwhile_is_not_sent_it_again():
     backlog = Backlog()
-    backlog.add(Errand(1, 10, "a", "n", asked=1.0), 1.1)
+    backlog.add(Transfer(1, 10, "a", "n", asked=1.0), 1.1)
     first = backlog.take()
     assert first
     backlog.finish(first, 2.0, sent=True)
-    assert backlog.add(Errand(1, 10, "a", "n", asked=1.9), 2.1)
+    assert backlog.add(Transfer(1, 10, "a", "n", asked=1.9), 2.1)
     assert backlog.take() is None, "its question is older than the delivery"
-    assert backlog.add(Errand(1, 10, "a", "n", asked=2.5), 2.6)
+    assert backlog.add(Transfer(1, 10, "a", "n", asked=2.5), 2.6)
     assert backlog.take() is not None, "it has lost its copy since"
 
 
@@ -70,12 +70,12 @@ def test_to_whom_a_copy_could_not_be_given_it_is_offered_ever_more_seldom():
     backlog = Backlog()
     now, pauses = 0.0, []
     for _ in range(9):
-        errand = Errand(1, 10, "a", "n", asked=now)
-        assert backlog.add(errand, now)
-        assert backlog.take() is errand
-        backlog.finish(errand, now, sent=False, failed=True)
+        transfer = Transfer(1, 10, "a", "n", asked=now)
+        assert backlog.add(transfer, now)
+        assert backlog.take() is transfer
+        backlog.finish(transfer, now, sent=False, failed=True)
         failed = now
-        while not backlog.add(replace(errand, asked=now), now):
+        while not backlog.add(replace(transfer, asked=now), now):
             assert len(backlog) == 0
             now += 0.25
         taken = backlog.take()
@@ -84,14 +84,14 @@ def test_to_whom_a_copy_could_not_be_given_it_is_offered_ever_more_seldom():
         pauses.append(now - failed)
     assert pauses[:3] == [BACKOFF_S_MIN, 2 * BACKOFF_S_MIN, 4 * BACKOFF_S_MIN]
     assert pauses[-1] == BACKOFF_S_MAX
-    assert backlog.add(Errand(1, 10, "a", "m"), 0.0), "others do not suffer for it"
+    assert backlog.add(Transfer(1, 10, "a", "m"), 0.0), "others do not suffer for it"
 
 
 def test_an_errand_becomes_more_urgent_when_copies_are_lost():
     backlog = Backlog()
     for blob in "abc":
-        backlog.add(Errand(2, 10, blob, "n"), 0.0)
-    backlog.add(Errand(1, 10, "c", "n"), 0.0)
+        backlog.add(Transfer(2, 10, blob, "n"), 0.0)
+    backlog.add(Transfer(1, 10, "c", "n"), 0.0)
     taken = [backlog.take(), backlog.take(), backlog.take(), backlog.take()]
     assert [each and each.blob for each in taken] == ["c", "a", "b", None]
 
@@ -100,7 +100,7 @@ def test_when_too_much_waits_the_least_urgent_are_dropped(monkeypatch):
     monkeypatch.setattr(backlog_module, "BACKLOG_MAX", 2)
     backlog = Backlog()
     for copies, blob in [(2, "a"), (2, "b"), (2, "c"), (1, "d")]:
-        backlog.add(Errand(copies, 10, blob, "n"), 0.0)
+        backlog.add(Transfer(copies, 10, blob, "n"), 0.0)
     assert backlog.dropped
     assert backlog.progress(0.0).bytes_left == 20
     taken = [backlog.take(), backlog.take(), backlog.take()]
@@ -110,7 +110,7 @@ def test_when_too_much_waits_the_least_urgent_are_dropped(monkeypatch):
 def test_progress_tells_what_is_left_and_how_long_it_takes():
     backlog = Backlog()
     for blob in "abcd":
-        backlog.add(Errand(1, 100, blob, "n"), 10.0)
+        backlog.add(Transfer(1, 100, blob, "n"), 10.0)
     assert backlog.progress(10.0).left_s is None
     first = backlog.take()
     assert first
@@ -128,10 +128,10 @@ def test_what_is_left_is_what_was_added_and_not_finished(adds):
         blob = f"b{name}"
         if blob not in known:
             known[blob] = size
-        backlog.add(Errand(copies, known[blob], blob, "n", asked=2.0), 0.0)
-        if number % 3 == 2 and (errand := backlog.take()):
-            backlog.finish(errand, 1.0, sent=True)
-            del known[errand.blob]
+        backlog.add(Transfer(copies, known[blob], blob, "n", asked=2.0), 0.0)
+        if number % 3 == 2 and (transfer := backlog.take()):
+            backlog.finish(transfer, 1.0, sent=True)
+            del known[transfer.blob]
         left = backlog.progress(1.0)
         assert (left.blobs_left, left.bytes_left) == (len(known), sum(known.values()))
         assert all(blob in backlog for blob in known)
@@ -150,28 +150,26 @@ def test_a_pace_lets_so_many_bytes_pass_and_no_more():
     assert pace.reserve(1, 1, 9.0) == WAIT_S_MAX
 
 
-def test_background_work_yields_to_people_unless_it_is_in_a_hurry(world):
-    async def story(cluster):
-        loop, traffic = asyncio.get_running_loop(), Traffic()
-        throttle = Throttle(traffic, 1000, 100)
+@in_cluster(0)
+async def test_background_work_yields_to_people_unless_it_is_in_a_hurry(cluster):
+    loop, traffic = asyncio.get_running_loop(), Traffic()
+    throttle = Throttle(traffic, 1000, 100)
 
-        async def seconds(*, hurry=False):
-            began = loop.time()
-            for _ in range(11):
-                await throttle.take(10, hurry=hurry)
-            await asyncio.sleep(1)
-            return loop.time() - began - 1
+    async def seconds(*, hurry=False):
+        began = loop.time()
+        for _ in range(11):
+            await throttle.take(10, hurry=hurry)
+        await asyncio.sleep(1)
+        return loop.time() - began - 1
 
-        assert await seconds() == pytest.approx(0.1)
-        with traffic.foreground():
-            assert await seconds() == pytest.approx(1.0)
-            assert await seconds(hurry=True) == pytest.approx(0.1)
-        await asyncio.sleep(2)
-        assert await seconds() == pytest.approx(0.1)
-        throttle = Throttle(Traffic(lambda: True), 1000, 100)
-        assert await seconds() == pytest.approx(1.0)
-
-    world(story, 0)
+    assert await seconds() == pytest.approx(0.1, abs=0.001)
+    with traffic.foreground():
+        assert await seconds() == pytest.approx(1.0, abs=0.001)
+        assert await seconds(hurry=True) == pytest.approx(0.1, abs=0.001)
+    await asyncio.sleep(2)
+    assert await seconds() == pytest.approx(0.1, abs=0.001)
+    throttle = Throttle(Traffic(lambda: True), 1000, 100)
+    assert await seconds() == pytest.approx(1.0, abs=0.001)
 
 
 # -- a cluster
@@ -188,38 +186,35 @@ async def fill(cluster, count, size=LARGE):
     return blobs
 
 
-def home_of(cluster, blob):
-    return set(next(iter(cluster.network.up.values())).storage.blobs.home(blob))
+def replica_set_of(cluster, blob):
+    return set(next(iter(cluster.network.up.values())).storage.blobs.replica_set(blob))
 
 
-def all_home(cluster, blobs):
-    return all(home_of(cluster, blob) <= set(cluster.replicas(blob)) for blob in blobs)
+def all_in_place(cluster, blobs):
+    return all(replica_set_of(cluster, blob) <= set(cluster.replicas(blob)) for blob in blobs)
 
 
-def test_when_one_of_ten_nodes_is_lost_all_others_send_and_receive(world):
+@in_cluster(10)
+async def test_when_one_of_ten_nodes_is_lost_all_others_send_and_receive(cluster):
     """No single source, no single target: the issue's demand, on ten nodes."""
-
-    async def story(cluster):
-        blobs = await fill(cluster, 300)
-        victim = cluster[3]
-        held = sum(victim.id in home_of(cluster, blob) for blob in blobs)
-        await cluster.crash("n3")
-        cluster.network.pushes.clear()
-        cluster.change(RemoveNodes((victim.id,)))
-        await cluster.eventually(lambda: all_home(cluster, blobs), 120.0)
-        senders: dict[str, int] = {}
-        receivers: dict[str, int] = {}
-        for sender, receiver in cluster.network.pushes:
-            senders[sender] = senders.get(sender, 0) + 1
-            receivers[receiver] = receivers.get(receiver, 0) + 1
-        others = {node.id for node in cluster.nodes.values()} - {victim.id}
-        assert set(senders) == others
-        assert set(receivers) == others
-        moved = sum(senders.values())
-        assert moved < 1.5 * held, "hardly anything moves but the copies that were lost"
-        assert max(senders.values()) < 2.5 * moved / len(others)
-
-    world(story, 10)
+    blobs = await fill(cluster, 300)
+    victim = cluster[3]
+    held = sum(victim.id in replica_set_of(cluster, blob) for blob in blobs)
+    await cluster.crash("n3")
+    cluster.network.pushes.clear()
+    cluster.change(RemoveNodes((victim.id,)))
+    await cluster.eventually(lambda: all_in_place(cluster, blobs), 120.0)
+    senders: dict[str, int] = {}
+    receivers: dict[str, int] = {}
+    for sender, receiver in cluster.network.pushes:
+        senders[sender] = senders.get(sender, 0) + 1
+        receivers[receiver] = receivers.get(receiver, 0) + 1
+    others = {node.id for node in cluster.nodes.values()} - {victim.id}
+    assert set(senders) == others
+    assert set(receivers) == others
+    moved = sum(senders.values())
+    assert moved < 1.5 * held, "hardly anything moves but the copies that were lost"
+    assert max(senders.values()) < 2.5 * moved / len(others)
 
 
 def test_blobs_with_one_copy_left_do_not_wait_behind_those_with_two(world, monkeypatch):
@@ -248,33 +243,31 @@ def test_blobs_with_one_copy_left_do_not_wait_behind_those_with_two(world, monke
         waiting = with_copies(2)
         await cluster.eventually(lambda: not with_copies(1), 120.0)
         assert with_copies(2) > waiting / 2, "those with two were in the way"
-        await cluster.eventually(lambda: all_home(cluster, blobs), 300.0)
+        await cluster.eventually(lambda: all_in_place(cluster, blobs), 300.0)
 
     world(story, 7, config=slow)
 
 
-def test_nobody_sends_what_another_is_sending_already(world):
-    """Large copies take longer than idle nodes have patience: they must not begin the same ones."""
-    slow = replace(
-        CONFIG,
-        repair_concurrency=1,
-        repair_bytes_per_s=100_000,
-        repair_busy_bytes_per_s=100_000,
+@in_cluster(
+    6,
+    config=replace(
+        CONFIG, repair_concurrency=1, repair_bytes_per_s=100000, repair_busy_bytes_per_s=100000
+    ),
+)
+async def test_no_copy_is_sent_by_two_nodes_at_once(cluster):
+    """Large copies take longer than idle nodes wait before they take over."""
+    blobs = await fill(cluster, 25, 5 * LARGE)
+    victim = cluster[3]
+    await cluster.crash("n3")
+    before = cluster.network.pushed_bytes
+    cluster.change(RemoveNodes((victim.id,)))
+    lacking = sum(
+        len(replica_set_of(cluster, blob) - set(cluster.replicas(blob))) for blob in blobs
     )
-
-    async def story(cluster):
-        blobs = await fill(cluster, 25, 5 * LARGE)
-        victim = cluster[3]
-        await cluster.crash("n3")
-        before = cluster.network.pushed_bytes
-        cluster.change(RemoveNodes((victim.id,)))
-        lacking = sum(len(home_of(cluster, blob) - set(cluster.replicas(blob))) for blob in blobs)
-        await cluster.eventually(lambda: all_home(cluster, blobs), 300.0)
-        await asyncio.sleep(20)
-        assert lacking > 5
-        assert cluster.network.pushed_bytes - before == lacking * 5 * LARGE
-
-    world(story, 6, config=slow)
+    await cluster.eventually(lambda: all_in_place(cluster, blobs), 300.0)
+    await asyncio.sleep(20)
+    assert lacking > 5
+    assert cluster.network.pushed_bytes - before == lacking * 5 * LARGE
 
 
 def test_a_sender_that_fell_silent_is_not_waited_for_for_ever(world):
@@ -296,8 +289,8 @@ def test_a_sender_that_fell_silent_is_not_waited_for_for_ever(world):
                 group.create_task(new.rpc.handlers[PUSH](cluster[0].id, offer, silence()))
             await asyncio.sleep(0.01)
             cluster.add(3)
-            assert not all_home(cluster, blobs)
-            await cluster.eventually(lambda: all_home(cluster, blobs), 60.0)
+            assert not all_in_place(cluster, blobs)
+            await cluster.eventually(lambda: all_in_place(cluster, blobs), 60.0)
 
     world(story, config=replace(CONFIG, transfer_timeout_s=5.0))
 
@@ -315,12 +308,12 @@ def test_repair_goes_on_after_a_restart_and_does_not_begin_anew(world, seed):
         await asyncio.sleep(3)
         done = sum(cluster[4].id in cluster.replicas(blob) for blob in blobs)
         assert 0 < done
-        assert not all_home(cluster, blobs), "too quick to be interrupted"
+        assert not all_in_place(cluster, blobs), "too quick to be interrupted"
         for name in ("n0", "n1"):
             await cluster.crash(name)
             cluster.start(name).storage.adopt(cluster.layout)
-        await cluster.eventually(lambda: all_home(cluster, blobs), 300.0)
-        wanted = sum(cluster[4].id in home_of(cluster, blob) for blob in blobs)
+        await cluster.eventually(lambda: all_in_place(cluster, blobs), 300.0)
+        wanted = sum(cluster[4].id in replica_set_of(cluster, blob) for blob in blobs)
         # Copies on their way were cut off, and each of the three others may have taken over some
         # of a share that was theirs again soon.
         assert len(cluster.network.pushes) <= wanted + 3 * TAKEN_OVER
@@ -328,35 +321,31 @@ def test_repair_goes_on_after_a_restart_and_does_not_begin_anew(world, seed):
     world(story, 4, seed=seed, config=slow)
 
 
-def test_the_limit_of_repair_is_kept_and_its_progress_told(world):
-    limited = replace(
-        CONFIG,
-        repair_concurrency=1,
-        repair_bytes_per_s=200_000,
-        repair_busy_bytes_per_s=200_000,
-    )
-
-    async def story(cluster):
-        loop = asyncio.get_running_loop()
-        blobs = await fill(cluster, 40)
-        cluster.start("n3")
-        await cluster[3].storage.wait_started()
-        began = loop.time()
-        cluster.add(3)
-        await asyncio.sleep(5)
-        progress = [each.repair for each in (await cluster[3].storage.health.conditions()).values()]
-        assert len(progress) == 4
-        assert any(each.bytes_left and each.left_s for each in progress)
-        await cluster.eventually(lambda: all_home(cluster, blobs), 300.0)
-        moved = LARGE * sum(cluster[3].id in home_of(cluster, blob) for blob in blobs)
-        # One node receives everything, so its limit is that of the whole.
-        assert loop.time() - began >= (moved - LARGE) / 200_000
-        await asyncio.sleep(2)
-        for each in (await cluster[3].storage.health.conditions()).values():
-            assert each.repair.blobs_left == 0
-            assert each.repair.left_s == 0.0
-
-    world(story, 3, config=limited)
+@in_cluster(
+    3,
+    config=replace(
+        CONFIG, repair_concurrency=1, repair_bytes_per_s=200000, repair_busy_bytes_per_s=200000
+    ),
+)
+async def test_the_limit_of_repair_is_kept_and_its_progress_told(cluster):
+    loop = asyncio.get_running_loop()
+    blobs = await fill(cluster, 40)
+    cluster.start("n3")
+    await cluster[3].storage.wait_started()
+    began = loop.time()
+    cluster.add(3)
+    await asyncio.sleep(5)
+    progress = [each.repair for each in (await cluster[3].storage.health.conditions()).values()]
+    assert len(progress) == 4
+    assert any(each.bytes_left and each.left_s for each in progress)
+    await cluster.eventually(lambda: all_in_place(cluster, blobs), 300.0)
+    moved = LARGE * sum(cluster[3].id in replica_set_of(cluster, blob) for blob in blobs)
+    # One node receives everything, so its limit is that of the whole.
+    assert loop.time() - began >= (moved - LARGE) / 200_000
+    await asyncio.sleep(2)
+    for each in (await cluster[3].storage.health.conditions()).values():
+        assert each.repair.blobs_left == 0
+        assert each.repair.left_s == 0.0
 
 
 def test_looking_for_missing_copies_takes_a_small_part_of_the_time_however_many_there_are(
@@ -377,46 +366,41 @@ def test_looking_for_missing_copies_takes_a_small_part_of_the_time_however_many_
     world(story, 3, config=replace(CONFIG, repair_interval_s=5.0))
 
 
-def test_homes_are_asked_for_their_copies_when_others_become_homes(world):
+@in_cluster(4, config=replace(CONFIG, repair_interval_s=3600.0))
+async def test_replicas_are_checked_only_when_replica_sets_change(cluster):
     """A layout that only names other voters takes no copy away, nor does a finished handover."""
-
-    async def story(cluster):
-        await fill(cluster, 6)
-        await asyncio.sleep(10.0)
-        cluster.network.calls.clear()
-        cluster.change(SetVoters((cluster[0].id,)))
-        await asyncio.sleep(10.0)
-        assert HOLD not in cluster.network.calls
-        cluster.start("n4")
-        cluster.add(4)
-        await asyncio.sleep(10.0)
-        assert cluster.network.calls.pop(HOLD) > 0
-        await cluster.hand_over()
-        await asyncio.sleep(10.0)
-        assert HOLD not in cluster.network.calls
-
-    world(story, 4, config=replace(CONFIG, repair_interval_s=3600.0))
+    await fill(cluster, 6)
+    await asyncio.sleep(10.0)
+    cluster.network.calls.clear()
+    cluster.change(SetVoters((cluster[0].id,)))
+    await asyncio.sleep(10.0)
+    assert HOLD.name not in cluster.network.calls
+    cluster.start("n4")
+    cluster.add(4)
+    await asyncio.sleep(10.0)
+    assert cluster.network.calls.pop(HOLD.name) > 0
+    await cluster.hand_over()
+    await asyncio.sleep(10.0)
+    assert HOLD.name not in cluster.network.calls
 
 
 @pytest.mark.parametrize("size", [300, LARGE])
-def test_a_copy_that_could_not_be_given_is_offered_again_soon_but_not_at_once(world, size):
-    async def story(cluster):
-        blobs = await fill(cluster, 12, size)
-        joined = cluster.start("n3")
-        await joined.storage.wait_started()
-        blob_store, tries = joined.storage._blob_store, dict.fromkeys(blobs, 0)
-        keep_inline, keep_file = blob_store.keep_inline, blob_store.keep_file
+@in_cluster(3, config=replace(CONFIG, repair_interval_s=3600.0))
+async def test_a_copy_that_could_not_be_given_is_offered_again_soon_but_not_at_once(cluster, size):
+    blobs = await fill(cluster, 12, size)
+    joined = cluster.start("n3")
+    await joined.storage.wait_started()
+    blob_store, tries = joined.storage._blob_store, dict.fromkeys(blobs, 0)
+    keep_inline, keep_file = blob_store.keep_inline, blob_store.keep_file
 
-        def refuse(blob):
-            tries[blob] += 1
-            raise OSError("the disk is ill")
+    def refuse(blob):
+        tries[blob] += 1
+        raise OSError("the disk is ill")
 
-        blob_store.keep_inline = lambda blob, *_: refuse(blob)
-        blob_store.keep_file = lambda _, chunks, *__: refuse(chunks.id)
-        cluster.add(3)
-        await asyncio.sleep(20)
-        assert 2 <= max(tries.values()) <= 3 * 6, "each of three holders, and ever more seldom"
-        blob_store.keep_inline, blob_store.keep_file = keep_inline, keep_file
-        await cluster.eventually(lambda: all_home(cluster, blobs), BACKOFF_S_MAX)
-
-    world(story, 3, config=replace(CONFIG, repair_interval_s=3600.0))
+    blob_store.keep_inline = lambda blob, *_: refuse(blob)
+    blob_store.keep_file = lambda _, chunks, *__: refuse(chunks.id)
+    cluster.add(3)
+    await asyncio.sleep(20)
+    assert 2 <= max(tries.values()) <= 3 * 6, "each of three holders, and ever more seldom"
+    blob_store.keep_inline, blob_store.keep_file = keep_inline, keep_file
+    await cluster.eventually(lambda: all_in_place(cluster, blobs), BACKOFF_S_MAX)

@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.codec import BadMessage, decode, encode
@@ -18,14 +18,13 @@ from peerdisco_dht.blobs.identity import (
     key_of_blob,
     partition_of_blob,
 )
-from peerdisco_dht.blobs.messages import BlobRow, Condemned, Keep, Role, Where
+from peerdisco_dht.blobs.messages import BlobRow, Keep, Role, Trashed, Where
 from peerdisco_dht.blobs.pins import GONE_MAX, LIVE_MAX, SHARED, Pins, merge, pin, release
 from peerdisco_dht.keys import key_of_node, node_of_key, partition_of_key
 from peerdisco_dht.layout.layout import Placement
 from peerdisco_dht.registers.messages import Accept, Ballot, Refusal, RegisterValue, Session
 
 
-@settings(max_examples=20, deadline=None)
 @given(cuts=st.lists(st.integers(0, 2 * CHUNK_BYTES + 5), max_size=8), seed=st.integers())
 def test_the_id_does_not_depend_on_how_a_stream_is_cut(cuts, seed):
     data = random.Random(seed).randbytes(2 * CHUNK_BYTES + 5)
@@ -89,13 +88,13 @@ def test_an_owner_needs_one_pin_and_many_owners_share_one():
     assert len(pins.gone) == GONE_MAX
 
 
-def targets(home, nodes, alive, me="a", durability=Durability.QUORUM):
+def targets(replica_set, nodes, alive, me="a", durability=Durability.QUORUM):
     return choose_targets(
-        "blob", me, tuple(home), tuple(nodes), tuple(alive), lambda n: n, 3, durability
+        "blob", me, tuple(replica_set), tuple(nodes), tuple(alive), lambda n: n, 3, durability
     )
 
 
-def test_a_put_asks_its_homes_and_keeps_the_others_as_spares():
+def test_a_put_asks_the_replica_set_and_keeps_the_others_as_spares():
     chosen = targets("abc", "abcdef", "abcdef")
     assert chosen.now == ("a", "b", "c")
     assert sorted(chosen.spares) == ["d", "e", "f"]
@@ -105,7 +104,7 @@ def test_a_put_asks_its_homes_and_keeps_the_others_as_spares():
     assert not chosen.satisfied(["a", "c"], lambda node: "one zone")
 
 
-def test_living_nodes_stand_in_for_dead_homes_the_writer_first():
+def test_living_nodes_replace_dead_replicas_the_writer_first():
     chosen = targets("bcd", "abcdef", "aef")
     assert chosen.now[0] == "a"
     assert len(chosen.now) == 2
@@ -139,7 +138,7 @@ GOLDEN = [
         "85 6362332d 82 81636f2f31 80 4164 fb0000000000000000 00",
     ),
     (
-        BlobRow(1, Where.FILE, Role.REPLICA, Pins(("o/1",)), 2.5, 3, Condemned(4, 0.5)),
+        BlobRow(1, Where.FILE, Role.REPLICA, Pins(("o/1",)), 2.5, 3, Trashed(4, 0.5)),
         (
             "88016466696c65677265706c6963618281636f2f3180 fb4004000000000000 03"
             " 8204fb3fe000000000000000"

@@ -26,7 +26,7 @@ from peerdisco_dht.blobs.service import HOLD
 from peerdisco_dht.capacity import space
 from peerdisco_dht.capacity.space import CACHE_REST_S, EVICTION_INTERVAL_S, state_of
 from peerdisco_dht.tags.head import TAIL_MAX
-from tests.dht_storage.conftest import CONFIG
+from tests.dht_storage.conftest import CONFIG, in_cluster
 
 MIB, GIB = 1 << 20, 1 << 30
 SIZES = (300, 100_000)
@@ -69,162 +69,140 @@ def test_the_smaller_of_share_and_bytes_counts(free, total, state):
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_what_does_not_fit_at_home_lies_elsewhere_until_there_is_room(world, size):
-    quick = replace(CONFIG, repair_interval_s=5.0)
-
-    async def story(cluster):
-        data = random.Random(1).randbytes(size)
-        blob = chunk_list_of(data).id
-        home = cluster[0].storage.blobs.home(blob)
-        full = cluster.by_id(home[1])
-        fill_up(full, 5 * MIB)
-        await asyncio.sleep(2)
-        info = await cluster.by_id(home[0]).storage.blobs.put_bytes(data)
-        assert info.copies == 2
-        await cluster.eventually(lambda: len(counting(cluster, blob)) == 3)
-        assert full.id not in cluster.replicas(blob)
-        pushed = len(cluster.network.pushes)
-        await asyncio.sleep(30)
-        assert len(cluster.network.pushes) == pushed, "nobody is asked in vain with all the bytes"
-        make_room(full)
-        await cluster.eventually(lambda: set(counting(cluster, blob)) == set(home))
-
-    world(story, 5, config=quick)
+@in_cluster(5, config=replace(CONFIG, repair_interval_s=5.0))
+async def test_other_nodes_store_what_does_not_fit_until_there_is_space(cluster, size):
+    data = random.Random(1).randbytes(size)
+    blob = chunk_list_of(data).id
+    replica_set = cluster[0].storage.blobs.replica_set(blob)
+    full = cluster.by_id(replica_set[1])
+    fill_up(full, 5 * MIB)
+    await asyncio.sleep(2)
+    info = await cluster.by_id(replica_set[0]).storage.blobs.put_bytes(data)
+    assert info.copies == 2
+    await cluster.eventually(lambda: len(counting(cluster, blob)) == 3)
+    assert full.id not in cluster.replicas(blob)
+    pushed = len(cluster.network.pushes)
+    await asyncio.sleep(30)
+    assert len(cluster.network.pushes) == pushed, "nobody is asked in vain with all the bytes"
+    make_room(full)
+    await cluster.eventually(lambda: set(counting(cluster, blob)) == set(replica_set))
 
 
-def test_there_are_enough_copies_although_homes_and_the_first_to_stand_in_are_full(
-    world,
-):
-    async def story(cluster):
-        data = random.Random(1).randbytes(100_000)
-        blob = chunk_list_of(data).id
-        home = cluster[0].storage.blobs.home(blob)
-        others = [node for node in cluster.ids if node not in home]
-        first = min(others, key=lambda node: rank(blob, node))
-        for node in (*home[1:], first):
-            fill_up(cluster.by_id(node), 5 * MIB)
-        await asyncio.sleep(2)
-        await cluster.by_id(home[0]).storage.blobs.put_bytes(data)
-        await cluster.eventually(lambda: len(counting(cluster, blob)) == 3)
-        for node in counting(cluster, blob):
-            if node != home[0]:
-                await cluster.crash(cluster.by_id(node).name)
-        await cluster.eventually(lambda: len(cluster.replicas(blob)) == 3, 150.0)
-        await asyncio.sleep(300)
-        assert len(cluster.replicas(blob)) == 3
-
-    world(story, 9)
+@in_cluster(9)
+async def test_there_are_enough_copies_although_replicas_and_the_next_node_are_full(cluster):
+    data = random.Random(1).randbytes(100_000)
+    blob = chunk_list_of(data).id
+    replica_set = cluster[0].storage.blobs.replica_set(blob)
+    others = [node for node in cluster.ids if node not in replica_set]
+    first = min(others, key=lambda node: rank(blob, node))
+    for node in (*replica_set[1:], first):
+        fill_up(cluster.by_id(node), 5 * MIB)
+    await asyncio.sleep(2)
+    await cluster.by_id(replica_set[0]).storage.blobs.put_bytes(data)
+    await cluster.eventually(lambda: len(counting(cluster, blob)) == 3)
+    for node in counting(cluster, blob):
+        if node != replica_set[0]:
+            await cluster.crash(cluster.by_id(node).name)
+    await cluster.eventually(lambda: len(cluster.replicas(blob)) == 3, 150.0)
+    await asyncio.sleep(300)
+    assert len(cluster.replicas(blob)) == 3
 
 
-def test_nobody_is_asked_again_and_again_while_all_homes_are_full(world):
-    async def story(cluster):
-        data = random.Random(1).randbytes(100_000)
-        blob = chunk_list_of(data).id
-        home = cluster[0].storage.blobs.home(blob)
-        for node in home:
-            fill_up(cluster.by_id(node), 5 * MIB)
-        await asyncio.sleep(2)
-        writer = next(node for node in cluster.nodes.values() if node.id not in home)
-        await writer.storage.blobs.put_bytes(data)
-        await cluster.eventually(lambda: len(counting(cluster, blob)) >= 3)
-        await asyncio.sleep(10)
-        asked = cluster.network.calls[HOLD]
-        await asyncio.sleep(30)
-        assert cluster.network.calls[HOLD] == asked
-
-    world(story, 8, config=replace(CONFIG, repair_interval_s=3600.0))
+@in_cluster(8, config=replace(CONFIG, repair_interval_s=3600.0))
+async def test_full_replicas_are_not_asked_repeatedly(cluster):
+    data = random.Random(1).randbytes(100_000)
+    blob = chunk_list_of(data).id
+    replica_set = cluster[0].storage.blobs.replica_set(blob)
+    for node in replica_set:
+        fill_up(cluster.by_id(node), 5 * MIB)
+    await asyncio.sleep(2)
+    writer = next(node for node in cluster.nodes.values() if node.id not in replica_set)
+    await writer.storage.blobs.put_bytes(data)
+    await cluster.eventually(lambda: len(counting(cluster, blob)) >= 3)
+    await asyncio.sleep(10)
+    asked = cluster.network.calls[HOLD.name]
+    await asyncio.sleep(30)
+    assert cluster.network.calls[HOLD.name] == asked
 
 
-def test_a_full_node_counts_for_nothing_in_its_own_puts(world):
-    async def story(cluster):
-        data = random.Random(1).randbytes(100_000)
-        blob = chunk_list_of(data).id
-        home = cluster[0].storage.blobs.home(blob)
-        full = cluster.by_id(home[0])
-        fill_up(full, 5 * MIB)
-        await asyncio.sleep(2)
-        info = await full.storage.blobs.put_bytes(data)
-        assert info.copies == 2
-        assert len({*counting(cluster, blob)} - {full.id}) >= 2
-
-    world(story, 5)
+@in_cluster(5)
+async def test_a_full_node_counts_for_nothing_in_its_own_puts(cluster):
+    data = random.Random(1).randbytes(100_000)
+    blob = chunk_list_of(data).id
+    replica_set = cluster[0].storage.blobs.replica_set(blob)
+    full = cluster.by_id(replica_set[0])
+    fill_up(full, 5 * MIB)
+    await asyncio.sleep(2)
+    info = await full.storage.blobs.put_bytes(data)
+    assert info.copies == 2
+    assert len({*counting(cluster, blob)} - {full.id}) >= 2
 
 
-def test_one_full_zone_of_two_refuses_no_puts(world):
-    quick = replace(CONFIG, repair_interval_s=5.0)
-
-    async def story(cluster):
-        full = cluster[7]
-        fill_up(full, 5 * MIB)
-        await asyncio.sleep(2)
-        for size in SIZES:
-            info = await cluster[0].storage.blobs.put_bytes(random.Random(1).randbytes(size))
-            assert 2 <= info.copies <= 3, "the rest of the good zone is left in peace"
-            assert full.id not in cluster.replicas(info.id)
-        make_room(full)
-        await cluster.eventually(lambda: full.id in cluster.replicas(info.id))
-
-    world(story, 8, config=quick, zone=lambda number: "left" if number < 7 else "right")
-
-
-def test_repair_finds_other_nodes_when_the_new_homes_are_full(world):
-    async def story(cluster):
-        datas = [random.Random(n).randbytes(70_000) for n in range(20)]
-        blobs = [
-            (await cluster[0].storage.blobs.put_bytes(data, durability=Durability.ALL)).id
-            for data in datas
-        ]
-        fill_up(cluster[1], 5 * MIB)
-        await asyncio.sleep(2)
-        await cluster.crash("n0")
-        cluster.change(RemoveNodes((cluster[0].id,)))
-        await cluster.eventually(
-            lambda: all(len({*counting(cluster, blob)} - {cluster[0].id}) >= 3 for blob in blobs)
-        )
-
-    world(story, 6)
+@in_cluster(
+    8,
+    config=replace(CONFIG, repair_interval_s=5.0),
+    zone=lambda number: "left" if number < 7 else "right",
+)
+async def test_one_full_zone_of_two_refuses_no_puts(cluster):
+    full = cluster[7]
+    fill_up(full, 5 * MIB)
+    await asyncio.sleep(2)
+    for size in SIZES:
+        info = await cluster[0].storage.blobs.put_bytes(random.Random(1).randbytes(size))
+        assert 2 <= info.copies <= 3, "the rest of the good zone is left in peace"
+        assert full.id not in cluster.replicas(info.id)
+    make_room(full)
+    await cluster.eventually(lambda: full.id in cluster.replicas(info.id))
 
 
-def test_a_node_is_drained_although_another_is_full(world):
-    async def story(cluster):
-        datas = [random.Random(n).randbytes(70_000) for n in range(20)]
-        blobs = [
-            (await cluster[0].storage.blobs.put_bytes(data, durability=Durability.ALL)).id
-            for data in datas
-        ]
-        fill_up(cluster[1], 5 * MIB)
-        await asyncio.sleep(2)
-        leaver = cluster[2].id
-        cluster.change(SetState(leaver, NodeState.DRAINING))
-        await cluster.eventually(lambda: not _held(cluster[2], blobs), 120.0)
-        for blob in blobs:
-            assert len(counting(cluster, blob)) >= 3
-
-    world(story, 6)
+@in_cluster(6)
+async def test_repair_finds_other_nodes_when_the_new_replicas_are_full(cluster):
+    datas = [random.Random(n).randbytes(70_000) for n in range(20)]
+    blobs = [
+        (await cluster[0].storage.blobs.put_bytes(data, durability=Durability.ALL)).id
+        for data in datas
+    ]
+    fill_up(cluster[1], 5 * MIB)
+    await asyncio.sleep(2)
+    await cluster.crash("n0")
+    cluster.change(RemoveNodes((cluster[0].id,)))
+    await cluster.eventually(
+        lambda: all(len({*counting(cluster, blob)} - {cluster[0].id}) >= 3 for blob in blobs)
+    )
 
 
-def test_nobody_puts_through_a_read_only_node_but_everybody_reads_and_deletes(
-    world,
-):
-    async def story(cluster):
-        node = cluster[0]
-        info = await node.storage.blobs.put_bytes(b"early", owner="o", durability=Durability.ALL)
-        fill_up(node, MIB)
-        await asyncio.sleep(2)
-        with pytest.raises(
-            StorageFull, match=r"disk of this node is full: /data has 1 of \d+ MB free"
-        ):
-            await node.storage.blobs.put_bytes(b"late")
-        assert await node.storage.blobs.read(info.id, limit_bytes=9) == b"early"
-        many = [[f"raw://{number}"] for number in range(3 * TAIL_MAX)]
-        await node.storage.tags.append("t", [*many, [f"blob:{info.id}"]])
-        await node.storage.tags.delete("t")
-        await node.storage.blobs.delete(info.id, owner="o")
-        conditions = await cluster[1].storage.health.conditions()
-        assert conditions[node.id].space.state is SpaceState.READ_ONLY
-        assert (await cluster[1].storage.blobs.put_bytes(b"elsewhere")).copies == 2
+@in_cluster(6)
+async def test_a_node_is_drained_although_another_is_full(cluster):
+    datas = [random.Random(n).randbytes(70_000) for n in range(20)]
+    blobs = [
+        (await cluster[0].storage.blobs.put_bytes(data, durability=Durability.ALL)).id
+        for data in datas
+    ]
+    fill_up(cluster[1], 5 * MIB)
+    await asyncio.sleep(2)
+    leaver = cluster[2].id
+    cluster.change(SetState(leaver, NodeState.DRAINING))
+    await cluster.eventually(lambda: not _held(cluster[2], blobs), 120.0)
+    for blob in blobs:
+        assert len(counting(cluster, blob)) >= 3
 
-    world(story, 4)
+
+@in_cluster(4)
+async def test_a_read_only_node_refuses_puts_but_serves_reads_and_deletes(cluster):
+    node = cluster[0]
+    info = await node.storage.blobs.put_bytes(b"early", owner="o", durability=Durability.ALL)
+    fill_up(node, MIB)
+    await asyncio.sleep(2)
+    with pytest.raises(StorageFull, match=r"disk of this node is full: /data has 1 of \d+ MB free"):
+        await node.storage.blobs.put_bytes(b"late")
+    assert await node.storage.blobs.read(info.id, limit_bytes=9) == b"early"
+    many = [[f"raw://{number}"] for number in range(3 * TAIL_MAX)]
+    await node.storage.tags.append("t", [*many, [f"blob:{info.id}"]])
+    await node.storage.tags.delete("t")
+    await node.storage.blobs.delete(info.id, owner="o")
+    conditions = await cluster[1].storage.health.conditions()
+    assert conditions[node.id].space.state is SpaceState.READ_ONLY
+    assert (await cluster[1].storage.blobs.put_bytes(b"elsewhere")).copies == 2
 
 
 def test_room_is_made_within_hours_of_a_deletion(world):
@@ -275,7 +253,7 @@ def test_caches_go_when_space_is_low_and_copies_that_count_stay(world, monkeypat
                 released, b"", Pins(("x/1",)), Role.CACHE, 1e9
             )
             await writer.storage._blob_store.release(released, "x")
-        checks = cluster.network.calls.get(HOLD, 0)
+        checks = cluster.network.calls.get(HOLD.name, 0)
         fill_up(writer, 9 * MIB)
         cached = [blob for blob in blobs if writer.id not in counting(cluster, blob)]
         held = [blob for blob in blobs if blob not in cached]
@@ -283,7 +261,9 @@ def test_caches_go_when_space_is_low_and_copies_that_count_stay(world, monkeypat
         assert held
         await cluster.eventually(lambda: not set(cached) & set(_held(writer, blobs)))
         await asyncio.sleep(5)
-        assert cluster.network.calls.get(HOLD, 0) == checks, "no home has to repair anything"
+        assert cluster.network.calls.get(HOLD.name, 0) == checks, (
+            "no replica has to repair anything"
+        )
         assert set(held) <= set(_held(writer, blobs))
         for blob in cached:
             assert await writer.storage.blobs.size(blob) == 100_000
@@ -291,54 +271,46 @@ def test_caches_go_when_space_is_low_and_copies_that_count_stay(world, monkeypat
     world(story, 5, config=replace(CONFIG, repair_interval_s=3600.0))
 
 
-def test_a_cache_that_is_the_last_copy_stays_however_full_the_disk_is(world):
-    quick = replace(CONFIG, repair_interval_s=3600.0)
-
-    async def story(cluster):
-        loop = asyncio.get_running_loop()
-        cluster.wall_time = lambda: 1.5e9 + loop.time()
-        data = random.Random(1).randbytes(100_000)
-        blob = chunk_list_of(data).id
-        home = cluster[0].storage.blobs.home(blob)
-        writer = next(node for node in cluster.nodes.values() if node.id not in home)
-        await writer.storage.blobs.put_bytes(data, durability=Durability.ALL)
-        await asyncio.sleep(CACHE_REST_S)
-        assert _held(writer, [blob])
-        for node in home:
-            await cluster.crash(cluster.by_id(node).name)
-        fill_up(writer, 5 * MIB)
-        await asyncio.sleep(3 * EVICTION_INTERVAL_S)
-        assert await writer.storage.blobs.read(blob, limit_bytes=len(data)) == data
-
-    world(story, 5, config=quick)
+@in_cluster(5, config=replace(CONFIG, repair_interval_s=3600.0))
+async def test_a_cache_that_is_the_last_copy_stays_however_full_the_disk_is(cluster):
+    loop = asyncio.get_running_loop()
+    cluster.wall_time = lambda: 1.5e9 + loop.time()
+    data = random.Random(1).randbytes(100_000)
+    blob = chunk_list_of(data).id
+    replica_set = cluster[0].storage.blobs.replica_set(blob)
+    writer = next(node for node in cluster.nodes.values() if node.id not in replica_set)
+    await writer.storage.blobs.put_bytes(data, durability=Durability.ALL)
+    await asyncio.sleep(CACHE_REST_S)
+    assert _held(writer, [blob])
+    for node in replica_set:
+        await cluster.crash(cluster.by_id(node).name)
+    fill_up(writer, 5 * MIB)
+    await asyncio.sleep(3 * EVICTION_INTERVAL_S)
+    assert await writer.storage.blobs.read(blob, limit_bytes=len(data)) == data
 
 
 def _held(node, blobs):
     return [blob for blob in blobs if node.storage._blob_store.holds(blob)]
 
 
-def test_a_disk_that_fills_up_in_the_middle_of_a_put_keeps_nothing_of_it(world):
-    unwatched = replace(CONFIG, low_bytes=0, read_only_bytes=0)
-
-    async def story(cluster):
-        data = random.Random(1).randbytes(3 * MIB)
-        blob = chunk_list_of(data).id
-        for node in cluster.nodes.values():
-            fill_up(node, MIB)
-        with pytest.raises(OSError, match="no space") as failure:
-            await cluster[0].storage.blobs.put_bytes(data)
-        assert failure.value.errno == errno.ENOSPC
-        assert not cluster.replicas(blob)
-        make_room(cluster[0])
-        with pytest.raises(Unavailable, match="no space"):
-            await cluster[0].storage.blobs.put_bytes(data)
-        for node in list(cluster.nodes.values())[1:]:
-            assert set(node.disk.files) <= {"ballast"}
-            assert not node.storage._blob_store.holds(blob)
-            make_room(node)
-        assert (await cluster[0].storage.blobs.put_bytes(data)).copies == 2
-
-    world(story, 3, config=unwatched)
+@in_cluster(3, config=replace(CONFIG, low_bytes=0, read_only_bytes=0))
+async def test_a_disk_that_fills_up_in_the_middle_of_a_put_keeps_nothing_of_it(cluster):
+    data = random.Random(1).randbytes(3 * MIB)
+    blob = chunk_list_of(data).id
+    for node in cluster.nodes.values():
+        fill_up(node, MIB)
+    with pytest.raises(OSError, match="no space") as failure:
+        await cluster[0].storage.blobs.put_bytes(data)
+    assert failure.value.errno == errno.ENOSPC
+    assert not cluster.replicas(blob)
+    make_room(cluster[0])
+    with pytest.raises(Unavailable, match="no space"):
+        await cluster[0].storage.blobs.put_bytes(data)
+    for node in list(cluster.nodes.values())[1:]:
+        assert set(node.disk.files) <= {"ballast"}
+        assert not node.storage._blob_store.holds(blob)
+        make_room(node)
+    assert (await cluster[0].storage.blobs.put_bytes(data)).copies == 2
 
 
 @pytest.mark.slow
@@ -381,7 +353,7 @@ def test_disks_that_fill_up_and_nodes_that_crash_lose_nothing_together(world, se
             make_room(cluster.nodes[name])
         await cluster.eventually(
             lambda: all(
-                set(cluster[0].storage.blobs.home(blob)) <= set(cluster.replicas(blob))
+                set(cluster[0].storage.blobs.replica_set(blob)) <= set(cluster.replicas(blob))
                 for blob in acknowledged
             ),
             120.0,
@@ -390,6 +362,6 @@ def test_disks_that_fill_up_and_nodes_that_crash_lose_nothing_together(world, se
             assert await cluster[5].storage.blobs.read(blob, limit_bytes=len(data)) == data
         await asyncio.sleep(60)
         for blob in acknowledged:
-            assert set(counting(cluster, blob)) == set(cluster[0].storage.blobs.home(blob))
+            assert set(counting(cluster, blob)) == set(cluster[0].storage.blobs.replica_set(blob))
 
     world(story, 6, seed=seed, config=stormy)

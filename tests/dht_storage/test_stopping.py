@@ -1,4 +1,4 @@
-"""What waits for the storage when it stops is told so."""
+"""Pending operations fail when the storage stops."""
 
 import asyncio
 import random
@@ -11,6 +11,7 @@ from peerdisco_dht.background import Background
 from peerdisco_dht.registers.messages import Operation
 from peerdisco_dht.registers.plain import PlainKind
 from peerdisco_dht.registers.proposer import Proposer
+from tests.dht_storage.conftest import in_cluster
 
 
 class _Keeper:
@@ -67,46 +68,42 @@ async def test_an_operation_ends_although_its_batch_never_began():
 
 
 @pytest.mark.parametrize("size", [10, 100_000])
-def test_a_put_ends_when_the_storage_stops(world, size):
-    async def story(cluster):
-        cluster.network.slow = dict.fromkeys(cluster.ids, 0.3)
-        put = asyncio.ensure_future(cluster[0].storage.blobs.put_bytes(bytes(size)))
-        await asyncio.sleep(0.1)
-        await cluster.crash("n0")
-        async with asyncio.timeout(10.0):
-            with pytest.raises(Unavailable, match="stopping"):
-                await put
-
-    world(story, 3)
+@in_cluster(3)
+async def test_a_put_ends_when_the_storage_stops(cluster, size):
+    cluster.network.slow = dict.fromkeys(cluster.ids, 0.3)
+    put = asyncio.ensure_future(cluster[0].storage.blobs.put_bytes(bytes(size)))
+    await asyncio.sleep(0.1)
+    await cluster.crash("n0")
+    async with asyncio.timeout(10.0):
+        with pytest.raises(Unavailable, match="stopping"):
+            await put
 
 
 @pytest.mark.parametrize("pieces", [0, 1, 9])
-def test_a_read_ends_when_the_storage_stops(world, pieces):
-    async def story(cluster):
-        data = bytes(20 << 20)
-        blob = (await cluster[0].storage.blobs.put_bytes(data)).id
-        home = cluster[0].storage.blobs.home(blob)
-        reader = next(node for node in cluster.nodes.values() if node.id not in home)
-        await reader.storage._blob_store.drop(blob)
-        cluster.network.slow = dict.fromkeys(cluster.ids, 0.3)
+@in_cluster(4)
+async def test_a_read_ends_when_the_storage_stops(cluster, pieces):
+    data = bytes(20 << 20)
+    blob = (await cluster[0].storage.blobs.put_bytes(data)).id
+    replica_set = cluster[0].storage.blobs.replica_set(blob)
+    reader = next(node for node in cluster.nodes.values() if node.id not in replica_set)
+    await reader.storage._blob_store.drop(blob)
+    cluster.network.slow = dict.fromkeys(cluster.ids, 0.3)
 
-        async def read():
-            async with reader.storage.blobs.get(blob) as stream:
-                for _ in range(pieces):
-                    await anext(stream)
-                reached.set()
-                async for _ in stream:
-                    await asyncio.sleep(0.01)
+    async def read():
+        async with reader.storage.blobs.get(blob) as stream:
+            for _ in range(pieces):
+                await anext(stream)
+            reached.set()
+            async for _ in stream:
+                await asyncio.sleep(0.01)
 
-        reached = asyncio.Event()
-        reading = asyncio.ensure_future(read())
-        await (reached.wait() if pieces else asyncio.sleep(0.1))
-        await cluster.crash(reader.name)
-        async with asyncio.timeout(30.0):
-            with pytest.raises(Unavailable):
-                await reading
-
-    world(story, 4)
+    reached = asyncio.Event()
+    reading = asyncio.ensure_future(read())
+    await (reached.wait() if pieces else asyncio.sleep(0.1))
+    await cluster.crash(reader.name)
+    async with asyncio.timeout(30.0):
+        with pytest.raises(Unavailable):
+            await reading
 
 
 def _proposer(background):

@@ -1,13 +1,11 @@
-"""Who may do what with a tag, its history, and delayed appends."""
-
-import asyncio
+"""Permissions of tags, and their history."""
 
 import cbor2
 import pytest
 
 from peerdisco.codec import decode, encode
-from peerdisco_dht import Caller, Denied, Limit, NoSuchTag, TokenKind
-from peerdisco_dht.registers.value import RECENT_MAX, Change
+from peerdisco_dht import Caller, Conflict, Denied, Limit, NoSuchTag, TokenKind
+from peerdisco_dht.registers.value import Change
 from peerdisco_dht.tags.head import (
     HISTORY_MAX,
     Append,
@@ -23,9 +21,11 @@ from peerdisco_dht.tags.head import (
     TagKind,
     Undelete,
 )
-from peerdisco_dht.tags.tokens import Claim, Secret, may_read, may_write, seal
+from peerdisco_dht.tags.tokens import Claim, Secret, keep, may_read, may_write, reveal
+from tests.dht_storage.conftest import in_cluster
 
 SALT = b"0123456789abcdef"
+KEY = b"k" * 32
 SECRET = Secret(b"salt", b"digest")
 CLAIM = Claim("t", SECRET, "ann")
 
@@ -60,207 +60,177 @@ CLAIM = Claim("t", SECRET, "ann")
 )
 def test_tokens_follow_disco(read, write, given, reads, writes):
     head = TagHead(
-        read_token=None if read is None else seal(read, SALT),
-        write_token=None if write is None else seal(write, SALT),
+        read_token=None if read is None else keep(read, SALT, KEY),
+        write_token=None if write is None else keep(write, SALT, KEY),
     )
     assert (may_read(head, given), may_write(head, given)) == (reads, writes)
 
 
-def test_the_token_that_creates_a_tag_is_demanded_from_then_on(world):
-    async def story(cluster):
-        tags, others = cluster[0].storage.tags, cluster[1].storage.tags
-        ann = Caller("secret", "ann")
-        await tags.append("a", [["x"]], caller=ann)
-        tag = await others.get("a", caller=ann)
-        assert (tag.urls, tag.owner) == ((("x",),), "ann")
-        assert (tag.read_protected, tag.write_protected) == (True, True)
-        for caller in (Caller(), Caller(""), Caller("wrong")):
-            with pytest.raises(Denied):
-                await others.get("a", caller=caller)
-            with pytest.raises(Denied):
-                await others.get("a", caller=caller, stale_ok=True)
-            with pytest.raises(Denied):
-                await others.history("a", caller=caller)
-            with pytest.raises(Denied):
-                await others.append("a", [["y"]], caller=caller)
-            with pytest.raises(Denied):
-                await others.append("a", [["x"]], unique=True, caller=caller)
-            with pytest.raises(Denied):
-                await others.append("a", [["y"]], delayed=True, caller=caller)
-            with pytest.raises(Denied):
-                await others.replace("a", [["y"]], caller=caller)
-            with pytest.raises(Denied):
-                await others.set_attribute("a", "k", "v", caller=caller)
-            with pytest.raises(Denied):
-                await others.delete_attribute("a", "k", caller=caller)
-            with pytest.raises(Denied):
-                await others.set_token("a", TokenKind.WRITE, None, caller=caller)
-            with pytest.raises(Denied):
-                await others.delete("a", caller=caller)
-        assert await others.exists("a")
-        assert (await others.get("a", caller=ann)).version == 1
-
-    world(story)
-
-
-def test_what_was_denied_stays_undone_when_it_arrives_once_more(world):
-    async def story(cluster):
-        tags, ann = cluster[0].storage.tags, Caller("secret")
-        await tags.append("a", [["x"]], caller=ann)
-        for _ in range(2):
-            with pytest.raises(Denied):
-                await tags.append("a", [["y"]], op_id=("bob", 1))
-            await tags.set_token("a", TokenKind.WRITE, None, caller=ann)
-        assert (await tags.get("a", caller=ann)).urls == (("x",),)
-
-    world(story)
-
-
-def test_tokens_change_go_and_are_forgotten_with_the_tag(world):
-    async def story(cluster):
-        tags = cluster[0].storage.tags
-        await tags.append("a", [["x"]])
-        with pytest.raises(NoSuchTag):
-            await tags.set_token("b", TokenKind.READ, "r")
-        with pytest.raises(Limit):
-            await tags.set_token("a", TokenKind.READ, "r" * 1025)
-        await tags.set_token("a", TokenKind.READ, "r")
+@in_cluster()
+async def test_the_token_that_creates_a_tag_is_demanded_from_then_on(cluster):
+    tags, others = cluster[0].storage.tags, cluster[1].storage.tags
+    ann = Caller("secret", "ann")
+    await tags.append("a", [["x"]], caller=ann)
+    tag = await others.get("a", caller=ann)
+    assert (tag.urls, tag.owner) == ((("x",),), "ann")
+    assert (tag.read_protected, tag.write_protected) == (True, True)
+    for caller in (Caller(), Caller(""), Caller("wrong")):
         with pytest.raises(Denied):
-            await tags.get("a")
-        # A read token alone does not keep writers out, not even from the token itself.
-        await tags.append("a", [["y"]])
-        await tags.set_token("a", TokenKind.READ, "r2")
-        assert len((await tags.get("a", caller=Caller("r2"))).urls) == 2
-        await tags.set_token("a", TokenKind.WRITE, "w")
-        await tags.set_token("a", TokenKind.READ, None, caller=Caller("w"))
-        assert len((await tags.get("a")).urls) == 2
-        await tags.delete("a", caller=Caller("w"))
-        await tags.append("a", [["z"]])
-        assert (await tags.get("a")).urls == (("z",),)
-
-    world(story)
-
-
-def test_no_token_is_kept_in_clear(world):
-    async def story(cluster):
-        for name in ("a", "b"):
-            tags = cluster[0].storage.tags
-            await tags.append(name, [["x"]], caller=Caller("extremely-secret"))
-            await tags.set_token(
-                name, TokenKind.READ, "even-more-so", caller=Caller("extremely-secret")
-            )
-        digests = []
-        for node in cluster.nodes.values():
-            rows = list(node.log.rows.values())
-            assert any(b"x" in row for row in rows)
-            assert not any(b"secret" in row or b"even-more" in row for row in rows)
-        for name in ("a", "b"):
-            _, head = await cluster[0].storage.tags._head(name, stale_ok=False)
-            assert head is not None
-            assert head.write_token is not None
-            digests.append(head.write_token.digest)
-        assert digests[0] != digests[1], "the same token has another salt each time"
-
-    world(story)
+            await others.get("a", caller=caller)
+        with pytest.raises(Denied):
+            await others.get("a", caller=caller, stale_ok=True)
+        with pytest.raises(Denied):
+            await others.history("a", caller=caller)
+        with pytest.raises(Denied):
+            await others.append("a", [["y"]], caller=caller)
+        with pytest.raises(Denied):
+            await others.append("a", [["x"]], unique=True, caller=caller)
+        with pytest.raises(Denied):
+            await others.replace("a", [["y"]], caller=caller)
+        with pytest.raises(Denied):
+            await others.set_attribute("a", "k", "v", caller=caller)
+        with pytest.raises(Denied):
+            await others.delete_attribute("a", "k", caller=caller)
+        with pytest.raises(Denied):
+            await others.set_token("a", TokenKind.WRITE, None, caller=caller)
+        with pytest.raises(Denied):
+            await others.delete("a", caller=caller)
+    assert await others.exists("a")
+    assert (await others.get("a", caller=ann)).version == 1
 
 
-def test_history_tells_the_last_changes_and_who_made_them(world):
-    async def story(cluster):
+@in_cluster()
+async def test_what_was_denied_stays_undone_when_it_arrives_once_more(cluster):
+    tags, ann = cluster[0].storage.tags, Caller("secret")
+    await tags.append("a", [["x"]], caller=ann)
+    for _ in range(2):
+        with pytest.raises(Denied):
+            await tags.append("a", [["y"]], op_id=("bob", 1))
+        await tags.set_token("a", TokenKind.WRITE, None, caller=ann)
+    assert (await tags.get("a", caller=ann)).urls == (("x",),)
+
+
+@in_cluster()
+async def test_tokens_change_go_and_are_forgotten_with_the_tag(cluster):
+    tags = cluster[0].storage.tags
+    await tags.append("a", [["x"]])
+    with pytest.raises(NoSuchTag):
+        await tags.set_token("b", TokenKind.READ, "r")
+    with pytest.raises(Limit):
+        await tags.set_token("a", TokenKind.READ, "r" * 1025)
+    await tags.set_token("a", TokenKind.READ, "r")
+    with pytest.raises(Denied):
+        await tags.get("a")
+    # A read token alone does not keep writers out, not even from the token itself.
+    await tags.append("a", [["y"]])
+    await tags.set_token("a", TokenKind.READ, "r2")
+    assert len((await tags.get("a", caller=Caller("r2"))).urls) == 2
+    await tags.set_token("a", TokenKind.WRITE, "w")
+    await tags.set_token("a", TokenKind.READ, None, caller=Caller("w"))
+    assert len((await tags.get("a")).urls) == 2
+    await tags.delete("a", caller=Caller("w"))
+    await tags.append("a", [["z"]])
+    assert (await tags.get("a")).urls == (("z",),)
+
+
+@in_cluster()
+async def test_no_token_is_kept_in_clear(cluster):
+    for name in ("a", "b"):
         tags = cluster[0].storage.tags
-        ann, bob = Caller(name="ann"), Caller(name="bob")
-        await tags.append("a", [["x"], ["y"]], caller=ann)
-        await tags.set_attribute("a", "colour", "red", caller=bob)
-        await tags.delete_attribute("a", "colour", caller=bob)
-        await tags.set_token("a", TokenKind.READ, "r", caller=ann)
-        await tags.replace("a", [["z"]], caller=bob)
-        history = await cluster[1].storage.tags.history("a", caller=Caller("r"))
-        assert history.owner == "ann"
-        told = [(e.version, e.by, e.what, e.entries, e.detail) for e in history.events]
-        assert told == [
-            (5, "bob", "replace", 1, ""),
-            (4, "ann", "token", 0, "read"),
-            (3, "bob", "attribute", 0, "-colour"),
-            (2, "bob", "attribute", 0, "colour"),
-            (1, "ann", "append", 2, ""),
-        ]
-        assert {event.at for event in history.events} == {1.5e9}
-        for number in range(HISTORY_MAX + 5):
-            await tags.append("b", [[f"{number}"]])
-        events = (await tags.history("b")).events
-        assert [event.version for event in events] == list(range(HISTORY_MAX + 5, 5, -1))
-        await tags.delete("b")
-        await tags.append("b", [])
-        assert len((await tags.history("b")).events) == 1
-
-    world(story)
+        await tags.append(name, [["x"]], caller=Caller("extremely-secret"))
+        await tags.set_token(
+            name, TokenKind.READ, "even-more-so", caller=Caller("extremely-secret")
+        )
+    digests = []
+    for node in cluster.nodes.values():
+        rows = list(node.log.rows.values())
+        assert any(b"x" in row for row in rows)
+        assert not any(b"secret" in row or b"even-more" in row for row in rows)
+    for name in ("a", "b"):
+        _, head = await cluster[0].storage.tags._head(name, stale_ok=False)
+        assert head is not None
+        assert head.write_token is not None
+        digests.append(head.write_token.digest)
+    assert digests[0] != digests[1], "the same token has another salt each time"
 
 
-def test_delayed_appends_share_a_round_and_are_answered_when_they_are_done(world):
-    async def story(cluster):
-        tags = cluster[0].storage.tags
-        await tags.append("a", [])
-        loop = asyncio.get_running_loop()
-        began, before = loop.time(), dict(cluster.network.calls)
-        async with asyncio.TaskGroup() as group:
-            calls = [
-                group.create_task(tags.append("a", [[f"{n}"]], delayed=True, op_id=("me", n + 1)))
-                for n in range(20)
-            ]
-            await asyncio.sleep(0.5)
-            assert (await cluster[1].storage.tags.get("a")).urls == ()
-        assert 1.0 <= loop.time() - began < 1.2
-        assert [call.result().version for call in calls] == list(range(2, 22))
-        rounds = cluster.network.calls["dht/register/accept"] - before["dht/register/accept"]
-        assert rounds < 10, "twenty appends of their own would ask forty times"
-        assert (await tags.append("a", [["0"]], delayed=True, op_id=("me", 1))).version == 2
-        assert len((await tags.get("a")).urls) == 20
-
-    world(story)
+@in_cluster()
+async def test_tokens_are_told_to_callers_who_may_know_them(cluster):
+    tags, others = cluster[0].storage.tags, cluster[1].storage.tags
+    await tags.append("a", [["x"]])
+    for kind in TokenKind:
+        assert await others.token("a", kind) is None
+    await tags.set_token("a", TokenKind.READ, "r")
+    await tags.set_token("a", TokenKind.WRITE, "wä")
+    reader, writer = Caller("r"), Caller("wä")
+    assert await others.token("a", TokenKind.READ, caller=reader) == "r"
+    assert await others.token("a", TokenKind.READ, caller=writer) == "r"
+    assert await others.token("a", TokenKind.WRITE, caller=writer) == "wä"
+    for kind, caller in ((TokenKind.WRITE, reader), (TokenKind.READ, Caller("x"))):
+        with pytest.raises(Denied):
+            await others.token("a", kind, caller=caller)
 
 
-def test_a_delayed_append_needs_not_wait_when_enough_others_came(world):
-    async def story(cluster):
-        tags = cluster[0].storage.tags
-        began = asyncio.get_running_loop().time()
-        async with asyncio.TaskGroup() as group:
-            for n in range(128):
-                group.create_task(tags.append("a", [[f"{n}"]], delayed=True))
-        assert asyncio.get_running_loop().time() - began < 0.5
-        assert len((await tags.get("a")).urls) == 128
-
-    world(story)
+@in_cluster()
+async def test_a_token_of_which_only_a_hash_is_left_says_so(cluster):
+    tags, writer = cluster[0].storage.tags, Caller("w")
+    await tags.append("a", [["x"]], caller=writer)
+    old = SetToken(TokenKind.READ, keep("r", SALT, b""), 0.0, Claim("w"))
+    await tags._write("a", old, None)
+    assert await tags.token("a", TokenKind.READ, caller=Caller("r")) == "r"
+    with pytest.raises(Conflict, match="set it again"):
+        await tags.token("a", TokenKind.READ, caller=writer)
 
 
-def test_a_delayed_append_is_done_however_many_others_overtake_it(world):
-    async def story(cluster):
-        tags = cluster[0].storage.tags
-        async with asyncio.TaskGroup() as group:
-            late = group.create_task(tags.append("a", [["late"]], delayed=True))
-            await asyncio.sleep(0)
-            for n in range(RECENT_MAX + 1):
-                await tags.append("a", [[f"{n}"]])
-            assert not late.done()
-        assert (await tags.get("a")).urls[0] == ("late",)
-
-    world(story)
+def test_another_cluster_secret_reveals_no_token():
+    secret = keep("t", SALT, KEY)
+    assert reveal(secret, None, KEY) == "t"
+    assert reveal(secret, None, b"x" * 32) is None
 
 
-def test_unique_appends_know_blobs_and_tags_by_their_names(world):
-    async def story(cluster):
-        tags = cluster[0].storage.tags
-        disco = "disco://n1/ddfs/vol0/blob/a7/log-1$5a-1-2"
-        await tags.append("a", [[disco], ["tag://t"]], unique=True)
-        again = [["disco://n2/ddfs/vol3/blob/00/log-1$5b-9-9"], ["tag://t", "tag://other"]]
-        assert (await tags.append("a", again, unique=True)).version == 1
-        await tags.append("a", [["disco://n1/ddfs/vol0/blob/a7/log-2$5a-1-2"]], unique=True)
-        assert len((await tags.get("a")).urls) == 3
-        # Two files that Disco's programs see as `a_b`.
-        for real in ("a.b", "a%20b", "a.b"):
-            named = f"disco://localhost/ddfs/name={real}/blob/b3-1/a_b$5a-1-2"
-            await tags.append("a", [[named]], unique=True)
-        assert len((await tags.get("a")).urls) == 5
+@in_cluster()
+async def test_history_tells_the_last_changes_and_who_made_them(cluster):
+    tags = cluster[0].storage.tags
+    ann, bob = Caller(name="ann"), Caller(name="bob")
+    await tags.append("a", [["x"], ["y"]], caller=ann)
+    await tags.set_attribute("a", "colour", "red", caller=bob)
+    await tags.delete_attribute("a", "colour", caller=bob)
+    await tags.set_token("a", TokenKind.READ, "r", caller=ann)
+    await tags.replace("a", [["z"]], caller=bob)
+    history = await cluster[1].storage.tags.history("a", caller=Caller("r"))
+    assert history.owner == "ann"
+    told = [(e.version, e.by, e.what, e.entries, e.detail) for e in history.events]
+    assert told == [
+        (5, "bob", "replace", 1, ""),
+        (4, "ann", "token", 0, "read"),
+        (3, "bob", "attribute", 0, "-colour"),
+        (2, "bob", "attribute", 0, "colour"),
+        (1, "ann", "append", 2, ""),
+    ]
+    assert {event.at for event in history.events} == {1.5e9}
+    for number in range(HISTORY_MAX + 5):
+        await tags.append("b", [[f"{number}"]])
+    events = (await tags.history("b")).events
+    assert [event.version for event in events] == list(range(HISTORY_MAX + 5, 5, -1))
+    await tags.delete("b")
+    await tags.append("b", [])
+    assert len((await tags.history("b")).events) == 1
 
-    world(story)
+
+@in_cluster()
+async def test_unique_appends_know_blobs_and_tags_by_their_names(cluster):
+    tags = cluster[0].storage.tags
+    disco = "disco://n1/ddfs/vol0/blob/a7/log-1$5a-1-2"
+    await tags.append("a", [[disco], ["tag://t"]], unique=True)
+    again = [["disco://n2/ddfs/vol3/blob/00/log-1$5b-9-9"], ["tag://t", "tag://other"]]
+    assert (await tags.append("a", again, unique=True)).version == 1
+    await tags.append("a", [["disco://n1/ddfs/vol0/blob/a7/log-2$5a-1-2"]], unique=True)
+    assert len((await tags.get("a")).urls) == 3
+    # Two files that Disco's programs see as `a_b`.
+    for real in ("a.b", "a%20b", "a.b"):
+        named = f"disco://localhost/ddfs/name={real}/blob/b3-1/a_b$5a-1-2"
+        await tags.append("a", [[named]], unique=True)
+    assert len((await tags.get("a")).urls) == 5
 
 
 @pytest.mark.parametrize(
@@ -268,11 +238,11 @@ def test_unique_appends_know_blobs_and_tags_by_their_names(world):
     [
         (
             SECRET,
-            "824473616c7446646967657374",
+            "834473616c744664696765737440",
         ),
         (
             CLAIM,
-            "836174824473616c744664696765737463616e6e",
+            "836174834473616c74466469676573744063616e6e",
         ),
         (
             Event(2, 1.5, "ann", "attribute", 0, "-a"),
@@ -291,28 +261,28 @@ def test_unique_appends_know_blobs_and_tags_by_their_names(world):
                 8,
             ),
             (
-                "8982826165816178846173616203f4a161616176fb3ff800000000000063616e6ef6824473616c744664"
-                "6967657374818601fb3ff800000000000063616e6e66617070656e640260f508"
+                "8982826165816178846173616203f4a161616176fb3ff800000000000063616e6ef6834473616c74"
+                "4664696765737440818601fb3ff800000000000063616e6e66617070656e640260f508"
             ),
         ),
         (
             Append((Entry(("x",)),), 1.5, None, CLAIM),
             (
-                "8866617070656e6481826165816178fb3ff8000000000000f6836174824473616c744664696765737463"
-                "616e6ef60000"
+                "8866617070656e6481826165816178fb3ff8000000000000f6836174834473616c74466469676573"
+                "744063616e6ef60000"
             ),
         ),
         (
             Replace((), 1.5, 7, CLAIM),
-            "85677265706c61636580fb3ff800000000000007836174824473616c744664696765737463616e6e",
+            "85677265706c61636580fb3ff800000000000007836174834473616c74466469676573744063616e6e",
         ),
         (
             DeleteTag(CLAIM, 7, 1.5, True),
-            "856664656c657465836174824473616c744664696765737463616e6e07fb3ff8000000000000f5",
+            "856664656c657465836174834473616c74466469676573744063616e6e07fb3ff8000000000000f5",
         ),
         (
             Undelete(1.5, CLAIM),
-            "8368756e64656c657465fb3ff8000000000000836174824473616c744664696765737463616e6e",
+            "8368756e64656c657465fb3ff8000000000000836174834473616c74466469676573744063616e6e",
         ),
         (
             EndQuarantine(3, 8),
@@ -321,15 +291,15 @@ def test_unique_appends_know_blobs_and_tags_by_their_names(world):
         (
             SetAttribute("a", None, 1.5, CLAIM),
             (
-                "85696174747269627574656161f6fb3ff8000000000000836174824473616c744664696765737463616e"
-                "6e"
+                "85696174747269627574656161f6fb3ff8000000000000836174834473616c744664696765737440"
+                "63616e6e"
             ),
         ),
         (
             SetToken(TokenKind.READ, SECRET, 1.5, CLAIM),
             (
-                "8565746f6b656e6472656164824473616c7446646967657374fb3ff8000000000000836174824473616c"
-                "744664696765737463616e6e"
+                "8565746f6b656e6472656164834473616c744664696765737440fb3ff80000000000008361748344"
+                "73616c74466469676573744063616e6e"
             ),
         ),
     ],
@@ -348,21 +318,19 @@ def test_heads_and_actions_of_older_nodes_are_read():
     assert verdict.content is None  # without a quarantine, of which they know nothing
 
 
-def test_a_change_that_is_repeated_late_does_not_undo_what_came_after_it(world):
-    async def story(cluster):
-        tags = cluster[0].storage.tags
-        await tags.append("a", [["x"]])
-        await tags.replace("a", [["y"]], op_id=("me", 1))
-        await tags.set_attribute("a", "k", "old", op_id=("me", 2))
-        await tags.set_token("a", TokenKind.READ, None, op_id=("me", 3))
-        await tags.delete("a", op_id=("me", 4))
-        await tags.append("a", [["z"]])
-        await tags.set_attribute("a", "k", "new")
-        others = cluster[1].storage.tags
-        assert (await others.replace("a", [["y"]], op_id=("me", 1))).version == 2
-        assert (await others.set_attribute("a", "k", "old", op_id=("me", 2))).version == 3
-        await others.delete("a", op_id=("me", 4))
-        tag = await others.get("a")
-        assert (tag.urls, dict(tag.attrs), tag.version) == ((("z",),), {"k": "new"}, 7)
-
-    world(story)
+@in_cluster()
+async def test_a_change_that_is_repeated_late_does_not_undo_what_came_after_it(cluster):
+    tags = cluster[0].storage.tags
+    await tags.append("a", [["x"]])
+    await tags.replace("a", [["y"]], op_id=("me", 1))
+    await tags.set_attribute("a", "k", "old", op_id=("me", 2))
+    await tags.set_token("a", TokenKind.READ, None, op_id=("me", 3))
+    await tags.delete("a", op_id=("me", 4))
+    await tags.append("a", [["z"]])
+    await tags.set_attribute("a", "k", "new")
+    others = cluster[1].storage.tags
+    assert (await others.replace("a", [["y"]], op_id=("me", 1))).version == 2
+    assert (await others.set_attribute("a", "k", "old", op_id=("me", 2))).version == 3
+    await others.delete("a", op_id=("me", 4))
+    tag = await others.get("a")
+    assert (tag.urls, dict(tag.attrs), tag.version) == ((("z",),), {"k": "new"}, 7)

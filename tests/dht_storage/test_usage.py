@@ -7,6 +7,8 @@ import pytest
 from peerdisco_dht import Caller, Durability, Question, Unavailable, Used
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.capacity import usage
+from peerdisco_dht.pacing import STEP
+from tests.dht_storage.conftest import in_cluster
 
 
 async def put(cluster, size, seed):
@@ -15,39 +17,35 @@ async def put(cluster, size, seed):
     return f"blob:{info.id}"
 
 
-def test_each_blob_counts_once_for_each_question(world):
-    async def story(cluster):
-        small, large = await put(cluster, 10, 1), await put(cluster, 100_000, 2)
-        tags = cluster[1].storage.tags
-        await tags.append("logs:a", [[small], [large]], caller=Caller(name="ann"))
-        await tags.append("logs:b", [[small], ["tag://logs:a"], ["http://x/"]])
-        await tags.append("other", [[large]], caller=Caller(name="ann"))
-        questions = [Question("logs:"), Question(owner="ann"), Question("o"), Question("none")]
-        assert await cluster[2].storage.usage.count(questions) == [
-            Used(2, 2, 100_010),
-            Used(2, 2, 100_010),
-            Used(1, 1, 100_000),
-            Used(),
-        ]
-        await tags.delete("logs:a")
-        assert await cluster[2].storage.usage.count([Question("logs:")]) == [Used(1, 1, 10)]
-
-    world(story, 5)
+@in_cluster(5)
+async def test_each_blob_counts_once_for_each_question(cluster):
+    small, large = await put(cluster, 10, 1), await put(cluster, 100_000, 2)
+    tags = cluster[1].storage.tags
+    await tags.append("logs:a", [[small], [large]], caller=Caller(name="ann"))
+    await tags.append("logs:b", [[small], ["tag://logs:a"], ["http://x/"]])
+    await tags.append("other", [[large]], caller=Caller(name="ann"))
+    questions = [Question("logs:"), Question(owner="ann"), Question("o"), Question("none")]
+    assert await cluster[2].storage.usage.count(questions) == [
+        Used(2, 2, 100_010),
+        Used(2, 2, 100_010),
+        Used(1, 1, 100_000),
+        Used(),
+    ]
+    await tags.delete("logs:a")
+    assert await cluster[2].storage.usage.count([Question("logs:")]) == [Used(1, 1, 10)]
 
 
-def test_segments_of_long_tags_count_and_protected_tags_too(world):
-    async def story(cluster):
-        tags = cluster[0].storage.tags
-        urls = [[f"http://x/{number}"] for number in range(1000)]
-        await tags.append("long", urls, caller=Caller("secret"))
-        (used,) = await cluster[1].storage.usage.count([Question("long")])
-        assert (used.tags, used.blobs, used.unknown) == (1, 1, 0)
-        assert used.bytes > 5000
-
-    world(story, 3)
+@in_cluster(3)
+async def test_segments_of_long_tags_count_and_protected_tags_too(cluster):
+    tags = cluster[0].storage.tags
+    urls = [[f"http://x/{number}"] for number in range(1000)]
+    await tags.append("long", urls, caller=Caller("secret"))
+    (used,) = await cluster[1].storage.usage.count([Question("long")])
+    assert (used.tags, used.blobs, used.unknown) == (1, 1, 0)
+    assert used.bytes > 5000
 
 
-def test_whoever_counts_many_blobs_lets_others_have_their_turn(world, monkeypatch):
+def test_counting_many_blobs_lets_other_tasks_run(world, monkeypatch):
     looked_at = 0
 
     def counted(blob):
@@ -66,18 +64,16 @@ def test_whoever_counts_many_blobs_lets_others_have_their_turn(world, monkeypatc
         while not counting.done():
             looked_at = 0
             await asyncio.sleep(0)
-            assert looked_at <= usage.PAGE
+            assert looked_at <= STEP
         assert counting.result()[0].unknown == 5000
 
     world(story, 1)
 
 
-def test_a_count_that_would_be_too_small_is_none(world):
-    async def story(cluster):
-        await cluster[0].storage.tags.append("t", [["http://x/"]])
-        await cluster.crash("n1")
-        await cluster.crash("n2")
-        with pytest.raises(Unavailable):
-            await cluster[0].storage.usage.count([Question("t")])
-
-    world(story, 3)
+@in_cluster(3)
+async def test_a_count_that_would_be_too_small_is_none(cluster):
+    await cluster[0].storage.tags.append("t", [["http://x/"]])
+    await cluster.crash("n1")
+    await cluster.crash("n2")
+    with pytest.raises(Unavailable):
+        await cluster[0].storage.usage.count([Question("t")])

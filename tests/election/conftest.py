@@ -7,6 +7,12 @@ import pytest
 from tests.election.nodes import BRISK, Net
 from tests.election.storms import Storm
 from tests.election.world import Cluster, FakeStore
+from tests.virtual_time import VirtualLoop
+
+
+def pytest_asyncio_loop_factories():
+    """Nothing here waits in real time, so a busy machine changes nothing."""
+    return {"virtual": VirtualLoop}
 
 
 @pytest.fixture

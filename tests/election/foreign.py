@@ -38,7 +38,9 @@ from peerdisco_election.messages import (
 )
 
 # Others ask for votes without asking before, and tell a commit index at once.
-THEIR_CONFIG = dataclasses.replace(RaftConfig(), pre_vote=False, notice_delay=0.0)
+THEIR_CONFIG = dataclasses.replace(
+    RaftConfig(), pre_vote=False, first_entry_delay=0.0, notice_delay=0.0
+)
 
 LINE = re.compile(
     r"(?P<sender>\w+)->(?P<to>\w+) (?P<kind>Msg\w+) Term:(?P<term>\d+) Log:(?P<log>\d+/\d+)"

@@ -18,6 +18,7 @@ BRISK = RaftConfig(
     evidence_delay_min=0.005,
     evidence_delay_max=0.03,
     resend_interval=0.03,
+    first_entry_delay=0.0,  # so that tests can tell the index of an entry
 )
 
 

@@ -71,7 +71,7 @@ class Storm:
         now = self.cluster.now
         if member.up:
             soon = self.rng.random() < 0.7
-            member.run(lambda: member.core.suspect(now, Cause.EVIDENCE, soon=soon))
+            member.run(lambda: member.core.suspect(now, Cause.FAILURE_HINT, soon=soon))
 
     def _crash(self, member):
         if not member.up:

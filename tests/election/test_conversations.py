@@ -92,11 +92,14 @@ class Scribe:
         snapshots = int(options.pop("snapshots", 1 << 30))
         timers = options.pop("timers", "no")
         notice = float(options.pop("notice", 0))
+        first = float(options.pop("first", 0))
         limits: dict[str, Any] = {LIMITS[name]: int(value) for name, value in options.items()}
         self.cluster = Cluster(
             names,
             voters,
-            config=dataclasses.replace(QUICK, notice_delay=notice, **limits),
+            config=dataclasses.replace(
+                QUICK, first_entry_delay=first, notice_delay=notice, **limits
+            ),
             watched=timers == "no",
             snapshot_entries=snapshots,
         )
@@ -121,7 +124,7 @@ class Scribe:
                 term = self.cluster[leader].core.term
                 member.step(leader, Heartbeat(term))
             case "suspect", []:
-                member.run(lambda: core.suspect(now, Cause.EVIDENCE, soon=True))
+                member.run(lambda: core.suspect(now, Cause.FAILURE_HINT, soon=True))
             case "unreachable", [peer]:
                 member.run(lambda: core.unreachable(peer, now))
             case "silent", [peer]:

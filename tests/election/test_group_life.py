@@ -29,18 +29,18 @@ async def test_a_group_that_lost_its_majority_goes_on_when_it_is_forced_to(
         net.kill("c")
         await net.until(lambda: groups["a"].leader is None)
         recovery = await net.nodes["a"].recover("g", timeout=9)
-        assert (1, ("b", "c")) == (recovery.era, recovery.lost)
+        assert (1, ("b", "c")) == (recovery.number, recovery.lost)
         assert 2 == await groups["a"].propose(b"alone", timeout=9)
         net.kill("a")
         groups["a"] = net.start("a").open("g", net.machine("a"))
         await groups["a"].wait_for_leader(timeout=9)
-        assert (1, recovery) == (groups["a"].status().era, groups["a"].status().recovery)
+        assert (1, recovery) == (groups["a"].status().recoveries, groups["a"].status().recovery)
         for name in "bc":
             groups[name] = net.start(name).open("g", net.machine(name))
         await net.until(lambda: all(groups[name].superseded for name in "bc"))
         assert groups["a"].is_leader
         for name in "bc":
-            groups[name] = await net.nodes[name].create("g", [], net.machine(name), era=1)
+            groups[name] = await net.nodes[name].create("g", [], net.machine(name), recoveries=1)
         await groups["a"].change_voters("abc", timeout=9)
         assert 3 == await groups["a"].propose(b"together", timeout=9)
         await net.until(lambda: len(net.machines["b", "g"].words) == 3)
@@ -52,13 +52,13 @@ async def test_a_group_that_lost_its_majority_goes_on_when_it_is_forced_to(
         net.kill("c")
         for name in "bc":
             groups[name] = net.start(name).open("g", net.machine(name))
-        assert [1, 1] == [groups[name].status().era for name in "bc"]
+        assert [1, 1] == [groups[name].status().recoveries for name in "bc"]
 
 
 async def test_an_old_majority_that_comes_back_does_not_touch_the_kept_member(
     make_net,
 ):
-    """It leads itself until it hears of the new era; entries of the two eras never mix."""
+    """It leads itself until it learns of the recovery; entries from before and after never mix."""
     net = make_net()
     async with net.running("abc"):
         groups = await net.form("abc")
@@ -80,7 +80,7 @@ async def test_an_old_majority_that_comes_back_does_not_touch_the_kept_member(
 
 
 async def test_a_member_that_was_given_up_joins_again_before_it_knows(make_net):
-    """It is formed in the leader's era: what it has of an earlier one must not be in the way."""
+    """It replaces its copy from before the recovery."""
     net = make_net()
     async with net.running("abc"):
         groups = await net.form("abc")
@@ -93,8 +93,8 @@ async def test_a_member_that_was_given_up_joins_again_before_it_knows(make_net):
         for name in "bc":
             again = net.start(name)
             assert not again.open("g", net.machine(name)).superseded
-            era = groups["a"].era
-            groups[name] = await again.create("g", [], net.machine(name), era=era)
+            recoveries = groups["a"].recoveries
+            groups[name] = await again.create("g", [], net.machine(name), recoveries=recoveries)
         await groups["a"].change_voters("abc", timeout=9)
         assert 2 == await groups["a"].propose(b"together", timeout=9)
         await net.until(lambda: net.machines["c", "g"].words == [b"kept", b"together"])
@@ -154,7 +154,7 @@ async def test_proposals_that_lost_their_place_here_are_unknown_when_it_is_taken
 async def test_a_node_that_joins_votes_for_nobody_who_lacks_what_is_committed(
     make_net,
 ):
-    """What it knows of that is durable, and ends with an era."""
+    """What it knows of that is durable, and ends with a recovery."""
     net = make_net()
     async with net.running("abcd"):
         groups = await net.form("abc")

@@ -42,6 +42,24 @@ async def test_a_group_of_one_leads_when_it_is_created_with_one_commit(make_net)
         assert 2 == len(commits)
 
 
+async def test_new_voters_elect_the_candidate_with_the_sync_that_makes_them_members(make_net):
+    net = make_net()
+    async with net.running("abc"):
+        commits = []
+        real = net.stores["b"].apply
+        net.stores["b"].apply = lambda writes: (commits.append(writes), real(writes))[1]
+        create = [
+            net.nodes[name].create(
+                "g", "abc", net.machine(name), campaign=name == "a", candidate="a"
+            )
+            for name in "bca"
+        ]
+        voter, _, candidate = await asyncio.gather(*create)
+        assert "a" == voter.status().core.vote
+        assert 1 == len(commits)
+        assert "a" == await candidate.wait_for_leader(timeout=9)
+
+
 async def test_creating_is_idempotent(make_net):
     """Concurrently and later."""
     net = make_net()
@@ -67,7 +85,7 @@ async def test_a_follower_refuses_and_names_the_leader(make_net):
             await groups["a"].read_index(timeout=9)
 
 
-async def test_evidence_against_the_leader_starts_an_election_and_nothing_is_lost(
+async def test_a_failure_hint_about_the_leader_starts_an_election_and_nothing_is_lost(
     make_net,
 ):
     """The link closed and the reconnect was refused."""
@@ -82,10 +100,10 @@ async def test_evidence_against_the_leader_starts_an_election_and_nothing_is_los
         assert 2 == await leader.propose(b"more", timeout=9)
         status = leader.status().core
         assert status.election is not None
-        assert "evidence" in status.election.cause
+        assert "failure hint" in status.election.cause
 
 
-async def test_a_dead_leader_is_noticed_without_evidence(make_net):
+async def test_a_dead_leader_is_noticed_without_a_failure_hint(make_net):
     """Its heartbeats are missing."""
     net = make_net()
     async with net.running("abc"):
@@ -96,14 +114,14 @@ async def test_a_dead_leader_is_noticed_without_evidence(make_net):
         assert 2 == await leader.propose(b"more", timeout=9)
 
 
-async def test_false_evidence_at_one_voter_does_not_depose_the_leader(make_net):
+async def test_a_false_failure_hint_at_one_voter_does_not_depose_the_leader(make_net):
     """The others hear it and ignore the candidate."""
     net = make_net(election_timeout=1.0)
     async with net.running("abc"):
         groups = await net.form("abc")
         await groups["c"].propose(b"x", timeout=9)
         await groups["a"].wait_for_leader(timeout=9)
-        net.nodes["a"].evidence("c", True)
+        net.nodes["a"].failure_hint("c", True)
         await net.until(lambda: groups["a"].leader is None)
         await groups["a"].wait_for_leader(timeout=9)
         assert (1, True) == (groups["c"].term, groups["c"].is_leader)
@@ -124,7 +142,7 @@ async def test_no_election_happens_while_all_is_well(make_net, lost):
 
 
 async def test_a_restarted_leader_that_leads_no_more_is_found_out(make_net):
-    """Nobody told its followers; its node does not beat any more, or lists what it leads."""
+    """Nobody told its followers; its node sends no more heartbeats, or lists what it leads."""
     net = make_net()
     async with net.running("abc"):
         groups = await net.form("abc")
@@ -245,7 +263,7 @@ async def test_the_leader_removes_itself(make_net):
         assert 1 == await leader.propose(b"x", timeout=9)
 
 
-async def test_invitations_that_come_while_an_old_era_is_given_up_form_one_group(
+async def test_invitations_that_come_while_an_outdated_copy_is_deleted_form_one_group(
     make_net,
 ):
     net = make_net()
@@ -253,9 +271,11 @@ async def test_invitations_that_come_while_an_old_era_is_given_up_form_one_group
         await net.form("a")
         invite = net.nodes["a"].create
         machine = net.machine("a")
-        first, second = await asyncio.gather(*(invite("g", [], machine, era=1) for _ in range(2)))
+        first, second = await asyncio.gather(
+            *(invite("g", [], machine, recoveries=1) for _ in range(2))
+        )
         assert first is second
-        assert first.era == 1
+        assert first.recoveries == 1
 
 
 async def test_who_gives_up_forming_a_group_leaves_no_bug_to_report(make_net, caplog):
@@ -289,7 +309,7 @@ async def test_a_dissolved_group_leaves_no_row(make_net):
         assert 1 == await again["a"].propose(b"x", timeout=9)
 
 
-async def test_a_driver_without_datagrams_beats_over_its_links(make_net):
+async def test_a_driver_without_datagrams_sends_heartbeats_over_its_links(make_net):
     """As in small tests and embedded uses."""
     net = make_net(election_timeout=1.0)
     async with net.running(""):

@@ -24,7 +24,7 @@ def test_who_gets_the_whole_log_with_the_leaders_last_message_stands_when_it_is_
 
 
 def test_doubts_about_the_leader_are_kept_until_the_log_is_whole():
-    """Its last messages may still be on their way when there is evidence that it is gone."""
+    """Its last messages may still be on their way when there is a failure hint."""
     cluster = Cluster(watched=True)
     a = cluster.elect("a")
     b = cluster["b"]
@@ -32,7 +32,7 @@ def test_doubts_about_the_leader_are_kept_until_the_log_is_whole():
     cluster.isolate("b")
     entries = a.core.log.slice(1, 1, 1 << 20, 10)
     b.step("a", Append(a.core.term, 0, 0, 0))
-    b.run(lambda: b.core.suspect(cluster.now, Cause.EVIDENCE, soon=True))
+    b.run(lambda: b.core.suspect(cluster.now, Cause.FAILURE_HINT, soon=True))
     assert b.core.deadline is None
     b.step("a", Append(a.core.term, 0, 0, 0, entries))
     cluster.run(1.0)

@@ -8,9 +8,8 @@ from peerdisco.codec import BadMessage, decode, encode
 from peerdisco_election.messages import (
     Append,
     AppendReply,
-    Beat,
-    BeatReply,
     Configuration,
+    Datagram,
     Descriptor,
     Entry,
     EntryKind,
@@ -20,7 +19,8 @@ from peerdisco_election.messages import (
     Heartbeat,
     HeartbeatReply,
     Leading,
-    Pulse,
+    NodeHeartbeat,
+    NodeHeartbeatReply,
     Recovery,
     Snapshot,
     SnapshotChunk,
@@ -65,8 +65,8 @@ GOLDEN = [
     (Frame((Envelope("g", TimeoutNow(3)),)), "81818462746f616782636e6f770300"),
     (Frame((Leading(2, (("g", 3),)),)), "818184656c6561647302818261670380"),
     (Recovery(1, 7, 3, 6, ("b", "c")), "85010703068261626163"),
-    (Pulse(Beat(2, 5, 9)), "818465706169723f020509"),
-    (Pulse(BeatReply(5, True)), "8183647061697205f5"),
+    (Datagram(NodeHeartbeat(2, 5, 9)), "818465706169723f020509"),
+    (Datagram(NodeHeartbeatReply(5, True)), "8183647061697205f5"),
 ]
 
 
@@ -104,7 +104,7 @@ def test_junk_is_a_bad_message(junk):
 @given(st.binary(max_size=64))
 def test_no_bytes_raise_anything_else(data):
     """A peer can never raise in us."""
-    for kind in (Frame, Pulse, Entry, HardState, Snapshot):
+    for kind in (Frame, Datagram, Entry, HardState, Snapshot):
         try:
             decode(data, kind)
         except BadMessage:

@@ -1,7 +1,7 @@
 """The node-pair heartbeat: two silences, one digest, and doubts that are withdrawn."""
 
 from peerdisco_election.config import RaftConfig
-from peerdisco_election.messages import Beat, BeatReply
+from peerdisco_election.messages import NodeHeartbeat, NodeHeartbeatReply
 from peerdisco_election.pairs import Due, Pairs, View, digest
 
 CONFIG = RaftConfig(election_timeout=1.0, heartbeat_interval=0.25, evidence_delay_max=0.1)
@@ -32,28 +32,28 @@ def test_who_neither_leads_nor_follows_has_no_deadline():
     assert Due() == pairs.tick(5.0)
 
 
-def test_one_beat_an_interval_goes_to_each_node_that_is_led():
+def test_one_heartbeat_an_interval_goes_to_each_node_that_is_led():
     """However many groups there are."""
     pairs = Pairs(7, CONFIG)
     pairs.see("g", View(1, led=("b", "c")), 0.0)
     pairs.see("h", View(4, led=("b",)), 0.0)
-    assert (("b", False), ("c", False)) == pairs.tick(0.0).beats
-    assert Beat(7, 1, digest([("g", 1), ("h", 4)])) == pairs.beat("b")
-    assert () == pairs.tick(0.2).beats
-    assert 2 == len(pairs.tick(0.25).beats)
+    assert (("b", False), ("c", False)) == pairs.tick(0.0).heartbeats
+    assert NodeHeartbeat(7, 1, digest([("g", 1), ("h", 4)])) == pairs.heartbeat("b")
+    assert () == pairs.tick(0.2).heartbeats
+    assert 2 == len(pairs.tick(0.25).heartbeats)
 
 
-def test_unanswered_beats_go_over_the_link_too():
-    """Datagrams may be blocked for good, while the peer is heard of because of its own beats."""
+def test_unanswered_heartbeats_go_over_the_link_too():
+    """Datagrams may be blocked for good in one direction."""
     pairs = leading()
-    assert (("b", False),) == pairs.tick(0.0).beats
+    assert (("b", False),) == pairs.tick(0.0).heartbeats
     pairs.heard("b", 0.2)
-    assert (("b", True),) == pairs.tick(0.25).beats
-    assert pairs.answered("b", BeatReply(1, agreed=True)), "an older one"
-    assert (("b", True),) == pairs.tick(0.5).beats
-    assert not pairs.answered("b", BeatReply(3, agreed=False))
-    assert (("b", False),) == pairs.tick(0.75).beats
-    assert pairs.answered("stranger", BeatReply(4, agreed=True))
+    assert (("b", True),) == pairs.tick(0.25).heartbeats
+    assert pairs.answered("b", NodeHeartbeatReply(1, agreed=True)), "an older one"
+    assert (("b", True),) == pairs.tick(0.5).heartbeats
+    assert not pairs.answered("b", NodeHeartbeatReply(3, agreed=False))
+    assert (("b", False),) == pairs.tick(0.75).heartbeats
+    assert pairs.answered("stranger", NodeHeartbeatReply(4, agreed=True))
 
 
 def test_a_silent_peer_is_reported_once_and_when_it_is_heard_again():
@@ -68,21 +68,21 @@ def test_a_silent_peer_is_reported_once_and_when_it_is_heard_again():
     assert ("b",) == pairs.tick(4.2).silent
 
 
-def test_missing_beats_are_reported_whatever_else_the_peer_says():
+def test_missing_heartbeats_are_reported_whatever_else_the_peer_says():
     """It may be alive and lead no more."""
     pairs = following()
     pairs.heard("a", 0.9)
     assert ("a",) == pairs.tick(1.0).missing
 
 
-def test_a_beat_that_agrees_keeps_trust_and_one_that_does_not_asks_for_the_list():
+def test_a_heartbeat_that_agrees_keeps_trust_and_one_that_does_not_asks_for_the_list():
     """Only agreement proves that the peer still leads."""
     pairs = following()
-    good = Beat(3, 1, digest([("g", 1)]))
-    assert (BeatReply(1, True), False) == pairs.beaten("a", good, 0.5)
+    good = NodeHeartbeat(3, 1, digest([("g", 1)]))
+    assert (NodeHeartbeatReply(1, True), False) == pairs.heartbeat_received("a", good, 0.5)
     assert () == pairs.tick(1.4).missing
-    bad = Beat(3, 2, 0)
-    assert (BeatReply(2, False), False) == pairs.beaten("a", bad, 1.4)
+    bad = NodeHeartbeat(3, 2, 0)
+    assert (NodeHeartbeatReply(2, False), False) == pairs.heartbeat_received("a", bad, 1.4)
     assert ("a",) == pairs.tick(1.5).missing
     assert pairs.listed("a", 3, 1.6)
     assert () == pairs.tick(2.5).missing
@@ -91,30 +91,30 @@ def test_a_beat_that_agrees_keeps_trust_and_one_that_does_not_asks_for_the_list(
 def test_a_new_generation_never_agrees_at_first():
     """A restarted node leads nothing of what it led."""
     pairs = following()
-    beat = Beat(3, 1, digest([("g", 1)]))
-    assert pairs.beaten("a", beat, 0.1)[0].agreed
-    assert not pairs.beaten("a", Beat(4, 1, beat.digest), 0.2)[0].agreed
-    assert pairs.beaten("a", Beat(4, 2, beat.digest), 0.3)[0].agreed
+    beat = NodeHeartbeat(3, 1, digest([("g", 1)]))
+    assert pairs.heartbeat_received("a", beat, 0.1)[0].agreed
+    assert not pairs.heartbeat_received("a", NodeHeartbeat(4, 1, beat.digest), 0.2)[0].agreed
+    assert pairs.heartbeat_received("a", NodeHeartbeat(4, 2, beat.digest), 0.3)[0].agreed
 
 
-def test_a_beat_right_after_evidence_withdraws_nothing():
+def test_a_heartbeat_right_after_a_failure_hint_withdraws_nothing():
     """It may have been sent before the death."""
     pairs = following()
     pairs.doubt("a", 0.5)
-    beat = Beat(3, 1, digest([("g", 1)]))
-    assert (BeatReply(1, True), False) == pairs.beaten("a", beat, 0.55)
-    assert (BeatReply(1, True), True) == pairs.beaten("a", beat, 0.7)
-    assert (BeatReply(1, True), False) == pairs.beaten("a", beat, 0.8)
+    beat = NodeHeartbeat(3, 1, digest([("g", 1)]))
+    assert (NodeHeartbeatReply(1, True), False) == pairs.heartbeat_received("a", beat, 0.55)
+    assert (NodeHeartbeatReply(1, True), True) == pairs.heartbeat_received("a", beat, 0.7)
+    assert (NodeHeartbeatReply(1, True), False) == pairs.heartbeat_received("a", beat, 0.8)
 
 
 def test_the_digest_follows_every_change():
     """Led, led in a newer term, followed, gone."""
     pairs = leading()
     pairs.see("h", View(2, led=("b", "c")), 0.1)
-    assert pairs.beat("b").digest == digest([("g", 1), ("h", 2)])
+    assert pairs.heartbeat("b").digest == digest([("g", 1), ("h", 2)])
     pairs.see("h", View(5, led=("c",)), 0.2)
-    assert pairs.beat("b").digest == digest([("g", 1)])
-    assert pairs.beat("c").digest == digest([("h", 5)])
+    assert pairs.heartbeat("b").digest == digest([("g", 1)])
+    assert pairs.heartbeat("c").digest == digest([("h", 5)])
     pairs.see("g", View(3, followed="b"), 0.3)
     assert (["g"], [], ["h"]) == (pairs.led_by("b"), pairs.led_with("b"), pairs.led_with("c"))
     pairs.see("g", None, 0.4)
@@ -123,21 +123,23 @@ def test_the_digest_follows_every_change():
 
 
 def test_strangers_are_answered():
-    """Who beats without being followed is asked what it leads."""
+    """A node that sends heartbeats without being followed is asked what it leads."""
     pairs = Pairs(1, CONFIG)
-    assert (BeatReply(5, False), False) == pairs.beaten("x", Beat(1, 5, 99), 0.0)
+    assert (NodeHeartbeatReply(5, False), False) == pairs.heartbeat_received(
+        "x", NodeHeartbeat(1, 5, 99), 0.0
+    )
     assert not pairs.heard("x", 0.0)
     assert not pairs.listed("x", 1, 0.0)
     pairs.doubt("x", 0.0)
     pairs.trust("x", 0.0)
 
 
-def test_missing_beats_are_reported_again_and_again():
+def test_missing_heartbeats_are_reported_again_and_again():
     """A group may have been reassured by a message of its own, from a node that leads no more."""
     pairs = following()
     assert ("a",) == pairs.tick(1.0).missing
     assert () == pairs.tick(1.9).missing
     assert 2.0 == pairs.deadline
     assert ("a",) == pairs.tick(2.0).missing
-    pairs.beaten("a", Beat(3, 1, digest([("g", 1)])), 2.1)
+    pairs.heartbeat_received("a", NodeHeartbeat(3, 1, digest([("g", 1)])), 2.1)
     assert () == pairs.tick(3.0).missing

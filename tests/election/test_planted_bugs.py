@@ -66,11 +66,11 @@ def elects_by_one_half_of_a_joint_configuration(patch):
 
 
 def heartbeats_commit_past_what_matches(patch):
-    def beat(self, peer, progress):
+    def send_heartbeat(self, peer, progress):
         own = self._core
         own.send(peer, Heartbeat(own.term, own.log.committed, self._reads.latest))
 
-    patch.setattr(leader.Leader, "_beat", beat)
+    patch.setattr(leader.Leader, "_send_heartbeat", send_heartbeat)
 
 
 def a_pre_vote_raises_terms(patch):

@@ -84,14 +84,14 @@ def test_6_a_group_of_one_grows_to_three():
     assert len(cluster.leader.applied) == 5
 
 
-def test_6_a_voter_that_hears_its_leader_ignores_candidates_until_it_has_evidence():
+def test_6_a_voter_that_hears_its_leader_ignores_candidates_until_it_has_a_failure_hint():
     """Stickiness, and its end."""
     cluster = Cluster()
     cluster.elect("a")
     b = cluster["b"]
     ask = VoteRequest(2, 1, 1, pre=True)
     assert [] == b.step("c", ask)
-    b.run(lambda: b.core.suspect(cluster.now, Cause.EVIDENCE, soon=True))
+    b.run(lambda: b.core.suspect(cluster.now, Cause.FAILURE_HINT, soon=True))
     effects = b.step("c", ask)
     assert [Send("c", VoteReply(2, True, True, 1, 1))] == effects
 
@@ -250,7 +250,7 @@ def test_6_removed_members_do_not_disturb_the_others():
     a.run(lambda: a.core.change("ab", cluster.now))
     cluster.run(0.5)
     c = cluster["c"]
-    c.run(lambda: c.core.suspect(cluster.now, Cause.EVIDENCE, soon=True))
+    c.run(lambda: c.core.suspect(cluster.now, Cause.FAILURE_HINT, soon=True))
     cluster.heal()
     cluster.run(2.0)
     assert (1, True) == (a.core.term, a.leads)

@@ -10,7 +10,7 @@ from peerdisco_gossip import messages as m
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.core import Core, Received
 from peerdisco_gossip.members import MemberChanged, MemberState
-from peerdisco_gossip.outbox import Effect, Send
+from peerdisco_gossip.outbox import Effect, PushPull, Send
 
 ME, A, B, C = "m" * 32, "a" * 32, "b" * 32, "c" * 32
 HOSTS = {ME: "10.0.0.9", A: "10.0.0.1", B: "10.0.0.2", C: "10.0.0.3"}
@@ -55,6 +55,11 @@ def sends(effects):
         for effect in effects
         if isinstance(effect, Send)
     ]
+
+
+def compared(effects):
+    """The hosts with which the core compares views."""
+    return [effect.address[0] for effect in effects if isinstance(effect, PushPull)]
 
 
 def told(core):

@@ -45,23 +45,23 @@ def test_a_killed_local_node_is_dead_everywhere_within_three_seconds(make_world,
 
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("count", [2, 3, 10])
-def test_with_evidence_a_killed_local_node_is_dead_within_a_second(make_world, count, seed):
+def test_with_a_failure_hint_a_killed_local_node_is_dead_within_a_second(make_world, count, seed):
     world = make_world(LOCAL, seed)
     names = letters(count)
     world.cluster(names)
     world.run(3.0)
     world.crash(names[-1])
-    world.evidence(names[0], names[-1])
+    world.suspect(names[0], names[-1])
     took = world.run_until(lambda: world.all_believe(names[-1], MemberState.DEAD), limit=10.0)
     assert took < 1.0
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_false_evidence_harms_nobody(make_world, seed):
+def test_a_false_failure_hint_harms_nobody(make_world, seed):
     world = make_world(LOCAL, seed)
     world.cluster(letters(5))
     world.run(3.0)
-    world.evidence("aa", "ab")
+    world.suspect("aa", "ab")
     world.run(5.0)
     assert world.seen(MemberState.SUSPECT) == []
 
@@ -215,7 +215,7 @@ def test_a_restarted_node_asks_at_once_whom_it_knew(make_world):
     world = make_world(LAN)
     world.cluster(letters(3))
     world.run(60.0)
-    memory = world.nodes["aa"].core.memory(world.now)
+    memory = world.nodes["aa"].core.saved(world.now)
     world.crash("aa")
     node = world.add("aa", generation=2)
     world.run(0.05)
@@ -228,13 +228,13 @@ def test_who_restarts_twice_while_a_peer_is_away_still_finds_it(make_world):
     world = make_world(LOCAL)
     world.cluster(letters(3))
     world.run(3.0)
-    first = world.nodes["aa"].core.memory(world.now)
+    first = world.nodes["aa"].core.saved(world.now)
     for name in letters(3):
         world.crash(name)
     world.add("ab", generation=2)
     world.add("aa", generation=2).core.restore(first, world.now)
     world.run_until(world.is_converged, limit=5.0)
-    second = world.nodes["aa"].core.memory(world.now)
+    second = world.nodes["aa"].core.saved(world.now)
     world.crash("aa")
     world.crash("ab")
     world.add("ac", generation=2)
@@ -248,15 +248,15 @@ def test_a_peer_of_an_earlier_life_is_remembered_as_long_as_the_dead(
     world = make_world(replace(LOCAL, remember_s=100.0))
     world.cluster(letters(2))
     world.run(3.0)
-    memory = world.nodes["aa"].core.memory(world.now)
+    memory = world.nodes["aa"].core.saved(world.now)
     world.crash("ab")
     for generation, known in ((2, 2), (3, 2), (4, 1)):
         world.crash("aa")
         world.add("aa", generation=generation).core.restore(memory, world.now)
         world.run(40.0)
-        memory = world.nodes["aa"].core.memory(world.now)
+        memory = world.nodes["aa"].core.saved(world.now)
         assert len(memory.rows) == known
-    assert world.nodes["aa"].core.strangers(world.now) == []
+    assert world.nodes["aa"].core.unmet(world.now) == []
 
 
 def test_who_leaves_is_gone_at_once_and_not_suspected(make_world):

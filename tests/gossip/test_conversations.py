@@ -4,7 +4,7 @@ A file in `conversations/` is a list of blocks. The lines up to `----` are comma
 it what they caused. Run with PEERDISCO_REWRITE=1 to record anew, and review the difference.
 
 Commands: `node NAME...`, `restart NAME`, `join NAME SEED`, `run SECONDS`, `crash NAME`,
-`cut NAME NAME`, `mute NAME NAME` (one way), `heal`, `stall NAME SECONDS`, `evidence NAME ABOUT`,
+`cut NAME NAME`, `mute NAME NAME` (one way), `heal`, `stall NAME SECONDS`, `suspect NAME ABOUT`,
 `leave NAME`, `stop NAME SECONDS`, `set NAME KEY VALUE`; `quietly run SECONDS` writes nothing down.
 """
 
@@ -57,8 +57,8 @@ class Scribe:
                 world.heal()
             case ["stall", name, seconds]:
                 world.stall(name, float(seconds))
-            case ["evidence", name, about]:
-                world.evidence(name, about)
+            case ["suspect", name, about]:
+                world.suspect(name, about)
             case ["leave", name]:
                 world.depart(name)
             case ["stop", name, seconds]:

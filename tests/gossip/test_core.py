@@ -1,7 +1,11 @@
 """The core as a whole: how a node departs."""
 
+import random
+
 from peerdisco_gossip import messages as m
-from peerdisco_gossip.outbox import PushPull
+from peerdisco_gossip.config import GossipConfig
+from peerdisco_gossip.core import Core
+from peerdisco_gossip.keys import id_from_bytes
 from tests.gossip.core_talk import (
     ALIVE,
     DEAD,
@@ -14,6 +18,7 @@ from tests.gossip.core_talk import (
     alive,
     asked,
     changes,
+    compared,
     fresh,
     gossip,
     sends,
@@ -54,11 +59,31 @@ def test_news_is_told_to_those_who_have_not_told_it_themselves():
     assert not core.has_news
 
 
-def test_views_are_compared_with_who_comes_back_and_not_with_who_starts_anew():
-    """Who has started anew asks for the views of others; a thousand of them need not ask it."""
-    for back, compares in ((alive(A, 1, 1), True), (alive(A, 2, 0), False)):
-        core = fresh(A, B)
-        core.receive(gossip(m.Dead(A, 1, 0, B), sender=B), 1.0)
-        effects = core.receive(gossip(back, sender=B), 2.0)
-        assert (A, ALIVE, DEAD) in changes(effects)
-        assert compares == (PushPull((HOSTS[A], 8990)) in effects)
+def returned(core, back, limit):
+    """When, up to a limit, the core compares views with A, which was dead and returned at 1.0."""
+    core._next_push_pull = 50.0  # only that comparison counts here
+    core.receive(gossip(m.Dead(A, 1, 0, B), sender=B), 0.5)
+    assert (A, ALIVE, DEAD) in changes(core.receive(gossip(back, sender=B), 1.0))
+    while core.deadline < limit:
+        now = core.deadline
+        if HOSTS[A] in compared(core.tick(now)):
+            return now
+    return None
+
+
+def test_views_are_compared_with_a_member_that_returns_and_not_with_a_restarted_one():
+    """A restarted node asks for the views of others; a thousand of them need not ask it."""
+    assert returned(fresh(A, B), alive(A, 1, 1), 1.1) is not None
+    assert returned(fresh(A, B), alive(A, 2, 0), 1.1) is None
+
+
+def test_many_members_compare_views_with_one_that_returns_at_different_times():
+    """All of them did so within the same second."""
+    moments = []
+    for seed in range(20):
+        core = Core(ME, 1, (HOSTS[ME], 8990), GossipConfig(), random.Random(seed), 0.0)
+        core.start(0.0)
+        names = [id_from_bytes(bytes([number]) * 20) for number in range(250)]
+        core.receive(gossip(alive(A), *(m.Alive(name, 1, 0, "10.1.1.1", 1) for name in names)), 0.0)
+        moments.append(returned(core, alive(A, 1, 1), 10.0))
+    assert max(moments) - min(moments) > 2.0

@@ -17,6 +17,7 @@ from tests.gossip.core_talk import (
     alive,
     asked,
     changes,
+    compared,
     fresh,
     gossip,
     probed,
@@ -122,6 +123,18 @@ def test_nobody_but_the_target_and_the_helpers_may_answer():
     assert (ping.target, SUSPECT, ALIVE) in changes(tick_until(core, begun + 1.0))
 
 
+def test_a_member_that_answers_over_tcp_is_probed_once_more_before_it_is_suspected():
+    """One packet in ten is lost: that made a false suspicion of one probe in a hundred."""
+    core = fresh(A)
+    begun, _ = probed(core)
+    assert HOSTS[A] in compared(tick_until(core, begun + 0.5))
+    for _ in range(2):  # its other comparisons do not delay the suspicion any further
+        core.conclude(core.ask(begun + 0.6), m.Roster(A, (), buckets=""), begun + 0.6)
+    assert changes(tick_until(core, begun + 1.1)) == []
+    core.conclude(core.ask(begun + 1.2), m.Roster(A, (), buckets=""), begun + 1.2)
+    assert (A, SUSPECT, ALIVE) in changes(tick_until(core, begun + 1.7))
+
+
 def test_silent_helpers_speak_against_this_nodes_own_hearing():
     core = fresh(A, B, C)
     begun, _ = probed(core)
@@ -176,6 +189,28 @@ def test_independent_accusers_shorten_a_suspicion_and_are_told_on():
     assert told(core) == [m.Suspect(A, 1, 0, C)]
 
 
+def test_accusations_that_waited_while_this_node_was_cut_off_prove_nothing():
+    """Members that were cut off together confirmed each other's accusations of all others."""
+    core = fresh(A, B, C)
+    core.receive(gossip(m.Suspect(A, 1, 0, B)), 1.0)
+    record = core.members.get(A)
+    alone = record.suspicion.deadline
+    core.receive(gossip(m.Suspect(A, 1, 0, C)), 5.0)
+    assert record.suspicion.deadline == alone
+    core.receive(gossip(m.Suspect(A, 1, 0, C)), 5.6)
+    assert record.suspicion.deadline < alone
+
+
+def test_a_suspect_can_refute_a_confirmation_that_comes_late():
+    core = fresh(A, B, C)
+    core.receive(gossip(m.Suspect(A, 1, 0, B)), 0.0)
+    for now in (18.0, 19.0):
+        core.receive(gossip(sender=B), now)  # this node is not cut off
+    core.receive(gossip(m.Suspect(A, 1, 0, C)), 20.0)
+    assert state(core, A) == SUSPECT
+    assert core.members.get(A).suspicion.deadline == 20.5
+
+
 def test_an_objection_ends_a_suspicion():
     core = fresh(A, B)
     core.receive(gossip(m.Suspect(A, 1, 0, B)), 0.0)
@@ -186,21 +221,21 @@ def test_an_objection_ends_a_suspicion():
     assert record.suspicion is None
 
 
-def test_evidence_asks_at_once_and_makes_the_suspicion_short():
+def test_a_failure_hint_probes_at_once_and_makes_the_suspicion_short():
     core = fresh(A, B)
-    ((to, body, _),) = sends(core.evidence(A, 0.0))
+    ((to, body, _),) = sends(core.suspect(A, 0.0))
     assert (to, type(body)) == (HOSTS[A], m.Ping)
-    assert core.evidence(A, 0.0) == []
+    assert core.suspect(A, 0.0) == []
     effects = tick_until(core, 0.3)
     assert (A, SUSPECT, ALIVE) in changes(effects)
     effects = tick_until(core, 1.3)
     assert (A, DEAD, SUSPECT) in changes(effects)
 
 
-def test_evidence_against_the_unknown_the_dead_and_this_node_is_ignored():
+def test_a_failure_hint_about_the_unknown_the_dead_and_this_node_is_ignored():
     core = fresh(A)
     core.receive(gossip(m.Dead(A, 1, 0, B)), 0.0)
-    assert core.evidence(A, 0.0) == core.evidence(B, 0.0) == core.evidence(ME, 0.0) == []
+    assert core.suspect(A, 0.0) == core.suspect(B, 0.0) == core.suspect(ME, 0.0) == []
 
 
 # -- stalls
@@ -223,6 +258,19 @@ def test_news_after_a_quiet_time_are_no_stall():
     core.set_metadata("k", b"v")
     assert core.deadline < 5.0
     core.tick(5.0)
+    assert core.stats["stalls"] == 0
+
+
+def test_a_comparison_after_a_silence_is_no_stall():
+    core = fresh(A)
+    now = 0.0
+    while now < 30.0 or core.deadline < now + 1.0:
+        now = core.deadline
+        core.tick(now)
+    core.answer(m.Roster(A, (), core.members.sums()), now)
+    tick_until(core, now + 0.9)
+    core.receive(gossip(), now + 0.9)
+    core.tick(now + 0.9)
     assert core.stats["stalls"] == 0
 
 

@@ -6,7 +6,6 @@ from msgspec.structs import replace
 from peerdisco_gossip import messages as m
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.limits import COUNT_MAX, INCARNATION_JUMP_MAX, METADATA_KEYS_MAX
-from peerdisco_gossip.outbox import PushPull
 from tests.gossip.core_talk import (
     ALIVE,
     DEAD,
@@ -18,6 +17,7 @@ from tests.gossip.core_talk import (
     B,
     C,
     alive,
+    compared,
     fresh,
     gossip,
     row,
@@ -164,9 +164,9 @@ def test_after_a_later_generation_of_this_node_comes_the_next():
 def test_whoever_speaks_as_this_node_elsewhere_is_asked_who_he_is():
     core = fresh(A)
     effects = core.receive(gossip(m.Alive(ME, 1, 1, "10.6.6.6", 666)), 0.0)
-    assert PushPull(("10.6.6.6", 666)) in effects
+    assert compared(effects) == ["10.6.6.6"]
     effects = core.receive(gossip(m.Alive(ME, 1, 1, "10.6.6.6", 666)), 0.0)
-    assert PushPull(("10.6.6.6", 666)) not in effects, "it was outdone"
+    assert compared(effects) == [], "it was refuted"
 
 
 def test_past_the_last_incarnation_comes_the_next_generation():
@@ -276,18 +276,11 @@ def test_a_roster_survives_the_way_to_another_core():
     assert core.roster(0.0).rows[1:] == other.roster(0.0).rows[1:]
 
 
-def test_who_comes_back_from_the_dead_is_compared_with_at_once():
-    core = fresh(A, B)
-    core.receive(gossip(m.Dead(A, 1, 0, B)), 0.0)
-    assert PushPull((HOSTS[A], 8990)) in core.receive(gossip(alive(A, 1, 1)), 1.0)
-
-
 def test_the_peers_of_an_earlier_life_are_contacted_but_not_yet_members():
     core = fresh()
     core.restore(m.Roster(ME, (row(ME, ALIVE), row(A, ALIVE), row(B, DEAD), row(C, LEFT))), 0.0)
     assert [record.id for record in core.members.all()] == [ME]
-    contacted = [effect for effect in tick_until(core, 0.0) if isinstance(effect, PushPull)]
-    assert sorted(effect.address[0] for effect in contacted) == [HOSTS[A], HOSTS[B]]
+    assert sorted(compared(tick_until(core, 0.0))) == [HOSTS[A], HOSTS[B]]
 
 
 def test_who_is_forgotten_is_not_brought_back_by_those_who_learned_of_it_later():

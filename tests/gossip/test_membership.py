@@ -100,7 +100,7 @@ async def test_three_nodes_meet_share_facts_and_notice_a_crash_and_a_return():
                 two, lambda: (m := two.member(three_id)) is not None and "slots" in m.metadata
             )
             roster = three.roster()
-        one.evidence(three_id, "connection refused")
+        one.suspect(three_id, "connection refused")
         await until(two, lambda: state_of(two, three_id) == MemberState.DEAD)
         assert two.alive() == sorted(IDS[:2])
         assert two.known() == sorted(IDS[:3])
@@ -130,7 +130,7 @@ async def test_joining_skips_the_silent_and_names_everybody_when_all_are():
         silent = ("127.0.0.1", 1)
         members = await two.join([silent, address_of(one, IDS[0])])
         assert [member.id for member in members] == sorted(IDS[:2])
-        with pytest.raises(OSError, match=r"127\.0\.0\.1:1: .*127\.0\.0\.1:2: "):
+        with pytest.raises(OSError, match=r"127\.0\.0\.1:1: [^;]*; 127\.0\.0\.1:2: "):
             await two.join([silent, ("127.0.0.1", 2)])
         with pytest.raises(OSError, match="no address was given"):
             await two.join([])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import cbor2
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco import codec
@@ -153,7 +153,6 @@ def test_what_is_too_long_is_not_decoded_at_all():
 
 
 @given(st.binary(max_size=300))
-@settings(max_examples=100, deadline=None)
 def test_random_bytes_are_bad_messages_and_nothing_else(data):
     for decode in (m.decode_packet, m.decode_update, m.decode_roster):
         try:
@@ -167,7 +166,6 @@ def test_random_bytes_are_bad_messages_and_nothing_else(data):
     lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),
     max_leaves=20,
 ))  # fmt: skip
-@settings(max_examples=100, deadline=None)
 def test_well_formed_cbor_of_any_other_shape_is_a_bad_message_and_nothing_else(
     value,
 ):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco_gossip import messages as m
@@ -60,7 +60,6 @@ def test_a_full_queue_drops_what_was_told_most():
     st.lists(st.tuples(st.sampled_from("abcdefgh"), st.integers(1, 60)), max_size=30),
     st.lists(st.integers(0, 120), max_size=30),
 )
-@settings(max_examples=100, deadline=None)
 def test_no_packet_overflows_and_no_rumour_is_told_too_often_or_twice_in_one(puts, rooms):
     rumours = Rumours(200)
     for key, size in puts:
@@ -102,12 +101,12 @@ def test_a_lone_accuser_waits_longest_and_enough_accusers_shortest():
     suspicion = Suspicion(10.0, shortest_s=4.0, longest_s=24.0, wanted=3, accusers={"x": None})
     deadlines = [suspicion.deadline]
     for accuser in ("a", "b", "c"):
-        assert suspicion.confirm(accuser)
+        assert suspicion.confirm(accuser, 0.0)
         deadlines.append(suspicion.deadline)
     assert deadlines[0] == 34.0
     assert deadlines[-1] == 14.0
     assert deadlines == sorted(deadlines, reverse=True)
-    assert not suspicion.confirm("d")
+    assert not suspicion.confirm("d", 0.0)
 
 
 @pytest.mark.parametrize(("present", "wanted"), [(2, 0), (3, 1), (4, 2), (5, 3), (100, 3)])
@@ -120,7 +119,7 @@ def test_bigger_clusters_grant_more_time():
     assert shortest == pytest.approx([4.0, 4.0, 8.0, 12.0])
 
 
-def test_evidence_hastens_and_a_stall_postpones():
+def test_a_failure_hint_hastens_and_a_stall_postpones():
     suspicion = Suspicion(0.0, 4.0, 24.0, wanted=3, accusers={"x": None})
     suspicion.hasten(1.0)
     assert suspicion.deadline == 1.0
@@ -139,7 +138,6 @@ def test_awareness_stays_within_its_bounds():
 
 
 @given(st.integers(1, 30), st.integers(0, 2**32))
-@settings(max_examples=50, deadline=None)
 def test_every_member_has_its_turn_in_every_cycle_and_newcomers_soon(count, seed):
     members, order = Members(), ProbeOrder(random.Random(seed))
     for number in range(count):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco import codec
@@ -86,7 +86,6 @@ _rows = st.lists(
 
 
 @given(_rows, _rows)
-@settings(max_examples=100, deadline=None)
 def test_a_comparison_leaves_both_as_swapping_everything_would(ones, twos):
     one, two = core_of(1, ones), core_of(2, twos)
     whole_one, whole_two = core_of(1, ones), core_of(2, twos)

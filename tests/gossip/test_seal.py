@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco_gossip import seal as seal_module
@@ -69,7 +69,6 @@ def test_a_flipped_bit_anywhere_is_noticed(position):
 
 
 @given(st.binary(max_size=200))
-@settings(max_examples=100, deadline=None)
 def test_random_bytes_are_refused_and_never_raise(data):
     assert sealer().open(data) is None
 
@@ -101,7 +100,6 @@ def test_packets_may_overtake_each_other_within_the_window():
 
 
 @given(st.lists(st.integers(0, 3 * WINDOW_PACKETS), max_size=200))
-@settings(max_examples=100, deadline=None)
 def test_the_window_accepts_each_counter_at_most_once_and_all_recent_ones(
     counters,
 ):

@@ -1,4 +1,4 @@
-"""Hosts and ports as they are written, and who can reach them."""
+"""Hosts and ports: their notation, and who can reach them."""
 
 import pytest
 
@@ -13,13 +13,13 @@ def test_an_ipv6_host_is_written_in_brackets():
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "127.9.9.9", "::1"])
-def test_loopback_is_this_machine(host):
+def test_loopback_addresses_are_recognized(host):
     assert is_loopback(host)
 
 
 @pytest.mark.parametrize("host", ["", "0.0.0.0", "::", "10.0.0.1", "node7", "127.example.org"])
-def test_whatever_others_may_reach_is_not_loopback(host):
-    """A name that looks like a loopback address may stand for any machine."""
+def test_other_addresses_are_not_loopback(host):
+    """A name that looks like a loopback address may belong to any machine."""
     assert not is_loopback(host)
 
 
@@ -38,11 +38,11 @@ def test_whatever_others_may_reach_is_not_loopback(host):
         ("ü" * 64, ""),
     ],
 )
-def test_a_host_is_called_as_dns_knows_it(host, name):
+def test_host_names_are_converted_for_dns(host, name):
     assert name == dns_name(host)
 
 
-def test_clients_and_join_strings_take_such_names():
+def test_clients_and_join_tokens_accept_international_names():
     asked = ("xn--bcher-kva.example", 9000)
     assert (asked,) == parse_target("bücher.example:9000").addresses
     token = f"pd1.{'a' * 24}.AA@bücher.example:9000"

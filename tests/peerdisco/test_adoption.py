@@ -1,4 +1,4 @@
-"""An empty data directory changes hands as a whole; one with data stays what it is."""
+"""An empty data directory can move to another cluster; one with data cannot."""
 
 from __future__ import annotations
 
@@ -44,14 +44,14 @@ async def keys(machine):
     return found
 
 
-async def test_a_new_directory_belongs_to_the_cluster_at_once(machine):
+async def test_a_new_directory_joins_at_once(machine):
     await adopt(machine, THEIRS, SEEDS)
     assert await load_secret(machine.disk) == THEIRS
     assert SEEDS == decode(await machine.disk.read(SEEDS_PATH), Seeds).addresses
     assert await machine.disk.size(INTENT_PATH) is None
 
 
-async def test_an_empty_cluster_is_forgotten_with_its_agreement(machine):
+async def test_an_empty_cluster_is_left_with_its_layout_group(machine):
     await save_secret(machine.disk, OURS)
     await machine.disk.write(ROSTER_PATH, b"old friends")
     await put(machine, "log", b"raft/layout/hard", b"raft/layout/log/1", b"dht/layout")
@@ -75,7 +75,7 @@ async def test_data_keeps_its_cluster(machine, store, key):
     assert sorted([b"raft/layout/hard", key]) == sorted(await keys(machine))
 
 
-async def test_a_change_that_a_power_cut_broke_off_is_finished(machine):
+async def test_an_interrupted_change_is_completed(machine):
     await save_secret(machine.disk, OURS)
     await put(machine, "log", b"raft/layout/hard")
     await machine.disk.write(INTENT_PATH, encode(Intent(THEIRS.raw, SEEDS)))
@@ -86,8 +86,8 @@ async def test_a_change_that_a_power_cut_broke_off_is_finished(machine):
 
 
 @pytest.mark.parametrize("cut", [False, True])
-async def test_whoever_changes_clusters_is_somebody_new(machine, cut):
-    """Machines that are copies of one image must not join as one node."""
+async def test_a_node_that_changes_clusters_gets_a_new_identity(machine, cut):
+    """Machines that are copies of one image must not join as the same node."""
     before = await load_identity(machine.disk, machine.entropy)
     if cut:
         await machine.disk.write(INTENT_PATH, encode(Intent(THEIRS.raw, SEEDS)))

@@ -1,4 +1,4 @@
-"""Who of a node's machine needs no token, from one start to the next."""
+"""Which users of a node's machine need no token, across restarts."""
 
 import pytest
 
@@ -14,7 +14,7 @@ OWN, ALL, STILL_ALL = LocalUsers.OWN, LocalUsers.ALL, LocalUsers.STILL_ALL
 
 
 async def starts(root, *told):
-    """What holds at each start that was told so."""
+    """The policy after each start with the given option."""
     found = []
     with host_machine(root) as machine:
         for each in told:
@@ -26,20 +26,18 @@ async def starts(root, *told):
 @pytest.mark.parametrize(
     ("told", "found"), [((None, True, None), [OWN, ALL, OWN]), ((True, None), [ALL, OWN])]
 )
-async def test_a_new_node_is_open_only_while_it_is_told_so(tmp_path, told, found):
+async def test_a_new_node_trusts_local_users_only_while_told_to(tmp_path, told, found):
     assert found == await starts(tmp_path, *told)
 
 
-async def test_what_an_earlier_release_made_stays_open_until_somebody_closes_it(
-    tmp_path,
-):
+async def test_a_node_of_an_earlier_release_trusts_local_users_until_told_otherwise(tmp_path):
     with host_machine(tmp_path) as machine:
         await load_identity(machine.disk, machine.entropy)
     found = await starts(tmp_path, None, None, True, None, False, None)
     assert [STILL_ALL, STILL_ALL, ALL, STILL_ALL, OWN, OWN] == found
 
 
-async def test_a_mark_that_cannot_be_read_lets_nobody_in(tmp_path):
+async def test_an_unreadable_setting_trusts_no_other_users(tmp_path):
     (tmp_path / LOCAL_USERS_PATH).write_bytes(b"\xff")
     assert [OWN] == await starts(tmp_path, None)
 
@@ -53,12 +51,12 @@ async def test_a_mark_that_cannot_be_read_lets_nobody_in(tmp_path):
         (OWN, "127.0.0.1", False),
     ],
 )
-def test_a_notice_is_for_what_nobody_has_decided(users, host, told):
+def test_a_notice_appears_only_without_a_decision(users, host, told):
     config = NodeConfig("ada", ("127.0.0.1", 1), http_host=host, local_users=users)
     assert told == is_left_open(config)
 
 
-def test_all_nodes_that_were_left_open_are_named():
+def test_the_notice_names_all_open_nodes():
     living = [
         Member(name, ("127.0.0.1", 1), MemberState.ALIVE, 1, 0, {FACTS_KEY: encode(facts)})
         for name, facts in (

@@ -1,18 +1,18 @@
-"""A machine whose clock is off is named on every node, with the difference."""
+"""A machine whose clock is wrong is reported by every node, with the difference."""
 
 import re
 
 import pytest
 
 from peerdisco.joining.clocks import INTERVAL_S, usual
-from peerdisco_sim.play.daemon import PEER_PORT, Ready, daemon
+from peerdisco_sim.run.daemon import PEER_PORT, Ready, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.world import World
 
 H = 3600.0
 
 
-def test_a_clock_that_is_off_is_named_until_it_is_set():
+def test_a_wrong_clock_is_reported_until_it_is_set():
     with World(5) as world:
         ready = Ready()
         cluster = Cluster(world, daemon)
@@ -39,5 +39,5 @@ def test_a_clock_that_is_off_is_named_until_it_is_set():
     [([], 0), ([H], H), ([0, H], 0), ([H, H], H), ([None, None, H, 1], 1), ([0, H, -H, 1], 1)],
     ids=["alone", "of two nobody knows", "another's", "one's own", "silent ones", "two of five"],
 )
-def test_most_clocks_are_right(differences, off):
+def test_the_majority_of_clocks_is_right(differences, off):
     assert off == usual(differences)

@@ -1,4 +1,4 @@
-"""What the daemon sees to before there is a node."""
+"""What the daemon does before and after its node runs."""
 
 import asyncio
 import socket
@@ -44,15 +44,10 @@ def roster(host):
         ("identity/else", b"", Options(), False),
     ],
 )
-async def test_whoever_has_others_elsewhere_waits_for_the_network(
-    machine,
-    monkeypatch,
-    path,
-    data,
-    options,
-    waits,
+async def test_a_node_with_remote_peers_waits_for_the_network(
+    machine, monkeypatch, path, data, options, waits
 ):
-    """Else a machine that boots fast would tell them to look for it on loopback."""
+    """Otherwise a machine that boots fast would announce a loopback address."""
     outward = ["127.0.0.1"]
     monkeypatch.setattr(own_address, "outward_host", lambda _: outward[-1])
     monkeypatch.setattr(own_address, "ROUTE_INTERVAL_S", 0.001)
@@ -66,8 +61,8 @@ async def test_whoever_has_others_elsewhere_waits_for_the_network(
 
 
 @pytest.mark.slow
-async def test_a_client_port_that_is_taken_meanwhile_is_told_in_a_line(machine):
-    """A node may wait long for its cluster between looking at its ports and serving clients."""
+async def test_a_client_port_taken_during_the_start_is_a_one_line_error(machine):
+    """A node may wait long for its cluster between checking its ports and serving clients."""
     peer_port, http_port = free_ports(LOOPBACK, 2)
     config = NodeConfig(
         "late", (LOOPBACK, peer_port), LOOPBACK, peer_port, http_port=http_port, local=True
@@ -80,8 +75,8 @@ async def test_a_client_port_that_is_taken_meanwhile_is_told_in_a_line(machine):
             await run_node(machine, config)
 
 
-def test_a_stop_that_takes_too_long_is_cut_short_and_no_failure():
-    """Service managers take any other status for one."""
+def test_a_stop_has_a_time_limit_and_exits_with_0():
+    """Service managers treat any other status as a failure."""
     program = """
 import asyncio, os, signal
 from peerdisco.process import daemon

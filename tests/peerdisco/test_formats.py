@@ -1,4 +1,4 @@
-"""Data directories of earlier releases become today's."""
+"""Data directories of earlier releases are migrated."""
 
 from pathlib import Path
 
@@ -12,14 +12,14 @@ from peerdisco.process.startup import claimed
 RECORDED = Path(__file__).parents[1] / "released"
 
 
-def test_there_is_a_way_from_every_format_and_a_recorded_directory_of_each():
+def test_every_format_has_a_migration_and_a_recorded_directory():
     assert list(range(OLDEST, FORMAT)) == sorted(STEPS)
     known = {path.name for path in RECORDED.glob("format-*")}
     assert {f"format-{number}.tar.xz" for number in range(OLDEST, FORMAT + 1)} == known
 
 
 @pytest.mark.parametrize(("number", "age"), [(OLDEST - 1, "an older"), (FORMAT + 1, "a newer")])
-def test_a_format_without_a_way_is_refused_and_left_alone(tmp_path, number, age):
+def test_an_unknown_format_is_refused_and_not_changed(tmp_path, number, age):
     marker = tmp_path / "format"
     marker.write_text(f"peerdisco {number}\n")
     expected = rf"{age} peerdisco \(format {number}"
@@ -28,7 +28,7 @@ def test_a_format_without_a_way_is_refused_and_left_alone(tmp_path, number, age)
     assert [marker] == list(tmp_path.iterdir())
 
 
-def test_a_directory_goes_step_by_step_and_goes_on_where_it_broke_off(tmp_path, monkeypatch):
+def test_a_migration_goes_step_by_step_and_can_be_resumed(tmp_path, monkeypatch):
     marker = tmp_path / "format"
     marker.write_text("peerdisco 2\n")
     taken = []

@@ -1,4 +1,4 @@
-"""A node's identity survives its restarts, and damage is refused before anything is changed."""
+"""A node keeps its identity across restarts, and a damaged one is refused without changes."""
 
 import os
 
@@ -9,7 +9,7 @@ from peerdisco.host.disk import HostDisk
 from peerdisco.joining.identity import GENERATION_PATH, KEY_PATH, load_identity, load_secret
 
 
-async def test_the_same_node_comes_back_with_the_next_generation(tmp_path):
+async def test_a_restarted_node_has_the_next_generation(tmp_path):
     disk = HostDisk(tmp_path)
     assert await load_secret(disk) is None
     first = await load_identity(disk, os.urandom)
@@ -29,7 +29,7 @@ async def test_private_files_are_readable_by_their_owner_only(tmp_path):
 
 
 @pytest.mark.parametrize("path", [KEY_PATH, GENERATION_PATH])
-async def test_a_damaged_identity_is_refused_and_left_alone(tmp_path, path):
+async def test_a_damaged_identity_is_refused_and_not_changed(tmp_path, path):
     disk = HostDisk(tmp_path)
     await load_identity(disk, os.urandom)
     await disk.write(path, b"garbage")

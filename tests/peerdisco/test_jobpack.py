@@ -1,4 +1,4 @@
-"""Job packs: checked before anything is unpickled, and refused in the words of the user."""
+"""Job packs are checked before anything is unpickled."""
 
 import importlib
 import importlib.util
@@ -25,6 +25,8 @@ from peerdisco.jobpack import (
     read_spec,
 )
 from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec, Stage
+from peerdisco.worker.definitions import Definitions
+from peerdisco_sim.workloads.programs import add_up, count_words
 
 
 def spec(python=PYTHON):
@@ -32,7 +34,7 @@ def spec(python=PYTHON):
     return JobSpec("count@1", "ada@home", stages, (("raw://a",),), 2, python)
 
 
-def test_a_pack_tells_its_job_and_carries_its_functions():
+def test_a_pack_has_the_job_and_its_functions():
     threshold = 3
     data = build(spec(), {"map": lambda x: x > threshold, "sort": True, "params": {"n": 1}})
     pack = parse(data)
@@ -44,15 +46,15 @@ def test_a_pack_tells_its_job_and_carries_its_functions():
 
 
 @pytest.mark.parametrize("name", ["", "a.b", "a/b", "a b", "ä", "x" * 257])
-def test_a_name_under_which_no_job_could_be_archived_is_refused(name):
-    """Such a job ran and then tried for ever to leave its record under a tag of that name."""
+def test_a_name_that_is_too_long_for_a_tag_is_refused(name):
+    """Such a job ran, and then could never be archived."""
     odd = msgspec.structs.replace(spec(), name=name)
     with pytest.raises(BadPack, match="name"):
         parse(build(odd, {"map": len}))
 
 
 @pytest.mark.parametrize("owner", ["me\nforged", "\x1b[2J", "o" * 256])
-async def test_an_owner_that_does_not_show_in_a_line_is_refused(owner):
+async def test_an_owner_with_unprintable_characters_is_refused(owner):
     odd = msgspec.structs.replace(spec(), owner=owner)
     with pytest.raises(BadPack, match=r"invalid job owner .* 255 printable"):
         build(odd, {"map": len})
@@ -60,13 +62,13 @@ async def test_an_owner_that_does_not_show_in_a_line_is_refused(owner):
         await read_spec(_packed(encode([odd, "3"])))
 
 
-async def test_jobs_of_earlier_releases_run_on_whoever_owns_them():
+async def test_jobs_of_earlier_releases_may_have_any_owner():
     odd = msgspec.structs.replace(spec(), owner="me\nforged")
     assert parse(_packed(encode([odd, "3"]))).spec == odd
 
 
 @pytest.mark.parametrize("owner", ["", "ada@home", "José <josé@example.org>", "o" * 255])
-async def test_ordinary_owners_pass(owner):
+async def test_ordinary_owners_are_accepted(owner):
     plain = msgspec.structs.replace(spec(), owner=owner)
     assert await read_spec(build(plain, {"map": len})) == plain
 
@@ -75,7 +77,7 @@ def _packed(header):
     return MAGIC + len(header).to_bytes(4, "big") + header + b"\x00"
 
 
-async def test_a_header_that_unfolds_to_a_gigabyte_is_refused_early():
+async def test_a_header_that_would_decode_to_a_gigabyte_is_refused_early():
     lists = 10 * ITEMS_MAX
     header = b"\x9a" + lists.to_bytes(4, "big") + b"\x80" * lists
     tracemalloc.start()
@@ -87,7 +89,7 @@ async def test_a_header_that_unfolds_to_a_gigabyte_is_refused_early():
         tracemalloc.stop()
 
 
-async def test_a_job_may_have_as_many_inputs_as_ever():
+async def test_a_job_may_have_as_many_inputs_as_in_earlier_releases():
     inputs = tuple((f"blob:b3-{n:064x}", f"disco://localhost/{n}") for n in range(INPUTS_MAX))
     origins = tuple(f"lines 1 to {n} of file" for n in range(INPUTS_MAX))
     large = msgspec.structs.replace(spec(), inputs=inputs, origins=origins)
@@ -105,26 +107,26 @@ def test_parsing_never_unpickles():
     assert payload(data, pack).functions
 
 
-def test_what_is_no_pack_is_said_to_be_none():
+def test_other_bytes_are_not_a_job_pack():
     with pytest.raises(BadPack, match="not a job pack"):
         parse(b"#!/usr/bin/python\n and more")
 
 
-def test_a_pack_cut_anywhere_is_refused():
+def test_a_truncated_pack_is_refused():
     data = build(spec(), {"map": len})
     for size in range(len(data)):
         with pytest.raises(BadPack):
             payload(data[:size], parse(data[:size]))
 
 
-def test_a_pack_cut_in_its_header_says_so():
+def test_a_truncated_header_is_reported():
     with pytest.raises(BadPack, match="truncated"):
         parse(build(spec(), {"map": len})[:20])
     with pytest.raises(BadPack, match="truncated"):
         parse(MAGIC[:4])
 
 
-def test_another_version_is_named():
+def test_an_unknown_version_is_reported():
     with pytest.raises(BadPack, match="version 7"):
         parse(MAGIC[:-1] + b"\x07" + bytes(20))
 
@@ -136,26 +138,26 @@ def test_a_damaged_header_is_refused():
         parse(bytes(data))
 
 
-def test_an_absurd_header_is_not_read():
+def test_a_header_of_an_absurd_length_is_not_read():
     with pytest.raises(BadPack, match="claims"):
         parse(MAGIC + b"\xff\xff\xff\xff" + bytes(20))
 
 
-def test_another_python_minor_is_refused_naming_both():
+def test_another_python_minor_version_is_refused_naming_both():
     data = build(spec("3.99"), {"map": len})
     with pytest.raises(PythonMismatch, match=rf"Python 3\.99, but this node runs Python {PYTHON}"):
         parse(data)
     assert parse(data, python="3.99").spec.python == "3.99"
 
 
-def test_nodes_that_only_pass_a_pack_on_accept_any_python():
+def test_nodes_that_only_forward_a_pack_accept_any_python():
     assert parse(build(spec("3.99"), {"map": len}), python=None).spec.python == "3.99"
 
 
 THREAD = threading.Thread()
 
 
-def test_a_function_that_does_not_pickle_is_named_with_the_culprit():
+def test_a_function_that_cannot_be_pickled_is_named_with_the_cause():
     thread = threading.Thread()
 
     def closing_over(entry, params):
@@ -165,7 +167,7 @@ def test_a_function_that_does_not_pickle_is_named_with_the_culprit():
         build(spec(), {"map": closing_over, "reduce": len})
 
 
-def test_a_global_that_does_not_pickle_is_named():
+def test_a_global_that_cannot_be_pickled_is_named():
     def using_a_global(records, params):
         return records, THREAD.name
 
@@ -173,17 +175,17 @@ def test_a_global_that_does_not_pickle_is_named():
         build(spec(), {"map": len, "reduce": using_a_global})
 
 
-def test_params_that_do_not_pickle_are_named():
+def test_params_that_cannot_be_pickled_are_named():
     with pytest.raises(Unpicklable, match="params cannot be sent"):
         build(spec(), {"map": len, "params": threading.Thread()})
 
 
 class Connections(threading.local):
-    """Those of one thread."""
+    """Connections of one thread."""
 
 
-def test_locks_and_thread_locals_travel_as_fresh_ones():
-    """Modules guard their caches by them; what a lock guards here does not concern a task."""
+def test_locks_and_thread_locals_are_sent_as_new_ones():
+    """Modules protect caches with them, which have no meaning in a task."""
     local = Connections()
     local.one = "connection"
     guards = [threading.Lock(), threading.RLock(), threading.Condition(), threading.Semaphore(2)]
@@ -199,7 +201,7 @@ def test_locks_and_thread_locals_travel_as_fresh_ones():
     assert not vars(local_there)
 
 
-def test_the_users_own_modules_travel_with_the_functions(tmp_path):
+def test_modules_of_the_user_are_sent_with_the_functions(tmp_path):
     source = tmp_path / "own_helpers_of_the_user.py"
     source.write_text("FACTOR = 3\ndef triple(number):\n    return FACTOR * number\n")
     loader = importlib.util.spec_from_file_location(source.stem, source)
@@ -216,6 +218,14 @@ def test_the_users_own_modules_travel_with_the_functions(tmp_path):
         del sys.modules[source.stem]
     functions = pickle.loads(payload(data, parse(data)).functions)
     assert (6, 9) == (functions["map"](2), functions["reduce"](3))
+
+
+def test_a_pack_does_not_depend_on_other_modules_of_the_program(tmp_path, monkeypatch):
+    (tmp_path / "program.py").write_text("")
+    alone = build(spec(), {"map": count_words, "reduce": add_up})
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setitem(sys.modules, "program", importlib.import_module("program"))
+    assert alone == build(spec(), {"map": count_words, "reduce": add_up})
 
 
 @pytest.mark.parametrize(
@@ -248,7 +258,7 @@ def test_the_users_own_modules_travel_with_the_functions(tmp_path):
         "a folder without __init__.py",
     ],
 )
-def test_nodes_need_none_of_the_users_files(files, tmp_path, monkeypatch):
+def test_nodes_do_not_need_the_files_of_the_user(files, tmp_path, monkeypatch):
     for name, source in files.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(source)
@@ -260,3 +270,32 @@ def test_nodes_need_none_of_the_users_files(files, tmp_path, monkeypatch):
         del sys.modules[name]
     importlib.invalidate_caches()
     assert pickle.loads(payload(data, parse(data)).functions)["map"](5) == 32
+
+
+def test_own_modules_that_a_function_imports_while_it_runs_travel_whole(tmp_path, monkeypatch):
+    """Only those at the top of a file did; what cannot travel stays behind alone."""
+    (tmp_path / "own_late.py").write_text(
+        "import threading\nlines = (line for line in ())\nBASE = 2\n"
+        "def power(n):\n    from own_package import deep\n    return deep.raised(BASE, n)\n"
+    )
+    (tmp_path / "own_package").mkdir()
+    (tmp_path / "own_package" / "__init__.py").write_text("")
+    (tmp_path / "own_package" / "deep.py").write_text("def raised(a, b): return a ** b\n")
+
+    def late(n):
+        import own_late
+
+        return own_late.power(n)
+
+    with monkeypatch.context() as here:
+        here.syspath_prepend(tmp_path)
+        data = build(spec(), {"map": late})
+    for name in ("own_late", "own_package", "own_package.deep"):
+        del sys.modules[name]
+    parts = payload(data, parse(data))
+    try:
+        functions = Definitions().load(parts.functions, parts.modules)
+        assert functions["map"](10) == 1024
+    finally:
+        for name in ("own_late", "own_package", "own_package.deep"):
+            sys.modules.pop(name, None)

@@ -1,4 +1,4 @@
-"""Redeeming a join token against a real peer port."""
+"""Using a join token at a real peer port."""
 
 import asyncio
 import contextlib
@@ -43,12 +43,12 @@ def token_for(address, *, expires_at=NOW + 60):
     return join_token(SECRET, (address,), expires_at, bytes(8))
 
 
-async def test_a_good_token_brings_the_secret():
+async def test_a_valid_token_yields_the_secret():
     async with cluster() as address:
         assert SECRET == await redeem_token(parse_token(token_for(address), "pd1"), lambda: NOW)
 
 
-async def test_an_expired_token_is_refused_in_words():
+async def test_an_expired_token_is_refused_with_a_reason():
     async with cluster() as address:
         token = parse_token(token_for(address, expires_at=NOW - 60), "pd1")
         with pytest.raises(JoinRefused, match="expired 60 s ago") as caught:
@@ -56,17 +56,19 @@ async def test_an_expired_token_is_refused_in_words():
     assert "this machine's clock" not in str(caught.value)
 
 
-async def test_another_cluster_at_the_address_is_told_nothing():
+async def test_another_cluster_at_the_address_learns_nothing():
     async with cluster(ClusterSecret(bytes(32))) as address:
-        with pytest.raises(JoinRefused, match="the token was not sent"):
+        with pytest.raises(JoinRefused, match=r"another cluster than the token .*not sent"):
             await redeem_token(parse_token(token_for(address), "pd1"), lambda: NOW)
 
 
-async def test_a_silent_address_is_named_with_its_protocol():
+async def test_an_unresponsive_address_is_named_with_its_protocol():
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         address = ("127.0.0.1", int(probe.getsockname()[1]))
-    with pytest.raises(JoinFailed, match=rf"127\.0\.0\.1:{address[1]}: no TCP"):
+    with pytest.raises(
+        JoinFailed, match=rf"127\.0\.0\.1:{address[1]}: no TCP connection .Connection refused"
+    ):
         await redeem_token(parse_token(token_for(address), "pd1"), lambda: NOW)
 
 
@@ -76,36 +78,34 @@ async def test_the_next_address_of_a_token_is_tried():
         assert SECRET == await redeem_token(parse_token(token, "pd1"), lambda: NOW)
 
 
-async def test_a_refused_joiner_is_told_how_far_the_clocks_are_apart():
+async def test_a_refusal_includes_the_difference_of_the_clocks():
     async with cluster() as address:
         token = parse_token(token_for(address, expires_at=NOW - 60), "pd1")
         with pytest.raises(JoinRefused, match="clock is 2 h 5 min behind the other node's"):
             await redeem_token(token, lambda: NOW - 7500)
 
 
-async def test_a_joiner_whose_clock_is_off_joins_and_is_warned(
-    caplog,
-):
+async def test_a_node_with_a_wrong_clock_joins_with_a_warning(caplog):
     async with cluster() as address:
         token = parse_token(token_for(address), "pd1")
         assert SECRET == await redeem_token(token, lambda: NOW + 86400)
     assert "clock is 24 h 0 min ahead of the other node's" in caplog.text
 
 
-async def test_an_impostor_at_the_first_address_does_not_hide_the_second():
+async def test_an_impostor_at_the_first_address_does_not_prevent_joining():
     async with cluster(ClusterSecret(bytes(32))) as impostor, cluster() as address:
         token = join_token(SECRET, (impostor, address), NOW + 60, bytes(8))
         assert SECRET == await redeem_token(parse_token(token, "pd1"), lambda: NOW)
 
 
-def test_a_token_tells_whose_it_is():
+def test_a_token_identifies_its_cluster():
     token = parse_token(token_for(("127.0.0.1", 1), expires_at=0), "pd1")
     assert is_for(token, SECRET)
     assert not is_for(token, ClusterSecret(bytes(32)))
 
 
-async def test_a_grant_and_a_certificate_may_come_in_parts():
-    """TCP keeps no borders; half a certificate looked like that of an impostor."""
+async def test_a_grant_and_a_certificate_may_arrive_in_parts():
+    """Half a certificate was taken for that of an impostor."""
 
     async def in_parts(response, request):
         parts = web.StreamResponse(status=response.status)
@@ -138,7 +138,7 @@ async def test_a_grant_and_a_certificate_may_come_in_parts():
         writer.close()
 
 
-async def test_a_stranger_cannot_make_a_node_read_for_ever():
+async def test_an_endless_response_is_refused():
     async with cluster() as address, aiohttp.ClientSession() as session:
         url = f"https://{format_address(address)}/join/redeem"
         async with session.post(url, data=bytes(1 << 20), ssl=False) as response:

@@ -1,4 +1,4 @@
-"""How news of a layout spreads, on real daemons in the simulated world."""
+"""How a layout spreads, and how its group survives failures, in simulated clusters."""
 
 import logging
 from collections.abc import Callable, Coroutine
@@ -11,7 +11,7 @@ from peerdisco.status.facts import FACTS_KEY, LAYOUT_KEY, NodeFacts
 from peerdisco_dht import NodeState, SetState
 from peerdisco_election import Unknown
 from peerdisco_gossip import MemberState
-from peerdisco_sim.play.daemon import PEER_PORT, Ready, daemon
+from peerdisco_sim.run.daemon import PEER_PORT, Ready, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.store import StoreFile
@@ -22,7 +22,7 @@ Call = Callable[..., Coroutine[None, None, bytes]]
 
 
 class Spread:
-    """A cluster, and who in it tells of its layout."""
+    """A cluster, and the nodes in it that announce the layout."""
 
     def __init__(self, world, names):
         self.world = world
@@ -43,26 +43,26 @@ class Spread:
         return found
 
     def roles(self, names):
-        """Who leads the layout's group, who else votes, and who has no part in it."""
+        """The leader of the layout's group, its other voters, and a node that is no member."""
         voters = [name for name in names if "layout" in self.node(name).groups.names()]
         leader = next(name for name in voters if self.group(name).is_leader)
         stranger = next(name for name in names if name not in voters)
         return leader, [name for name in voters if name != leader], stranger
 
     def ask(self, sender, receiver, method, body=b""):
-        """What one node answers another."""
+        """The response of one node to another."""
         to = self.node(receiver).identity.node_id
         call = self.node(sender).peers.call(to, method, body, timeout=5.0)
         return self.world.run_until_done(self.cluster.node(sender).spawn(call), 6.0)
 
     def change_voters(self, leader, names):
-        """Begin to replace the voters."""
+        """Start to replace the voters."""
         voters = [self.node(name).identity.node_id for name in names]
         change = self.group(leader).change_voters(voters, timeout=5.0)
         return self.cluster.node(leader).spawn(change)
 
     def until_all_hold_data(self, names):
-        """Let time pass until all have a layout with all of them, and a little longer."""
+        """Wait until all nodes store data and know it, and three seconds longer."""
         end = self.world.now + 30.0
         while not all(
             self.ready.of(self.cluster.node(name))
@@ -74,7 +74,7 @@ class Spread:
         self.world.run_for(3.0)
 
     def tellers(self, witness, names):
-        """The living who tell of the layout that a node has, as it sees them."""
+        """The living nodes that announce the current layout, as one node sees them."""
         node = self.node(witness)
         epoch = b"%d" % node.storage.layout.epoch
         ids = [
@@ -91,8 +91,8 @@ class Spread:
 NAMES = ("n1", "n2", "n3", "n4")
 
 
-def test_one_node_tells_of_a_layout_and_another_one_when_it_is_gone():
-    """All have it; yet it is one rumour, and not one of each node."""
+def test_one_node_announces_the_layout_and_another_one_after_its_death():
+    """One announcement spreads, not one per node."""
     with World(21) as world:
         spread = Spread(world, NAMES)
         assert 1 == len({spread.node(name).storage.layout.epoch for name in NAMES})
@@ -104,7 +104,7 @@ def test_one_node_tells_of_a_layout_and_another_one_when_it_is_gone():
         assert teller not in spread.tellers(witness, NAMES)
 
 
-def test_a_node_that_cannot_reach_who_tells_of_a_layout_gets_it_from_another():
+def test_a_node_that_cannot_reach_the_announcer_gets_the_layout_elsewhere():
     with World(22) as world:
         spread = Spread(world, NAMES)
         (teller,) = spread.tellers("n2", NAMES)
@@ -116,8 +116,8 @@ def test_a_node_that_cannot_reach_who_tells_of_a_layout_gets_it_from_another():
         assert spread.node("n5").storage.layout == spread.node(friend).storage.layout
 
 
-def test_a_voter_that_was_replaced_while_it_was_cut_off_leaves_the_group():
-    """Nobody else would tell it, and it would stand for election for ever."""
+def test_a_voter_replaced_during_a_partition_leaves_the_group():
+    """Otherwise it would start elections for ever."""
     with World(23) as world:
         spread = Spread(world, NAMES)
         voters = [name for name in NAMES if "layout" in spread.node(name).groups.names()]
@@ -133,8 +133,8 @@ def test_a_voter_that_was_replaced_while_it_was_cut_off_leaves_the_group():
         assert not world.failures
 
 
-def test_a_voter_that_is_invited_back_while_it_leaves_invents_no_layout():
-    """It gets the log from its beginning, and must not apply that to the layout which it has."""
+def test_a_voter_that_rejoins_while_it_leaves_keeps_its_layout():
+    """It gets the log from the beginning, and must not apply that to its newer layout."""
     with World(24) as world:
         spread = Spread(world, NAMES)
         leader, (friend, lonely), _ = spread.roles(NAMES)
@@ -147,7 +147,9 @@ def test_a_voter_that_is_invited_back_while_it_leaves_invents_no_layout():
             assert world.now < end
             world.run_for(0.01)
         group = spread.group(leader)
-        spread.ask(leader, lonely, "layout/form", encode(Join(group.era, group.known_commit)))
+        spread.ask(
+            leader, lonely, "layout/form", encode(Join(group.recoveries, group.known_commit))
+        )
         disk_of(spread.cluster.node(lonely)).faults.slowness = 1.0
         epoch = spread.node(leader).storage.layout.epoch
         world.run_until_done(spread.change_voters(leader, [leader, friend, lonely]), 6.0)
@@ -156,7 +158,7 @@ def test_a_voter_that_is_invited_back_while_it_leaves_invents_no_layout():
         assert {epoch + 1} == {spread.node(name).storage.layout.epoch for name in NAMES}
 
 
-def test_nobody_is_told_that_it_is_out_while_it_may_be_on_its_way_in():
+def test_a_node_that_may_become_a_voter_is_not_told_to_leave():
     with World(25) as world:
         spread = Spread(world, NAMES)
         leader, others, stranger = spread.roles(NAMES)
@@ -167,8 +169,8 @@ def test_nobody_is_told_that_it_is_out_while_it_may_be_on_its_way_in():
         assert spread.group(leader).is_leader
 
 
-def test_a_voter_that_has_no_part_in_the_group_is_invited_again():
-    """It votes without knowing: until it joins, the group survives one failure less."""
+def test_a_voter_that_has_not_joined_the_group_is_invited_again():
+    """Until it joins, the group survives one failure less."""
     with World(26) as world:
         spread = Spread(world, NAMES)
         leader, others, stranger = spread.roles(NAMES)
@@ -178,17 +180,15 @@ def test_a_voter_that_has_no_part_in_the_group_is_invited_again():
 
 
 def damage_log(spread, name):
-    """Flip a bit in each entry of what a node has stored of the layout's group."""
+    """Flip a bit in each entry of a node's log of the layout's group."""
     devices = spread.world.nodes[name].devices.values()
     for store in [each for each in devices if isinstance(each, StoreFile)]:
         for key, value in store.scan(b"raft/layout/log/", b"raft/layout/log0", 9, False):
             store._apply(key, value[:-1] + bytes([value[-1] ^ 1]))
 
 
-def test_a_node_starts_although_its_log_of_the_layout_is_damaged(
-    caplog,
-):
-    """It has the layout, and its data are good. It is asked once to keep the log, not for ever."""
+def test_a_node_starts_with_a_damaged_log_of_the_layout(caplog):
+    """It still has the layout and its data. It is invited to the group once, not for ever."""
     caplog.set_level(logging.INFO)
     with World(27) as world:
         spread = Spread(world, NAMES)
@@ -210,8 +210,8 @@ def test_a_node_starts_although_its_log_of_the_layout_is_damaged(
         assert spread.group(leader).is_leader, "the node that had no part has taken its place"
 
 
-def test_a_small_cluster_goes_on_from_its_layout_when_the_only_log_of_it_is_damaged():
-    """No node could be added or replaced for ever after."""
+def test_a_small_cluster_recovers_from_a_damaged_log_of_the_layout():
+    """Otherwise no node could be added or replaced."""
     with World(30) as world:
         spread = Spread(world, NAMES[:2])
         founder = next(name for name in NAMES[:2] if spread.node(name).groups.names())
@@ -231,8 +231,8 @@ def test_a_small_cluster_goes_on_from_its_layout_when_the_only_log_of_it_is_dama
         assert not world.failures
 
 
-def test_the_layout_goes_on_from_any_node_when_all_that_kept_its_log_are_lost():
-    """The cluster could not replace them, for ever. If they come back, they follow."""
+def test_the_layout_group_is_recovered_when_all_voters_are_lost():
+    """If the voters return, they follow."""
     with World(31) as world:
         names = [f"n{number}" for number in range(1, 7)]
         spread = Spread(world, names)
@@ -262,8 +262,8 @@ def test_the_layout_goes_on_from_any_node_when_all_that_kept_its_log_are_lost():
         assert not world.failures
 
 
-def test_all_keep_the_log_again_after_each_had_a_damaged_one():
-    """The new one stayed on one node, and would have been lost with it."""
+def test_a_recovered_group_has_three_voters_again():
+    """The new log stayed on one node, and would have been lost with it."""
     with World(35) as world:
         names = NAMES[:3]
         spread = Spread(world, names)
@@ -279,7 +279,7 @@ def test_all_keep_the_log_again_after_each_had_a_damaged_one():
         assert [len(spread.group(name).voters) for name in names] == [3, 3, 3]
 
 
-def test_a_change_that_may_come_true_is_not_called_refused(monkeypatch):
+def test_a_change_with_unknown_outcome_is_not_reported_as_refused(monkeypatch):
     async def lose_touch(*_, timeout):
         raise Unknown(f"no majority for {timeout:.0f} s")
 
@@ -293,8 +293,8 @@ def test_a_change_that_may_come_true_is_not_called_refused(monkeypatch):
             world.run_until_done(spread.cluster.node(stranger).spawn(change), 60.0)
 
 
-def test_the_first_change_after_a_new_beginning_knows_the_layout():
-    """Who had to begin anew sends away at once those that are lost."""
+def test_the_first_change_after_a_recovery_applies_to_the_layout():
+    """It may remove the lost nodes at once."""
     with World(33) as world:
         spread = Spread(world, NAMES)
         leader, others, kept = spread.roles(NAMES)
@@ -313,8 +313,8 @@ def test_the_first_change_after_a_new_beginning_knows_the_layout():
 
 
 @pytest.mark.parametrize("newcomers", [(), ("n4", "n5", "n6")])
-def test_machines_that_were_removed_may_be_switched_off_together(newcomers):
-    """They no longer vote: whoever stays goes on deciding about the layout."""
+def test_removed_machines_may_be_switched_off_together(newcomers):
+    """They are no longer voters, so the others can still change the layout."""
     with World(28) as world:
         old, names = ("n1", "n2", "n3"), ["n1", "n2", "n3", *newcomers]
         spread = Spread(world, names)
@@ -336,7 +336,7 @@ def test_machines_that_were_removed_may_be_switched_off_together(newcomers):
 
 
 def behind_firewall(spread, name, patch):
-    """Let nobody who is there now call a node, although its datagrams and their answers pass."""
+    """Block TCP calls of all current nodes to a new one; datagrams still pass."""
     for peers in [node.peers for node in spread.ready.nodes.values()]:
 
         async def attempt(peer, method, body, *, timeout, call=peers.call):
@@ -347,8 +347,8 @@ def behind_firewall(spread, name, patch):
         patch.setattr(peers, "call", attempt)
 
 
-def test_a_node_that_nobody_can_call_gets_no_data(monkeypatch, caplog):
-    """No copy would ever reach it, although membership finds it well."""
+def test_an_unreachable_node_gets_no_data(monkeypatch, caplog):
+    """Membership sees it as alive, but no replica would reach it."""
     with World(29) as world:
         spread = Spread(world, NAMES[:3])
         behind_firewall(spread, "n4", monkeypatch)
@@ -361,10 +361,8 @@ def test_a_node_that_nobody_can_call_gets_no_data(monkeypatch, caplog):
         spread.until_all_hold_data(NAMES)
 
 
-def test_a_node_that_nobody_can_call_keeps_no_other_from_voting(
-    monkeypatch,
-):
-    """It would be preferred for its zone."""
+def test_an_unreachable_node_does_not_prevent_another_from_voting(monkeypatch):
+    """Its zone would make it the preferred voter."""
     with World(30) as world:
         spread = Spread(world, NAMES)
         leader, others, stranger = spread.roles(NAMES)

@@ -1,4 +1,4 @@
-"""Whom a node knows of its cluster."""
+"""What a node knows of the members of its cluster."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from peerdisco.codec import encode
 from peerdisco.codec import encode as encode_own
 from peerdisco.joining import entrance as subject
-from peerdisco.joining.entrance import Colleagues
+from peerdisco.joining.entrance import ClusterMembers
 from peerdisco.status.facts import FACTS_KEY, NodeFacts
 from peerdisco_dht import Layout, NodeState, StorageNode
 from peerdisco_gossip import GossipConfig, Membership, MemberState
@@ -26,7 +26,7 @@ ME, A, B, C = "m" * 32, "a" * 32, "b" * 32, "c" * 32
 
 
 class Silence:
-    """A network on which nothing is heard."""
+    """A network without any response."""
 
     def send(self, address: tuple[str, int], channel: int, payload: bytes) -> bool:
         return True
@@ -41,32 +41,32 @@ async def unreachable(address: tuple[str, int], request: bytes, *, timeout: floa
     raise ConnectionRefusedError
 
 
-async def test_who_holds_data_is_known_before_it_was_met_and_until_it_leaves() -> None:
+async def test_storage_nodes_are_known_before_contact_and_until_they_leave() -> None:
     membership = Membership(
         ME, 1, ("10.0.0.1", 8990), Silence(), unreachable, GossipConfig(), random.Random(1)
     )
     layout = Layout(epoch=3, nodes=tuple(StorageNode(node) for node in (A, B, ME)))
-    colleagues = Colleagues(membership, lambda: layout)
-    assert colleagues.alive() == [ME]
-    assert colleagues.known() == [A, B, ME]
+    members = ClusterMembers(membership, lambda: layout)
+    assert members.alive() == [ME]
+    assert members.known() == [A, B, ME]
     row = Row(B, 1, 0, MemberState.LEFT, "10.0.0.2", 8990)
     await membership.answer_exchange(A, encode(Roster(A, (row,))))
-    assert colleagues.known() == [A, ME]
+    assert members.known() == [A, ME]
 
 
-async def test_a_cluster_is_as_small_as_it_was_made() -> None:
-    """Or a job would wait for voters that were sent away, or that only helped for a while."""
+async def test_the_size_of_a_cluster_excludes_removed_nodes() -> None:
+    """Otherwise jobs would wait for voters that were removed or only joined for a while."""
     membership = Membership(
         ME, 1, ("10.0.0.1", 8990), Silence(), unreachable, GossipConfig(), random.Random(1)
     )
     layout = Layout(epoch=3, nodes=(StorageNode(A, state=NodeState.GONE), StorageNode(ME)))
-    colleagues = Colleagues(membership, lambda: layout)
+    members = ClusterMembers(membership, lambda: layout)
 
     async def hear(node: str, state: MemberState, absent_s: float) -> list[str]:
         incarnation = int(state is MemberState.ALIVE)
         row = Row(node, 1, incarnation, state, "10.0.0.2", 8990, absent_s=absent_s)
         await membership.answer_exchange(B, encode(Roster(B, (row,))))
-        return colleagues.known()
+        return members.known()
 
     assert await hear(A, MemberState.DEAD, 1.0) == [ME]
     assert await hear(B, MemberState.DEAD, 599.0) == [B, ME], "it may be restarting"
@@ -74,7 +74,7 @@ async def test_a_cluster_is_as_small_as_it_was_made() -> None:
     assert await hear(A, MemberState.ALIVE, 0.0) == [A, B, ME]
 
 
-async def test_a_job_is_for_the_nodes_with_its_python_or_for_all_when_there_are_none() -> None:
+async def test_a_job_runs_on_nodes_with_its_python_version() -> None:
     """Half of a cluster had a newer system, took all tasks first, and failed each of them."""
     membership = Membership(
         ME, 1, ("10.0.0.1", 8990), Silence(), unreachable, GossipConfig(), random.Random(1)
@@ -86,19 +86,19 @@ async def test_a_job_is_for_the_nodes_with_its_python_or_for_all_when_there_are_
         for node, value in facts.items()
     ]
     await membership.answer_exchange(A, encode(Roster(A, tuple(rows))))
-    colleagues = Colleagues(membership, Layout)
-    assert colleagues.unfit("3.11") == [B], "who has not told its own may be fit"
+    members = ClusterMembers(membership, Layout)
+    assert members.unfit("3.11") == [B], "who has not told its own may be fit"
     membership.set_metadata(FACTS_KEY, facts[B])
-    assert colleagues.unfit("3.11") == [B, ME]
-    assert colleagues.unfit("3.12") == []
+    assert members.unfit("3.11") == [B, ME]
+    assert members.unfit("3.12") == []
 
 
-async def test_coordinators_hear_who_comes_and_goes_and_not_how_busy_everybody_is() -> None:
+async def test_coordinators_are_notified_of_membership_and_not_of_load() -> None:
     membership = Membership(
         ME, 1, ("10.0.0.1", 8990), Silence(), unreachable, GossipConfig(), random.Random(1)
     )
     heard: list[object] = []
-    Colleagues(membership, Layout).subscribe(heard.append)
+    ClusterMembers(membership, Layout).subscribe(heard.append)
 
     async def tell(row: Row) -> int:
         await membership.answer_exchange(A, encode(Roster(A, (row,))))
@@ -113,10 +113,8 @@ async def test_coordinators_hear_who_comes_and_goes_and_not_how_busy_everybody_i
     assert 2 == await tell(replace(row, state=MemberState.LEFT))
 
 
-async def test_a_member_resides_where_it_has_been_well_for_as_long_as_an_exchange_may_take() -> (
-    None
-):
-    """Earlier connections to who has just come back may be dead, and nobody has noticed yet."""
+async def test_a_member_counts_as_stable_after_a_call_timeout() -> None:
+    """Older connections to a node that just restarted may be dead without anyone noticing."""
     config, there = GossipConfig(exchange_timeout_s=0.05), ("10.0.0.2", 8990)
     membership = Membership(
         ME, 1, ("10.0.0.1", 8990), Silence(), unreachable, config, random.Random(1)
@@ -130,7 +128,7 @@ async def test_a_member_resides_where_it_has_been_well_for_as_long_as_an_exchang
 
 
 class SeedsFile:
-    """A disk on which a node has written where it joined."""
+    """A disk with the addresses that a node joined at."""
 
     def __init__(self, *addresses: tuple[str, int]) -> None:
         self.data = encode_own(subject.Seeds(addresses))
@@ -144,7 +142,7 @@ class SeedsFile:
 
 
 class Partition:
-    """Members that live, and addresses that were tried."""
+    """Living members, and the addresses that were tried."""
 
     def __init__(self, *addresses: tuple[str, int]) -> None:
         self.tried: list[tuple[str, int]] = []
@@ -162,13 +160,13 @@ class Partition:
         self.tried += addresses
 
 
-async def test_the_missing_part_of_a_cluster_is_looked_for_where_it_was_joined(
+async def test_a_partitioned_cluster_is_rejoined_through_its_seeds(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """After a day, both sides of a partition have forgotten each other."""
     here, there = ("10.0.0.1", 8990), ("10.0.0.2", 8990)
     partition = Partition(("10.0.0.9", 8990), here)
-    monkeypatch.setattr(subject, "KNOCK_INTERVAL_S", 0.001)
+    monkeypatch.setattr(subject, "RETRY_ALONE_S", 0.001)
     monkeypatch.setattr(subject, "MISSING_INTERVAL_S", 0.005)
     disk = SeedsFile(here, there)
     entrance = subject.Entrance(cast("Any", disk), cast("Any", partition), cast("Any", None))
@@ -181,7 +179,7 @@ async def test_the_missing_part_of_a_cluster_is_looked_for_where_it_was_joined(
 
 
 class FullDisk:
-    """A disk that takes every second roster, beginning with the third."""
+    """A disk on which every second write of the roster fails, from the third on."""
 
     def __init__(self) -> None:
         self.asked = 0
@@ -195,10 +193,10 @@ class FullDisk:
             self.wrote_twice.set()
 
 
-async def test_a_full_disk_keeps_nobody_from_running(
+async def test_a_full_disk_does_not_stop_a_node(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The roster is tried again, and one warning tells of each time that it cannot be written."""
+    """The roster is saved again later, with one warning per failure period."""
     monkeypatch.setattr(subject, "ROSTER_INTERVAL_S", 0.001)
     members = SimpleNamespace(members=lambda: [ME, A], known=list, roster=lambda: b"")
     disk = FullDisk()
@@ -210,13 +208,11 @@ async def test_a_full_disk_keeps_nobody_from_running(
         )
     assert not keeping.done()
     keeping.cancel()
-    assert 2 == sum("roster_unwritten" in record.getMessage() for record in caplog.records)
+    assert 2 == sum("roster_not_saved" in record.getMessage() for record in caplog.records)
 
 
-async def test_peers_that_never_come_back_are_forgotten_although_this_node_is_alone(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Each start would wait for them anew, did the roster not tell how long they are gone."""
+async def test_peers_that_never_return_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the times in the roster, each start would wait for them again."""
     monkeypatch.setattr(subject, "ROSTER_INTERVAL_S", 0.001)
     membership = Membership(
         ME, 2, ("10.0.0.1", 8990), Silence(), unreachable, GossipConfig(), random.Random(1)

@@ -1,4 +1,4 @@
-"""How a node ends, in the simulated world."""
+"""How a node stops, in simulated clusters."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ import errno
 import pytest
 
 from peerdisco_dht import StorageError
-from peerdisco_sim.play.daemon import PEER_PORT, Ready, daemon
+from peerdisco_sim.run.daemon import PEER_PORT, Ready, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.disk import DiskFaults
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.world import World
 
 
-def test_a_node_whose_disk_is_full_says_so_whoever_met_it_first() -> None:
-    """It was a traceback of a hundred lines when an election met it first."""
+def test_a_node_with_a_full_disk_stops_with_a_message() -> None:
+    """An election on a full disk printed a traceback of a hundred lines."""
     with World(41) as world:
         ended: dict[str, str] = {}
         cluster, ready = Cluster(world, daemon), Ready(ended=ended.__setitem__)
@@ -28,9 +28,7 @@ def test_a_node_whose_disk_is_full_says_so_whoever_met_it_first() -> None:
         assert "Free space or replace the disk, then restart the node" in ended["n1"]
 
 
-def test_a_disk_that_strangers_fill_takes_no_data_and_ends_its_node_only_without_a_reserve() -> (
-    None
-):
+def test_a_disk_filled_by_others_first_refuses_data_and_then_stops_the_node() -> None:
     with World(42) as world:
         ended: dict[str, str] = {}
         cluster, ready = Cluster(world, daemon), Ready(ended=ended.__setitem__)

@@ -1,4 +1,4 @@
-"""What is refused where, by name."""
+"""Features that a platform lacks are refused by name."""
 
 import os
 import subprocess
@@ -22,8 +22,8 @@ def test_elsewhere_the_feature_is_refused_by_name(monkeypatch):
         require_node_platform("an embedded node")
 
 
-def test_an_outdated_library_is_named_before_it_is_imported(tmp_path):
-    """As where another package has brought an old one along; its import would only fail."""
+def test_an_outdated_library_is_reported_before_its_import(tmp_path):
+    """Another package may have installed an old one, whose import would only fail."""
     outdated = tmp_path / "aiohttp-3.13.5.dist-info"
     outdated.mkdir()
     (outdated / "METADATA").write_text("Metadata-Version: 2.1\nName: aiohttp\nVersion: 3.13.5\n")

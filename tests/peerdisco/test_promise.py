@@ -1,4 +1,4 @@
-"""What has to hold before a node may be lost, from what all nodes tell of themselves."""
+"""Whether a node may be lost, from the reports of all nodes."""
 
 import msgspec
 import pytest
@@ -18,7 +18,7 @@ LONG_AGO = 1000.0
 
 
 def cluster(**loads):
-    """Three nodes with nothing to complain of, but for those that are given."""
+    """Three nodes without problems, except for the given ones."""
     told = {name: loads.get(name, SAFE) for name in NAMES}
     return [
         Member(
@@ -33,7 +33,7 @@ def cluster(**loads):
     ]
 
 
-def test_nothing_is_lacking_when_every_node_says_so():
+def test_nothing_is_missing_if_every_node_says_so():
     assert lacking(LAYOUT, cluster(), LONG_AGO) == ()
     assert fewest_copies(cluster()) == -1
     assert stuck(cluster()) == ()
@@ -49,27 +49,27 @@ def test_nothing_is_lacking_when_every_node_says_so():
         (NodeLoad(since=SINCE, groups=("job/x",)), "too few Raft voters for job/x", -1),
     ],
 )
-def test_what_one_node_lacks_no_node_promises(load, what, seconds):
+def test_a_problem_of_one_node_is_reported_by_all(load, what, seconds):
     (lack,) = lacking(LAYOUT, cluster(bob=load), LONG_AGO)
     assert what in lack.what
     assert (0, seconds) == (lack.can_lose, lack.seconds)
 
 
-def test_registers_that_are_handed_over_come_first_and_take_as_long_as_the_slowest():
-    """`status` said that one node could be lost, and whoever then lost one lost tags for good."""
+def test_moving_registers_are_reported_first_with_the_longest_time():
+    """`status` said that one node could be lost, and its loss then lost tags."""
     moving = msgspec.structs.replace(LAYOUT, previous=(LAYOUT.placement,))
     (lack,) = lacking(moving, cluster(eve=NodeLoad(since=SINCE, safe_s=20)), LONG_AGO)
     assert ("tags and jobs are moving to other nodes", 20) == (lack.what, lack.seconds)
 
 
-def test_a_job_that_stands_still_is_told_of_by_every_node():
+def test_a_job_without_progress_is_reported_by_every_node():
     members = cluster(eve=NodeLoad(since=SINCE, spare=-1, groups=("job/x",)))
     assert stuck(members) == ("job/x",)
     assert lacking(LAYOUT, members, LONG_AGO) == ()
 
 
-def test_right_after_somebody_went_nobody_promises_anything():
-    """Those whom it concerns may not have told yet."""
+def test_no_node_promises_anything_right_after_a_departure():
+    """The affected nodes may not have reported yet."""
     (lack,) = lacking(LAYOUT, cluster(), 1.0)
     assert SETTLE_S - 1 == lack.seconds
 
@@ -80,7 +80,7 @@ def test_five_copies_with_jobs_on_three_nodes_survive_one_loss():
     assert [1] == [lack.can_lose for lack in lacking(layout, members, LONG_AGO)]
 
 
-def test_what_a_node_tells_fits_into_gossip():
+def test_reports_fit_into_gossip():
     condition = Condition(RepairProgress(since=SINCE, fewest=1))
     groups = [f"job/{number}{'x' * 250}" for number in range(9)]
     load = load_now(3, 1 << 50, condition, LAYOUT, 0.0, (0, groups))
@@ -89,7 +89,7 @@ def test_what_a_node_tells_fits_into_gossip():
     assert load_now(3, 1 << 50, condition, LAYOUT, 0.0, (1, groups)).groups == ()
 
 
-def test_a_node_that_does_not_know_how_long_one_thing_takes_tells_no_time():
+def test_without_one_estimate_there_is_no_total():
     condition = Condition(RepairProgress(since=SINCE - 1, walk_s=12.0))
     assert load_now(0, 0, condition, LAYOUT, 30.0, (1, ())).safe_s == 30
     assert load_now(0, 0, condition, LAYOUT, -1.0, (1, ())).safe_s == -1

@@ -1,4 +1,4 @@
-"""Bulk data leaves the last of a disk to the metadata."""
+"""Bulk data leaves a reserve of the disk to the metadata."""
 
 import errno
 import os
@@ -12,7 +12,7 @@ from peerdisco.room import check_room
 from peerdisco.worker.local_files import LocalFiles
 
 
-def test_what_fits_may_be_written_and_what_would_fill_the_disk_may_not(tmp_path):
+def test_writes_into_the_reserve_are_refused(tmp_path):
     with (tmp_path / "file").open("wb") as file:
         check_room(file.fileno(), 1)
         with pytest.raises(OSError, match="No space left") as caught:
@@ -21,15 +21,15 @@ def test_what_fits_may_be_written_and_what_would_fill_the_disk_may_not(tmp_path)
 
 
 @pytest.mark.parametrize(("total", "logs"), [(1 << 40, 4), (10 << 30, 3)])
-def test_the_logs_of_both_metadata_stores_fit_into_what_is_left(tmp_path, monkeypatch, total, logs):
-    """And once more, since they stay while they are copied into their databases."""
+def test_the_logs_of_both_metadata_stores_fit_into_the_reserve(tmp_path, monkeypatch, total, logs):
+    """Twice, since logs remain while they are copied into their databases."""
     system = SimpleNamespace(f_blocks=total, f_bavail=logs * LOG_BYTES_MAX, f_frsize=1)
     monkeypatch.setattr(os, "fstatvfs", lambda _: system)
     with (tmp_path / "file").open("wb") as file, pytest.raises(OSError, match="No space left"):
         check_room(file.fileno(), 1)
 
 
-def test_a_worker_writes_whole_files(tmp_path):
+def test_a_worker_writes_complete_files_or_none(tmp_path):
     data = bytes(range(256)) * 1000
     with LocalFiles(tmp_path).open_write("deep/er/file") as file:
         file.write(data[:5])

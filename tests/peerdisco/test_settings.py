@@ -1,4 +1,4 @@
-"""`--set`: names of settings, their values, and what is refused."""
+"""`--set`: names of settings, their values, and errors."""
 
 import pytest
 
@@ -8,20 +8,24 @@ from peerdisco.process.settings import knob_of, known_settings, parse_settings
 from peerdisco_dht import StorageConfig
 
 
-def test_every_room_has_settings_with_defaults():
+def test_every_component_has_settings_with_defaults():
     known = known_settings()
-    rooms = {name.partition(".")[0] for name in known}
-    assert rooms == {"gossip", "raft", "storage", "layout", "coordination", "execution"}
+    components = {name.partition(".")[0] for name in known}
+    assert components == {"gossip", "raft", "storage", "layout", "coordination", "execution"}
     assert known["storage.repair_concurrency"] == StorageConfig().repair_concurrency
 
 
-def test_settings_reach_the_configuration_and_leave_the_rest():
+def test_settings_change_only_their_fields():
     texts = ["repair_bytes_per_s=100M", "scrub_period_s=3600", "low_share=.2"]
     texts = [f"storage.{text}" for text in texts]
     config = tuned(knob_of(parse_settings(texts)), "storage", StorageConfig())
     assert (config.repair_bytes_per_s, config.scrub_period_s) == (100 << 20, 3600.0)
     assert config.low_share == 0.2
     assert config.trash_s == StorageConfig().trash_s
+
+
+def test_a_renamed_setting_keeps_its_effect():
+    assert {"coordination.job.timeout_s": 60.0} == parse_settings(["execution.task_timeout_s=60"])
 
 
 @pytest.mark.parametrize(
@@ -41,10 +45,10 @@ def test_settings_reach_the_configuration_and_leave_the_rest():
         ("storage.scrub_bytes_per_s=0", "invalid scrub_bytes_per_s: it must be at least 1"),
     ],
 )
-def test_what_makes_no_sense_is_refused_with_a_reason(text, reason):
+def test_invalid_settings_are_refused_with_a_reason(text, reason):
     with pytest.raises(ConfigurationError, match=reason):
         parse_settings([text])
 
 
-def test_a_node_starts_with_settings_that_the_first_release_had():
+def test_settings_of_the_first_release_are_accepted():
     assert {} == parse_settings(["execution.logs_max=5"])

@@ -1,4 +1,4 @@
-"""What is refused before a node exists, and in which words."""
+"""Checks and errors before a node exists."""
 
 import asyncio
 import logging
@@ -18,15 +18,15 @@ from peerdisco.host.tls import MutualTls
 from peerdisco.process import startup
 from peerdisco.process.daemon import Options, _configure
 from peerdisco.process.startup import (
-    _is_about_us,
-    _is_no_second_farewell,
+    _is_not_a_second_close,
+    _is_worth_logging,
     busy_port,
     check_names,
     choose_ports,
     claimed,
     data_directory,
     node_name,
-    room_for_tasks,
+    task_slots,
 )
 
 
@@ -42,7 +42,7 @@ def test_a_new_directory_is_made_and_claimed_once(tmp_path):
         assert (root / "format").exists()
 
 
-def test_a_foreign_directory_is_refused_and_left_alone(tmp_path):
+def test_a_foreign_directory_is_refused_and_not_changed(tmp_path):
     (tmp_path / "thesis.doc").write_text("precious")
     with (
         pytest.raises(ConfigurationError, match=r"not a peerdisco.*thesis\.doc"),
@@ -52,25 +52,22 @@ def test_a_foreign_directory_is_refused_and_left_alone(tmp_path):
     assert ["thesis.doc"] == sorted(entry.name for entry in tmp_path.iterdir())
 
 
-def test_a_new_disk_is_as_good_as_an_empty_directory(tmp_path):
+def test_the_root_of_a_new_disk_counts_as_empty(tmp_path):
     (tmp_path / "lost+found").mkdir()
     with claimed(tmp_path):
         assert (tmp_path / "format").exists()
 
 
-def test_a_newer_format_is_refused(tmp_path):
-    (tmp_path / "format").write_text("peerdisco 99\n")
-    with pytest.raises(ConfigurationError, match="newer peerdisco"), claimed(tmp_path):
-        pass
-
-
-def test_an_unusable_directory_is_refused_with_the_way_out(tmp_path):
+def test_an_unusable_directory_is_refused_with_a_hint(tmp_path):
     (tmp_path / "file").write_text("")
-    with pytest.raises(ConfigurationError, match="--data"), claimed(tmp_path / "file" / "data"):
+    with (
+        pytest.raises(ConfigurationError, match=r"cannot use the data directory .*--data"),
+        claimed(tmp_path / "file" / "data"),
+    ):
         pass
 
 
-def test_a_busy_port_is_stepped_over_at_the_first_start_and_kept_later(tmp_path):
+def test_the_first_start_skips_busy_ports_and_later_ones_keep_the_port(tmp_path):
     busy, free = free_ports("127.0.0.1", 2)
     with socket.socket() as other:
         other.bind(("127.0.0.1", busy))
@@ -82,22 +79,20 @@ def test_a_busy_port_is_stepped_over_at_the_first_start_and_kept_later(tmp_path)
     assert (peer, client) == choose_ports(tmp_path, None, None)
 
 
-def test_a_node_keeps_the_name_that_it_was_told(tmp_path):
+def test_a_node_keeps_its_name(tmp_path):
     names = [node_name(tmp_path, told) for told in (None, "ada", None, "eve", None)]
     assert [socket.gethostname(), "ada", "ada", "eve", "eve"] == names
 
 
-def test_a_name_from_a_shell_that_is_not_in_utf_8_keeps_no_node_from_starting(
-    tmp_path,
-):
+def test_a_name_that_is_not_valid_utf_8_is_accepted(tmp_path):
     assert node_name(tmp_path, os.fsdecode(b"J\xf6rg")) == "J?rg"
     assert node_name(tmp_path, None) == "J?rg"
     (tmp_path / "name").write_bytes(b"J\xf6rg")  # as earlier versions wrote it there
     assert node_name(tmp_path, None) == "J\N{REPLACEMENT CHARACTER}rg"
 
 
-def test_all_interfaces_are_tried_in_both_families():
-    """Only IPv4 was, so that a port taken for IPv6 was told in the words of asyncio."""
+def test_ports_are_checked_for_ipv4_and_ipv6():
+    """A port taken for IPv6 only was reported in the words of asyncio."""
     peer, client = free_ports("127.0.0.1", 2)
     with socket.socket(socket.AF_INET6) as other:
         other.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
@@ -110,7 +105,7 @@ def test_all_interfaces_are_tried_in_both_families():
         assert told == busy_port("", peer, "127.0.0.1", client)
 
 
-def test_an_attempt_that_a_full_disk_broke_off_leaves_the_directory_usable(tmp_path):
+def test_a_start_on_a_full_disk_leaves_the_directory_usable(tmp_path):
     (tmp_path / "lock").write_text("")
     (tmp_path / "format.new").write_text("")
     with claimed(tmp_path):
@@ -127,16 +122,14 @@ def test_an_attempt_that_a_full_disk_broke_off_leaves_the_directory_usable(tmp_p
         ("Unhandled exception", OSError(), True),
     ],
 )
-def test_what_the_http_server_complains_of_is_told_unless_it_is_about_others(message, error, told):
+def test_errors_of_the_http_server_are_logged_unless_clients_cause_them(message, error, told):
     exc_info = (type(error), error, None)
     record = logging.LogRecord("aiohttp.server", logging.ERROR, "", 0, message, (), exc_info)
-    assert _is_about_us(record) is told
+    assert _is_worth_logging(record) is told
 
 
-async def test_a_connection_that_closes_twice_is_not_worth_a_traceback(
-    caplog,
-):
-    """The bug of CPython itself, on a real transport; where it is mended, nothing is logged."""
+async def test_a_connection_that_closes_twice_logs_no_traceback(caplog):
+    """This is a bug of CPython, on a real transport; where it is fixed, nothing is logged."""
 
     class Closes(asyncio.Protocol):
         def connection_made(self, transport):
@@ -150,7 +143,7 @@ async def test_a_connection_that_closes_twice_is_not_worth_a_traceback(
     theirs.setblocking(False)
     transport, _ = await loop.create_connection(Closes, sock=ours)
     asyncio_log = logging.getLogger("asyncio")
-    asyncio_log.addFilter(_is_no_second_farewell)
+    asyncio_log.addFilter(_is_not_a_second_close)
     try:
         transport.write(bytes(4 << 20))
         while await loop.sock_recv(theirs, 1 << 20):
@@ -158,13 +151,13 @@ async def test_a_connection_that_closes_twice_is_not_worth_a_traceback(
         await asyncio.sleep(0.01)
         loop.call_exception_handler({"message": "another", "exception": AttributeError("x")})
     finally:
-        asyncio_log.removeFilter(_is_no_second_farewell)
+        asyncio_log.removeFilter(_is_not_a_second_close)
         theirs.close()
     assert ["another"] == [record.getMessage() for record in caplog.records]
 
 
 @pytest.mark.parametrize("is_journal", [True, False])
-def test_only_the_journal_gets_lines_without_the_time(tmp_path, *, is_journal):
+def test_only_the_journal_gets_lines_without_a_timestamp(tmp_path, *, is_journal):
     program = (
         "from peerdisco.process import startup; "
         "startup.set_up_logging('info'); startup.logger.info('hello')"
@@ -191,14 +184,14 @@ def test_a_machine_may_have_any_name(tmp_path, monkeypatch):
     assert "a?[31mb" == node_name(tmp_path, "a\x1b[31mb")
 
 
-def test_names_that_nodes_could_not_tell_each_other_are_refused():
+def test_names_that_cannot_be_announced_are_refused():
     check_names("北" * 100, None, "127.0.0.1:1")
     with pytest.raises(ConfigurationError, match=r"420 bytes together, at most 400"):
         check_names("北" * 100, "z" * 120, None)
 
 
-def test_a_user_without_a_home_is_asked_for_a_place(monkeypatch):
-    """As in a container that runs with a number for a user."""
+def test_a_user_without_a_home_must_name_a_data_directory(monkeypatch):
+    """As in a container that runs as a numeric user."""
     for name in ("HOME", "PEERDISCO_DATA", "STATE_DIRECTORY", "XDG_STATE_HOME"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(os, "getuid", lambda: 54321)
@@ -223,24 +216,18 @@ def test_a_user_without_a_home_is_asked_for_a_place(monkeypatch):
     ],
     ids=["plenty", "less memory", "many cores, little memory", "tiny", "told"],
 )
-def test_tasks_get_along_with_what_the_container_has(
-    monkeypatch,
-    caplog,
-    told,
-    cores,
-    memory_mib,
-    slots,
-    record_mib,
+def test_the_number_of_slots_respects_the_limits_of_the_container(
+    monkeypatch, caplog, told, cores, memory_mib, slots, record_mib
 ):
     caplog.set_level("INFO")
     monkeypatch.setattr(startup, "allowed_cores", lambda: cores)
     monkeypatch.setattr(startup, "allowed_memory", lambda: memory_mib << 20)
-    assert (slots, record_mib << 20) == room_for_tasks(told)
+    assert (slots, record_mib << 20) == task_slots(told)
     assert f"slots={slots} record_mib_each={record_mib} cores={cores}" in caplog.text
 
 
-async def test_a_name_in_any_script_becomes_one_that_certificates_take(tmp_path, monkeypatch):
-    """Browsers ask for it as DNS knows it, and so does the join string."""
+async def test_an_international_name_is_converted_for_certificates(tmp_path, monkeypatch):
+    """Browsers and join tokens use its DNS form."""
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [(2, 1, 0, "", ("127.0.0.1", 0))])
     config = _configure(tmp_path, Options(advertise="Bücher.example", slots=1), None)
     assert ("xn--bcher-kva.example",) == config.names

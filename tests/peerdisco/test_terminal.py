@@ -1,4 +1,4 @@
-"""What others wrote shows on a terminal and in logs, and does nothing there."""
+"""Text of others is shown on terminals and in logs without control characters taking effect."""
 
 import io
 import logging
@@ -22,23 +22,23 @@ def test_a_text_keeps_its_lines_and_letters():
     assert tame(f"{TITLE}\x9b2J\rover") == r"\x1b]0;TITLE\x07\x9b2J\rover"
 
 
-def test_a_cell_stays_in_its_line():
+def test_a_cell_is_one_line():
     assert tame_line("me\nforged\tready") == r"me\nforged\tready"
 
 
-def test_right_to_left_marks_cannot_turn_a_name_round():
+def test_right_to_left_marks_cannot_reverse_a_name():
     assert tame_line("\u202egpj.exe") == r"\u202egpj.exe"
     assert tame_line("שלום") == "שלום"
 
 
-def test_an_error_shows_and_keeps_the_message_as_it_was():
+def test_an_error_keeps_its_original_message():
     error = JobError("job", f"ValueError: {TITLE}")
     assert "\x1b" not in str(error)
     assert error.message.endswith(TITLE)
 
 
 @pytest.mark.parametrize("text", ["two\nlines", TITLE])
-def test_an_event_is_one_line_of_the_log(text):
+def test_a_log_event_is_one_line(text):
     record = logging.LogRecord("peerdisco", logging.INFO, "", 0, "peer=%s", (text,), None)
     line = LineFormatter(timestamps=False).format(record)
     assert line.isprintable()
@@ -54,7 +54,7 @@ def test_a_traceback_in_the_log_keeps_its_lines():
     assert trace[-1] == r"ValueError: \x1b]0;TITLE\x07"
 
 
-def test_what_repeats_all_the_time_is_told_once_a_minute():
+def test_a_repeated_event_is_logged_once_a_minute():
     seldom, told = Seldom("no descriptor"), []
     for second in range(int(2 * SELDOM_S)):
         record = logging.LogRecord("asyncio", 40, "", 0, "no descriptor left", (), None)
@@ -64,7 +64,7 @@ def test_what_repeats_all_the_time_is_told_once_a_minute():
     assert seldom.filter(logging.LogRecord("asyncio", 40, "", 0, "another", (), None))
 
 
-def test_a_users_own_program_may_colour_its_terminal(monkeypatch):
+def test_programs_may_use_colours(monkeypatch):
     terminal = io.StringIO()
     monkeypatch.setattr(sys, "stdout", Screen(terminal))
     print("\x1b[1mtheirs")
@@ -74,8 +74,8 @@ def test_a_users_own_program_may_colour_its_terminal(monkeypatch):
     assert terminal.getvalue() == "\\x1b[1mtheirs\n\x1b[1mours\n\\x1b[1mtheirs\n"
 
 
-def test_commands_print_nothing_that_steers_the_terminal():
-    """The argument comes back in the message of the refusal."""
+def test_commands_print_no_control_characters():
+    """The argument is part of the error message."""
     ours, theirs = pty.openpty()
     command = [sys.executable, "-m", "peerdisco", "job", "submit", f"{TITLE}.py", "--peer", "x"]
     with subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs):

@@ -1,4 +1,4 @@
-"""The helpers that job functions use."""
+"""Helpers for job functions."""
 
 import functools
 
@@ -7,19 +7,19 @@ import pytest
 from peerdisco import util
 
 
-def test_kvgroup_groups_what_stands_together_and_does_not_sort():
+def test_kvgroup_groups_adjacent_keys_without_sorting():
     pairs = [("a", 1), ("a", 2), ("b", 3), ("a", 4)]
     assert [("a", [1, 2]), ("b", [3]), ("a", [4])] == [
         (key, list(values)) for key, values in util.kvgroup(pairs)
     ]
 
 
-def test_kvgroup_is_lazy_and_skips_values_nobody_asked_for():
+def test_kvgroup_is_lazy_and_skips_unread_values():
     groups = util.kvgroup((number // 3, number) for number in range(10**9))
     assert [0, 1, 2] == [next(groups)[0] for _ in range(3)]
 
 
-def test_iterify_wraps_what_is_no_collection():
+def test_iterify_wraps_single_values():
     assert ([1], ["ab"], [b"x"], [], [1, 2]) == tuple(
         util.listify(value) for value in (1, "ab", b"x", None, (1, 2))
     )
@@ -30,7 +30,7 @@ def test_kvify_completes_pairs():
     assert util.key(("a", 1)) == "a"
 
 
-def test_flatten_goes_all_the_way_down_and_chainify_one_step():
+def test_flatten_is_recursive_and_chainify_is_not():
     assert [1, "ab", 2, 3] == list(util.flatten([1, ["ab", [2, (3,)]]]))
     assert [1, 2] == util.chainify([[1], (2,)])
 
@@ -45,7 +45,7 @@ def test_ilen_counts():
 
 class Reducer:
     def reduce(self, records, params):
-        """Two arguments beside self."""
+        """A method with two arguments besides self."""
 
 
 @pytest.mark.parametrize(
@@ -57,10 +57,10 @@ class Reducer:
         (functools.partial(lambda a, b, c: None, 1), 2),
     ],
 )
-def test_argument_count_counts_what_a_call_may_pass(function, count):
+def test_argument_count_is_the_number_of_positional_arguments(function, count):
     assert count == util.argument_count(function)
 
 
-def test_argument_count_of_a_function_that_does_not_tell():
-    with pytest.raises(TypeError, match="cannot read the signature"):
+def test_argument_count_of_a_function_without_a_signature():
+    with pytest.raises(TypeError, match=r"cannot call .*signature"):
         util.argument_count(iter)

@@ -1,4 +1,4 @@
-"""Inputs from the web by way of the proxy that the environment names, or past it."""
+"""Inputs from the web, with and without the proxy of the environment."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ CONFIG = ExecutionConfig(fetch_timeout_s=30)
 
 @pytest.fixture(autouse=True)
 def environment(monkeypatch):
-    """Without the proxies of whoever runs the tests."""
+    """Without proxies of the machine that runs the tests."""
     for name in os.environ:
         if name.lower().endswith("_proxy"):
             monkeypatch.delenv(name)
@@ -39,13 +39,13 @@ def environment(monkeypatch):
 
 @pytest.fixture(autouse=True)
 def tidy():
-    """No other test shall meet what `pytestmark` forgives."""
+    """Limits to this module what `pytestmark` ignores."""
     yield
     gc.collect()
 
 
 class File:
-    """Takes a document."""
+    """Receives a document."""
 
     def __init__(self):
         self.data = b""
@@ -55,14 +55,14 @@ class File:
 
 
 async def of_a_job(url):
-    """As a node fetches what a job reads."""
+    """Fetch a document as a node does for a job."""
     file = File()
     await fetch_http(url, cast("SpoolFile", file), CONFIG)
     return file.data
 
 
 async def of_a_program(url):
-    """As a program reads what it pushes, in a thread beside the test's servers."""
+    """Read a document as a program does, in a thread beside the test's servers."""
 
     def read():
         with open_web(url, 30) as answer:
@@ -123,7 +123,7 @@ def test_a_proxy_that_cannot_be_used_is_named_without_its_password(environment, 
 
 @asynccontextmanager
 async def server(handler):
-    """Answers everything with one handler, as a server and as a proxy."""
+    """Handles all requests with one handler, as a server and as a proxy."""
     runner = web.ServerRunner(web.Server(handler))
     await runner.setup()
     try:
@@ -134,7 +134,7 @@ async def server(handler):
 
 
 @readers
-async def test_documents_come_by_way_of_the_proxy(environment, document):
+async def test_documents_are_fetched_through_the_proxy(environment, document):
     asked: list[tuple[str, str]] = []
 
     async def proxy(request):
@@ -149,7 +149,7 @@ async def test_documents_come_by_way_of_the_proxy(environment, document):
 
 
 @readers
-async def test_a_redirect_past_the_proxy_is_followed_past_it(environment, document):
+async def test_a_redirect_to_an_excluded_host_bypasses_the_proxy(environment, document):
     async def direct(_):
         return web.Response(text="direct")
 
@@ -178,7 +178,7 @@ async def test_a_proxy_that_fails_is_named_without_its_password(environment, doc
     assert "secret" not in str(told.value) + str(gone.value)
 
 
-async def test_endless_redirects_are_given_up():
+async def test_endless_redirects_are_an_error():
     async def again(request):
         return web.Response(status=307, headers={"Location": request.path + "x"})
 
@@ -188,8 +188,8 @@ async def test_endless_redirects_are_given_up():
 
 
 @readers
-async def test_a_signed_url_is_asked_for_as_it_is_written(document):
-    """Who checks a signature may compare letter by letter."""
+async def test_a_signed_url_is_requested_unchanged(document):
+    """The server may compare it character by character."""
 
     async def echo(request):
         return web.Response(text=request.raw_path)

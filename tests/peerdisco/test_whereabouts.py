@@ -1,4 +1,4 @@
-"""What a running node notices of where it is, in the simulated world."""
+"""Changes of a node's address and copies of its identity, in simulated clusters."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import aiohttp
 
 from peerdisco.joining.identity import GENERATION_PATH, KEY_PATH
 from peerdisco_gossip import MemberState
-from peerdisco_sim.play.daemon import HTTP_PORT, PEER_PORT, Ready, daemon
+from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT, Ready, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.world import World
@@ -14,8 +14,8 @@ from peerdisco_sim.world.world import World
 ELSEWHERE = "10.0.9.9"
 
 
-def test_a_node_is_found_again_when_its_machine_gets_another_address():
-    """Else it would be dead for the others until somebody restarts it."""
+def test_a_node_stays_reachable_when_its_address_changes():
+    """Otherwise it would be dead for the others until a restart."""
     with World(31) as world:
         cluster, ready = Cluster(world, daemon), Ready()
         first = cluster.start("n1", (), ready)
@@ -35,7 +35,7 @@ def test_a_node_is_found_again_when_its_machine_gets_another_address():
 
 
 async def health_at(host):
-    """What a node answers to a client that calls it by this name."""
+    """The response to a health check at this host name."""
     async with (
         aiohttp.ClientSession() as session,
         session.get(f"http://{host}:{HTTP_PORT}/healthz") as response,
@@ -44,7 +44,7 @@ async def health_at(host):
 
 
 async def copied(sim, seeds, ready, original=None):
-    """Run on a machine that somebody made from another one's disk."""
+    """Start a node on a machine that was cloned from another one's disk."""
     if original is not None:
         for path in (KEY_PATH, GENERATION_PATH):
             await disk_of(sim).write(path, await disk_of(original).read(path))
@@ -52,7 +52,7 @@ async def copied(sim, seeds, ready, original=None):
 
 
 class Story:
-    """A cluster of three, and a machine made from the disk of "n2"."""
+    """A cluster of three, and a machine cloned from the disk of "n2"."""
 
     def __init__(self, world):
         self.ended: dict[str, str] = {}
@@ -64,18 +64,18 @@ class Story:
         self._cluster.start("n3", self._seeds, self.ready)
 
     def copy(self):
-        """Start it."""
+        """Start the clone."""
         return self._cluster.start("copy", self._seeds, self.ready, self.original)
 
     def believed(self, name):
-        """Where "n1" thinks that this node is."""
+        """The address of this node as "n1" knows it."""
         member = self.ready.nodes["n1"].membership.member(self.ready.nodes[name].identity.node_id)
         assert member is not None
         return member.address, member.state
 
 
-def test_a_copy_of_a_node_stops_and_says_where_the_other_one_is():
-    """Both would vote in its name, and be asked for each other's data."""
+def test_a_clone_stops_and_names_the_address_of_the_original():
+    """Both would vote under one id, and get each other's requests."""
     with World(32) as world:
         story = Story(world)
         world.run_for(30.0)
@@ -90,7 +90,7 @@ def test_a_copy_of_a_node_stops_and_says_where_the_other_one_is():
         assert ((story.original.ip, PEER_PORT), MemberState.ALIVE) == story.believed("n2")
 
 
-def test_a_frozen_node_that_wakes_beside_its_successor_is_the_one_that_stops():
+def test_a_frozen_node_stops_when_it_wakes_beside_its_successor():
     with World(33) as world:
         story = Story(world)
         world.run_for(60.0)
@@ -102,7 +102,7 @@ def test_a_frozen_node_that_wakes_beside_its_successor_is_the_one_that_stops():
         assert ((successor.ip, PEER_PORT), MemberState.ALIVE) == story.believed("copy")
 
 
-def test_a_node_and_its_copy_that_start_together_both_stop_and_say_so():
+def test_a_node_and_its_clone_that_start_together_both_stop():
     with World(34) as world:
         story = Story(world)
         world.run_for(1.0)

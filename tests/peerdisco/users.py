@@ -1,4 +1,4 @@
-"""Connections of another user of this machine, made by a test that root runs."""
+"""Connections as another user of this machine, for tests that run as root."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ needs_root = pytest.mark.skipif(
 
 @contextlib.contextmanager
 def as_user(user: int) -> Iterator[None]:
-    """What this thread opens within is that user's; other threads go on as they are."""
+    """Sockets that this thread opens inside belong to that user; other threads are not affected."""
     libc = ctypes.CDLL(None)
     before = libc.setfsuid(user)
     try:
@@ -30,7 +30,7 @@ def as_user(user: int) -> Iterator[None]:
 
 @contextlib.contextmanager
 def connecting_as(user: int) -> Iterator[None]:
-    """All connections that programs in this process make within are that user's."""
+    """All connections of programs in this process made inside belong to that user."""
     connect = socket.create_connection
 
     def connect_as(*arguments: Any, **options: Any) -> socket.socket:

@@ -11,8 +11,9 @@ import importlib
 import inspect
 import re
 from collections.abc import Iterator
-from types import ModuleType
-from typing import Any, get_type_hints
+from functools import partial
+from types import ModuleType, SimpleNamespace
+from typing import Any, cast, get_type_hints
 from unittest.mock import MagicMock
 
 MODULES = (
@@ -112,8 +113,12 @@ def routes() -> Iterator[str]:
     except ImportError:  # the first release made all routes at once
         settings["version"] = ""
     else:
-        for subject in get_type_hints(Api).values():
-            found += [(route.method, route.path) for route in subject.routes(MagicMock())]
+        parts = {
+            name: SimpleNamespace(routes=partial(subject.routes, MagicMock()))
+            for name, subject in get_type_hints(Api).items()
+        }
+        api = cast("Api", SimpleNamespace(**parts))
+        found += [(route.method, route.path) for route in Api.routes(api)]
     found += [
         (route.method, route.resource.canonical)
         for route in make_app(MagicMock(), **settings).router.routes()

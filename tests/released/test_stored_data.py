@@ -12,7 +12,7 @@ import pytest
 
 from peerdisco import DDFS, Job, result_iterator
 from peerdisco.client import Cluster, JobError
-from peerdisco.client.errors import NotFound, TokenNeeded
+from peerdisco.client.errors import NotFound, Refused, TokenNeeded
 from peerdisco.client.resolve import connect
 from peerdisco.client.results import records_or_lines
 from peerdisco.demo.nodes import DaemonProcess, join_token_of
@@ -73,6 +73,14 @@ def test_tokens_still_protect_their_tag(ddfs: DDFS) -> None:
     assert b"secret" == file
     with pytest.raises(TokenNeeded):
         ddfs.tag("data:secret", [["raw://x"]], token=contents.READ_TOKEN)
+
+
+def test_of_tokens_that_were_only_hashed_the_caller_s_own_can_be_read(ddfs: DDFS) -> None:
+    read, write = contents.READ_TOKEN, contents.WRITE_TOKEN
+    assert ddfs.getattr("data:secret", "ddfs:read-token", token=read) == read
+    assert ddfs.getattr("data:secret", "ddfs:write-token", token=write) == write
+    with pytest.raises(Refused, match="set it again"):
+        ddfs.getattr("data:secret", "ddfs:read-token", token=write)
 
 
 def test_entries_attributes_and_tags_within_tags_are_there(ddfs: DDFS) -> None:

@@ -16,7 +16,7 @@ Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
 
 def pytest_collection_modifyitems(items):
-    """Whole clusters are played here: `make test-fast` does without."""
+    """Whole clusters are run here: `make test-fast` does without."""
     for item in items:
         if item.path.is_relative_to(Path(__file__).parent):
             item.add_marker(pytest.mark.slow)
@@ -30,14 +30,20 @@ def _no_rest_of_the_module():
 
 @pytest.fixture(autouse=True)
 def _no_rest():
+    before = _collections()
     yield
-    _bury()
+    if _collections() > before:  # every world ends with one
+        _bury()
+
+
+def _collections():
+    return gc.get_stats()[-1]["collections"]
 
 
 def _bury():
     """Free what killed processes left open while the test held their world.
 
-    Later, the complaints of their sessions and coroutines would fail somebody else's test.
+    Later, the complaints of their sessions and coroutines would fail another test.
     """
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")

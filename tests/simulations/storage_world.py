@@ -1,7 +1,7 @@
 """Storages on simulated machines, without gossip, elections and HTTP: quick enough for sweeps.
 
 Each machine has the simulator's disk and stores, which lose or tear at a power cut what was not
-synced. Calls between nodes are tasks on the other node's loop; whoever is dead never answers.
+synced. Calls between nodes are tasks on the other node's loop; a dead node never responds.
 """
 
 from __future__ import annotations

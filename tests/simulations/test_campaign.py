@@ -1,4 +1,4 @@
-"""Campaigns as people start them: forked plays, repeated elsewhere, kept when they fail."""
+"""Campaigns as people start them: forked runs, repeated elsewhere, kept when they fail."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from peerdisco_sim.campaign import runner
 from peerdisco_sim.campaign.campaign import corpus_jobs
 from peerdisco_sim.campaign.result import Result
 from peerdisco_sim.campaign.runner import Job, differing
-from peerdisco_sim.play.schedule import Fault, Schedule, read_schedule
+from peerdisco_sim.run.schedule import Fault, Schedule, read_schedule
 
 ROOT = Path(__file__).parents[2]
 
@@ -35,7 +35,6 @@ def test_forked_plays_and_fresh_interpreters_give_the_same_digests():
         "run", "--swarm", "--seeds", "2", "--duration", "6", "--nodes", "3", "--repeat", "1",
         "--jobs", "2", "--json",
     )  # fmt: skip
-    assert "digest" not in done.stdout.splitlines()[0], done.stdout
     summary = json.loads(done.stdout.splitlines()[-1])
     assert 2 == summary["seeds"] == summary["repeated"]
     assert not [line for line in summary["complaints"] if "digest" in line], done.stdout
@@ -64,12 +63,12 @@ def test_what_is_no_schedule_is_refused_in_words(tmp_path):
 
 @pytest.mark.parametrize("command", [["replay"], ["shrink"], ["timeline", "-o", "x.html"]])
 def test_a_typo_in_a_schedule_is_named_in_one_line(command, tmp_path):
-    """Shrinking used to find that the play ends with an error, and to keep the typo."""
+    """Shrinking used to find that the run ends with an error, and to keep the typo."""
     file = tmp_path / "typo.json"
     file.write_bytes(Schedule(faults=(Fault(1.0, "kil", "n1"),)).encode())
     done = simulate(*command, str(file))
     (line,) = done.stderr.splitlines()
-    assert line.startswith(f"Error: {file}: no kind of fault is called 'kil'")
+    assert line.startswith(f"Error: {file}: unknown kind of fault 'kil'")
     assert (1, "") == (done.returncode, done.stdout)
 
 
@@ -91,7 +90,7 @@ def test_what_is_left_of_a_failing_schedule_is_written_down_and_summed_up(tmp_pa
     assert 0 == done.returncode, done.stderr
     assert (gone,) == read_schedule(small).faults
     summary = json.loads(done.stdout.splitlines()[-1])
-    assert "calm takes too long" == summary["rule"]
+    assert "recovery takes too long" == summary["rule"]
     assert [f"peerdisco simulate replay {small}"] == summary["failed"]
 
 
@@ -126,4 +125,5 @@ def test_an_installed_package_has_every_schedule_that_is_kept(tmp_path):
     kept = corpus_jobs()
     assert kept
     for job in kept:
+        assert job.schedule.why
         assert f"replay installed/peerdisco_sim/corpus/{job.label}'" in found

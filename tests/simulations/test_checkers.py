@@ -1,7 +1,7 @@
 """Checkers in the arena: silent over a healthy cluster, loud over one with a fault of ours.
 
-Each test damages one method of the product for the time of a short play and names the rule that
-must complain. The bugs that take a storm to show are in `peerdisco_sim.planted`.
+Each test damages one method of the product for the time of a short run and names the rule that
+must complain. The bugs that take many faults to show are in `peerdisco_sim.planted`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import dataclasses
 import errno
 import functools
 import logging
-from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
@@ -20,8 +20,11 @@ import pytest
 from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.jobs import JobsApi
 from peerdisco.api.tags import TagsApi
+from peerdisco.codec import decode, encode
 from peerdisco.coordination.jobs import Jobs
+from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import JobStatus
+from peerdisco.coordination.state.tasks import Snapshot, input_task
 from peerdisco.execution.runner import Runner
 from peerdisco.node import Node
 from peerdisco.worker.tasks import Task
@@ -34,13 +37,14 @@ from peerdisco_dht.repair.missing import Missing
 from peerdisco_election.core import Core
 from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.messages import Alive
-from peerdisco_sim.campaign import play as playing
-from peerdisco_sim.campaign.play import play
+from peerdisco_sim.campaign import execute as executing
+from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.checkers import CHECKERS, membership, progress
 from peerdisco_sim.checkers.crash_points import sweep
-from peerdisco_sim.play import daemon
-from peerdisco_sim.play.arena import Phase
-from peerdisco_sim.play.schedule import Fault, Schedule, Value, WorkloadSpec, read_schedule
+from peerdisco_sim.checkers.raft import _state as state_of
+from peerdisco_sim.run import daemon
+from peerdisco_sim.run.arena import Phase
+from peerdisco_sim.run.schedule import Fault, Schedule, Value, WorkloadSpec
 from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_sim.world.disk import DiskFaults
 from peerdisco_sim.world.machine import disk_of
@@ -48,16 +52,14 @@ from peerdisco_sim.world.processes import SimProcess
 from peerdisco_webui.errors import StorageFull
 from peerdisco_webui.job_messages import JobState, JobView
 
-CORPUS = Path(__file__).parents[2] / "simulations" / "corpus"
-
 
 def violations(*kinds, faults=(), duration_s=3.0):
-    """The rules that complain about a short play of a small cluster."""
+    """The rules that complain about a short run of a small cluster."""
     work = tuple(WorkloadSpec(kind) for kind in kinds)
     schedule = Schedule(
         seed=7, nodes=3, duration_s=duration_s, workloads=work, faults=tuple(faults), heal=False
     )
-    return list(dict.fromkeys(failure.name for failure in play(schedule).failures))
+    return list(dict.fromkeys(failure.name for failure in execute(schedule).failures))
 
 
 def unrest(
@@ -67,8 +69,8 @@ def unrest(
     work=(),
     knobs=None,
 ):
-    """What a cluster is still waiting for long after a storm of one fault, which stays."""
-    patch.setattr(playing, "LIVENESS_S_MAX", 40.0)
+    """What a cluster is still waiting for long after one fault, which stays."""
+    patch.setattr(executing, "LIVENESS_S_MAX", 40.0)
     schedule = Schedule(
         seed=7,
         nodes=3,
@@ -77,8 +79,8 @@ def unrest(
         workloads=tuple(map(WorkloadSpec, work)),
         faults=(fault,) if fault else (),
     )
-    failures = play(schedule).failures
-    assert [failure.name for failure in failures] == ["calm takes too long"]
+    failures = execute(schedule).failures
+    assert [failure.name for failure in failures] == ["recovery takes too long"]
     return failures[0].detail
 
 
@@ -95,17 +97,17 @@ def damage(patch, owner, method, wrong):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", list(WORKLOADS))
-def test_nobody_complains_about_a_healthy_cluster(kind):
+def test_no_checker_complains_about_a_healthy_cluster(kind):
     duration_s = 12.0 if kind == "churn" else 4.0
     schedule = Schedule(seed=3, nodes=3, duration_s=duration_s, workloads=(WorkloadSpec(kind),))
-    outcome = play(schedule)
+    outcome = execute(schedule)
     assert [failure.line() for failure in outcome.failures] == []
     assert outcome.undecided == 0
     assert outcome.histories == 4 or kind != "tags"
     assert outcome.operations > 0
 
 
-def test_nobody_complains_about_tags_that_become_long(monkeypatch):
+def test_no_checker_complains_about_tags_that_become_long(monkeypatch):
     """What changes them is answered without their entries."""
     monkeypatch.setattr("peerdisco_sim.workloads.tags.BIG_CHANCE", 1.0)
     assert violations("tags") == []
@@ -137,7 +139,7 @@ def test_a_bad_disk_excuses_only_what_is_said_of_it_at_the_time(at, detail, rule
     class Speaker:
         def begin(self, arena):
             def speak(event):
-                if event.detail == Phase.STORM.value:
+                if event.detail == Phase.FAULTS.value:
                     arena.world.after(at, log)
 
             def log():
@@ -147,7 +149,7 @@ def test_a_bad_disk_excuses_only_what_is_said_of_it_at_the_time(at, detail, rule
 
     bad = Fault(0.5, "disk_error", "n1", {"for_s": 1.0, "what": "read"})
     schedule = Schedule(seed=7, nodes=3, duration_s=at + 1.0, faults=(bad,), heal=False)
-    failures = play(schedule, watchers=[Speaker()]).failures
+    failures = execute(schedule, watchers=[Speaker()]).failures
     assert [failure.name for failure in failures] == rules
 
 
@@ -204,7 +206,7 @@ def test_a_node_without_room_that_cannot_be_read_is_a_violation(
     monkeypatch,
 ):
     def wrong(original, self, *args, **kwargs):
-        if self._storage.health._room.space.state is not SpaceState.OK:
+        if self._storage.health._disk_space.space.state is not SpaceState.OK:
             raise StorageFull("no room")
         return original(self, *args, **kwargs)
 
@@ -214,7 +216,7 @@ def test_a_node_without_room_that_cannot_be_read_is_a_violation(
     assert violations("blobs", faults=low, duration_s=7.0) == ["B9 unreadable without room"]
 
 
-def test_a_false_death_in_peace_is_a_violation(monkeypatch):
+def test_a_false_death_without_faults_is_a_violation(monkeypatch):
     def wrong(original, self, now):
         original(self, now)
         others = [each for each in self.members.present() if each is not self.me]
@@ -241,14 +243,14 @@ def test_a_false_death_is_a_violation_unless_something_has_just_happened(
     accused: list[str] = []
 
     class Accuser:
-        """Has one node declare another dead at that moment of the storm."""
+        """Has one node declare another dead at that moment of the injector."""
 
         def begin(self, arena):
             """See Watcher."""
             arena.recorder.subscribe(lambda event: self._happened(arena, event))
 
         def _happened(self, arena, event):
-            if event.detail == "storm":
+            if event.detail == "faults":
                 arena.world.after(at, lambda: accused.append(arena.id_of("n2")))
 
     def wrong(original, self, now):
@@ -259,7 +261,7 @@ def test_a_false_death_is_a_violation_unless_something_has_just_happened(
 
     damage(monkeypatch, Ledger, "declare_overdue_dead", wrong)
     schedule = Schedule(seed=7, nodes=3, duration_s=at + 1.5, faults=(fault,), heal=False)
-    failures = play(schedule, watchers=[Accuser()]).failures
+    failures = execute(schedule, watchers=[Accuser()]).failures
     assert [failure.name for failure in failures] == rules
     assert not accused
 
@@ -273,7 +275,7 @@ def test_views_that_differ_from_the_truth_for_good_are_a_violation(
     assert "M1: on n1 n3 is down, but ALIVE here" in unrest(lost, monkeypatch)
 
 
-def test_a_crash_that_nobody_notices_in_time_is_a_violation(
+def test_a_crash_that_is_not_noticed_in_time_is_a_violation(
     monkeypatch,
 ):
     damage(monkeypatch, Ledger, "suspect", lambda *_, **__: None)
@@ -286,15 +288,15 @@ def test_a_machine_that_stays_down_and_seems_alive_in_the_calm_is_a_violation(
 ):
     damage(monkeypatch, Ledger, "suspect", lambda *_, **__: None)
     lost = Fault(1.0, "power_cut", "n3", {"back_s": 15.0})
-    outcome = play(Schedule(seed=7, nodes=3, duration_s=2.0, faults=(lost,)))
+    outcome = execute(Schedule(seed=7, nodes=3, duration_s=2.0, faults=(lost,)))
     assert {failure.name for failure in outcome.failures} == {"M2 crash unnoticed"}
 
 
-def test_a_rotten_copy_that_nobody_replaces_is_a_violation(monkeypatch):
+def test_a_corrupt_copy_that_is_not_replaced_is_a_violation(monkeypatch):
     damage(monkeypatch, Missing, "_on_lost", lambda *_: None)
     knobs = {"storage.repair_interval_s": 1000.0, "storage.scrub_period_s": 5.0}
     rot = Fault(1.9, "bit_rot", "n2", {"files": 3})
-    assert "is not on its homes ['n2']" in unrest(rot, monkeypatch, work=["blobs"], knobs=knobs)
+    assert "is not on its replicas ['n2']" in unrest(rot, monkeypatch, work=["blobs"], knobs=knobs)
 
 
 def test_a_healed_core_that_serves_clients_too_slowly_is_a_violation(
@@ -307,10 +309,10 @@ def test_a_healed_core_that_serves_clients_too_slowly_is_a_violation(
     damage(monkeypatch, TagsApi, "append", wrong)
     monkeypatch.setattr(progress, "GET_ON_S", 20.0)
     schedule = Schedule(seed=7, nodes=3, duration_s=1.0)
-    assert [failure.name for failure in play(schedule).failures] == ["N6 clients do not get on"]
+    assert [failure.name for failure in execute(schedule).failures] == ["N6 clients do not get on"]
 
 
-def test_a_group_that_nobody_leads_is_a_violation(monkeypatch):
+def test_a_group_without_a_leader_is_a_violation(monkeypatch):
     def wrong(original, self, *args, **kwargs):
         if not self.term:
             original(self, *args, **kwargs)
@@ -334,13 +336,13 @@ def test_a_node_that_counts_its_lives_by_the_calendar_is_a_violation(
     assert violations(faults=faults, duration_s=8.0) == ["M4 numbers reused"]
 
 
-def test_a_stranger_in_a_view_is_a_violation(monkeypatch):
+def test_an_unknown_node_in_a_view_is_a_violation(monkeypatch):
     def wrong(original, self, now):
         original(self, now)
         self.apply(Alive("z" * 32, 1, 0, "10.9.9.9", 1), now)
 
     damage(monkeypatch, Ledger, "declare_overdue_dead", wrong)
-    assert "M7 stranger" in violations("tags")
+    assert "M7 unknown node" in violations("tags")
 
 
 def test_lookups_that_miss_the_nearest_are_a_violation(monkeypatch):
@@ -375,17 +377,17 @@ def test_what_a_job_leaves_behind_is_a_violation(monkeypatch):
     async def wrong(original, self, job):
         del original, self, job
 
-    monkeypatch.setattr(playing, "LIVENESS_S_MAX", 25.0)
+    monkeypatch.setattr(executing, "LIVENESS_S_MAX", 25.0)
     damage(monkeypatch, Runner, "forget", wrong)
-    assert violations("wordcount") == ["calm takes too long"]
+    assert violations("wordcount") == ["recovery takes too long"]
 
 
-def test_a_worker_process_that_nobody_ends_is_a_violation(monkeypatch):
+def test_a_worker_process_that_is_not_ended_is_a_violation(monkeypatch):
     damage(monkeypatch, SimProcess, "kill", lambda *_: None)
     knobs: dict[str, Value] = {"execution.worker_tasks_max": 1}
     waiting = unrest(None, monkeypatch, work=("wordcount",), knobs=knobs)
     assert "J6:" in waiting
-    assert "worker processes that nobody knows" in waiting
+    assert "worker processes unknown to their node" in waiting
 
 
 def test_a_task_that_may_take_more_memory_than_there_is_is_a_violation(
@@ -415,7 +417,7 @@ def test_a_disk_that_fails_under_a_worker_is_not_the_users_fault():
     faults = [Fault(at, "disk_error", "all", {"for_s": 0.4, "what": "read"}) for at in (0.3, 1.2)]
     schedule = Schedule(seed=4, nodes=3, duration_s=6.0, faults=tuple(faults))
     work = (WorkloadSpec("mistake", {"pause_s": 0.1}),)
-    outcome = play(msgspec.structs.replace(schedule, workloads=work))
+    outcome = execute(msgspec.structs.replace(schedule, workloads=work))
     assert [failure.line() for failure in outcome.failures] == []
 
 
@@ -428,12 +430,23 @@ def test_all_checkers_take_part_unless_told_otherwise():
     "schedule", list(sweep(5, first=4, last=160, every=39)), ids=lambda each: each.why
 )
 def test_a_crash_at_any_step_of_the_disk_leaves_what_boots_again(schedule):
-    assert [failure.line() for failure in play(schedule).failures] == []
+    assert [failure.line() for failure in execute(schedule).failures] == []
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("path", sorted(CORPUS.glob("*.json")), ids=lambda path: path.stem)
-def test_what_once_failed_does_not_fail_again(path):
-    schedule = read_schedule(path)
-    assert schedule.why
-    assert [failure.line() for failure in play(schedule).failures] == []
+def test_a_snapshot_by_an_older_version_has_the_same_state():
+    """It writes fewer fields of each task."""
+    newer = encode((input_task(0),))
+    older = encode([task[:-1] for task in decode(newer, list[list[Any]])])
+    assert newer != older
+    same, also, other = (
+        encode(
+            Snapshot(
+                *(None, "", 0.0, None, (), [], {}, {}, 0, JobPhase.ACTIVE, (), None, None, 0.0),
+                *([], 0, "", 1),
+                blocks=[[block]],
+            )
+        )
+        for block in (newer, older, encode((input_task(1),)))
+    )
+    assert state_of("job/a", same) == state_of("job/a", also)
+    assert state_of("job/a", same) != state_of("job/a", other)

@@ -11,8 +11,8 @@ import cbor2
 from peerdisco.codec import decode, encode
 from peerdisco_dht import NodeState
 from peerdisco_election.messages import Envelope, Frame, VoteReply
-from peerdisco_sim.campaign.play import play
-from peerdisco_sim.play.schedule import Fault, Place, Schedule, Value, WorkloadSpec
+from peerdisco_sim.campaign.execute import execute
+from peerdisco_sim.run.schedule import Fault, Place, Schedule, Value, WorkloadSpec
 from peerdisco_sim.workloads.churn import speak_next_version
 
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
@@ -20,7 +20,7 @@ Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
 def test_a_rolling_upgrade_stops_no_node_before_the_last_one_is_back():
     work = WorkloadSpec("upgrade", {"pause_s": 0.1})
-    outcome = play(Schedule(seed=4, nodes=4, duration_s=12.0, workloads=(work,)))
+    outcome = execute(Schedule(seed=4, nodes=4, duration_s=12.0, workloads=(work,)))
     assert [] == [failure.line() for failure in outcome.failures]
     phases = [event.at for event in outcome.events if event.kind == "phase"]
     turns = [
@@ -59,25 +59,25 @@ def test_an_operator_sends_away_one_node_at_a_time_however_long_its_return_takes
     cut = Fault(5.0, "degrade", params={"for_s": 25.0, "loss": 1.0})
     absences = Absences()
     schedule = Schedule(seed=6, nodes=5, duration_s=40.0, workloads=(work,), faults=(cut,))
-    outcome = play(schedule, watchers=[absences])
+    outcome = execute(schedule, watchers=[absences])
     assert [] == [failure.line() for failure in outcome.failures]
     assert 1 == max(map(len, absences.seen))
     assert {"layout.drained", "layout.removed", "layout.returned"} <= outcome.marks.keys()
 
 
-def test_whoever_is_away_when_the_storm_ends_stays_so():
+def test_a_node_that_is_drained_when_the_fault_phase_ends_stays_drained():
     work = WorkloadSpec("operator", {"pause_s": 100.0})
     absences = Absences()
-    play(Schedule(nodes=5, duration_s=5.0, workloads=(work,)), watchers=[absences])
+    execute(Schedule(nodes=5, duration_s=5.0, workloads=(work,)), watchers=[absences])
     assert [NodeState.DRAINING] == absences.seen[-1]
 
 
-def test_an_operator_sends_nobody_away_when_fewer_than_five_have_data():
+def test_an_operator_drains_no_node_when_fewer_than_five_have_data():
     absences = Absences()
     work = WorkloadSpec("operator", {"pause_s": 0.5})
     places = (Place(stores=False),)
     schedule = Schedule(nodes=5, places=places, duration_s=10.0, workloads=(work,))
-    outcome = play(schedule, watchers=[absences])
+    outcome = execute(schedule, watchers=[absences])
     assert [[]] == absences.seen
     assert outcome.operations
 
@@ -111,23 +111,23 @@ class Wires:
         arena.observe(self.observe)
 
     def observe(self, _name, node):
-        pointers = node.coordination.groups.pointers
-        create = pointers.create
+        job_records = node.coordination.groups.job_records
+        create = job_records.create
 
-        async def noted(job, pointer):
-            self.seen.append(pointer.wire)
-            return await create(job, pointer)
+        async def noted(job, record):
+            self.seen.append(record.wire)
+            return await create(job, record)
 
-        pointers.create = noted
+        job_records.create = noted
 
 
 def test_once_a_cluster_is_upgraded_new_jobs_have_the_newest_wire():
-    """Those that were accepted before end as they began, whoever leads them."""
+    """Those that were accepted before end as they began, under any coordinator."""
     work = (WorkloadSpec("upgrade", {"pause_s": 0.5}), WorkloadSpec("small_jobs"))
     knobs: dict[str, Value] = {"coordination.wire": 1}
     wires = Wires()
     schedule = Schedule(seed=5, nodes=4, duration_s=25.0, workloads=work, knobs=knobs)
-    outcome = play(schedule, watchers=[wires])
+    outcome = execute(schedule, watchers=[wires])
     assert [] == [failure.line() for failure in outcome.failures]
     assert sorted(wires.seen) == wires.seen
     assert {1, 2} == set(wires.seen)

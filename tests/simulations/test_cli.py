@@ -9,63 +9,57 @@ import pytest
 from click.testing import CliRunner
 
 from peerdisco_sim.campaign.campaign import file_job, swarm_job
-from peerdisco_sim.campaign.scenario import Scenario, Tally
-from peerdisco_sim.cli import make_commands, simulate
+from peerdisco_sim.cli import simulate
+from peerdisco_sim.scenarios import SCRIPTS
 
 
-def _break(world, nodes):
-    world.run_for(1.5)
-    if world.seed % 2:
-        world.fail("rule", f"broken with {nodes} nodes", "n1")
-    return Tally(operations=3)
+def call(*arguments):
+    return CliRunner().invoke(simulate, arguments)
 
 
-def _crash(world, nodes):
-    raise ZeroDivisionError(f"{world.seed} {nodes}")
+def fail_if_odd(arena):
+    arena.world.run_for(1.5)
+    if arena.world.seed % 2:
+        arena.fail("rule", f"broken with {arena.schedule.nodes} nodes", "n1")
+    return 3
 
 
-BROKEN = make_commands(
-    {
-        "breaking": Scenario("breaking", "fails when the seed is odd", 7, _break),
-        "crashing": Scenario("crashing", "has a bug", 1, _crash),
-    }
-)
-
-
-def call(*arguments, group=simulate):
-    return CliRunner().invoke(group, arguments)
+def crash(arena):
+    raise ZeroDivisionError(f"{arena.world.seed} {arena.schedule.nodes}")
 
 
 def test_a_run_says_what_happened_in_one_line():
     result = call("run", "--seed", "5", "--nodes", "3")
-    assert 0 == result.exit_code
-    assert result.output.startswith("seed 5: mapreduce, 3 nodes, ")
+    assert 0 == result.exit_code, result.output
+    assert result.output.startswith("mapreduce, seed 5: 3 nodes, ")
     assert 1 == len(result.output.splitlines())
 
 
-def test_a_failure_prints_the_line_that_replays_it():
-    result = call("run", "--scenario", "breaking", "--seed", "2", "--seeds", "2", group=BROKEN)
+def test_a_failure_prints_the_line_that_replays_it(monkeypatch):
+    monkeypatch.setitem(SCRIPTS, "raft", fail_if_odd)
+    result = call("run", "--scenario", "raft", "--seed", "2", "--seeds", "2")
     assert 1 == result.exit_code
-    last = result.output.splitlines()[-1]
-    assert last.startswith("replay: peerdisco simulate run --scenario breaking --nodes 7 --seed 3")
-    assert "t=1.500000: rule on n1: broken with 7 nodes" in result.output
+    assert "replay: peerdisco simulate run --scenario raft --nodes 4 --seed 3" in result.output
+    assert "t=1.500: rule on n1: broken with 4 nodes" in result.output
 
 
-def test_a_bug_of_the_scenario_is_a_failure_with_its_traceback():
-    result = call("run", "--scenario", "crashing", "--seed", "4", group=BROKEN)
+def test_a_bug_of_the_scenario_is_a_failure_with_its_traceback(monkeypatch):
+    monkeypatch.setitem(SCRIPTS, "raft", crash)
+    result = call("run", "--scenario", "raft", "--seed", "4")
     assert 1 == result.exit_code
-    assert "ZeroDivisionError: 4 1" in result.output
+    assert "ZeroDivisionError: 4 4" in result.output
 
 
-def test_json_ends_with_one_object():
-    result = call("run", "--scenario", "breaking", "--seeds", "4", "--json", group=BROKEN)
+def test_json_ends_with_one_object(monkeypatch):
+    monkeypatch.setitem(SCRIPTS, "raft", fail_if_odd)
+    result = call("run", "--scenario", "raft", "--seeds", "4", "--json")
     found = json.loads(result.output.splitlines()[-1])
     expected = {"seeds": 4, "ops": 12, "violations": 2, "failed_seeds": [1, 3], "faults": 0}
     assert expected == {key: found[key] for key in expected}
-    assert {"cluster_hours", "undecided", "cpu_s", "fault_kinds", "knobs"} <= set(found)
+    assert {"cluster_hours", "undecided", "cpu_s", "fault_kinds", "knobs", "digests"} <= set(found)
 
 
-def test_a_campaign_that_plays_nothing_fails(tmp_path):
+def test_a_campaign_that_runs_nothing_fails(tmp_path):
     for arguments in (
         ["corpus", str(tmp_path)],
         ["soak", "--minutes", "0"],
@@ -73,24 +67,28 @@ def test_a_campaign_that_plays_nothing_fails(tmp_path):
     ):
         result = call(*arguments)
         assert 1 == result.exit_code, arguments
-        assert "FAILED: nothing was played" in result.output
+        assert "FAILED: no run has finished" in result.output
 
 
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["run", "--minutes", "1"], "--minutes is for storms"),
-        (["run", "--swarm", "--scenario", "echo"], "--scenario is for scenarios"),
-        (["run", "--swarm", "--duration", "nan"], "no length of time"),
+        (["run", "--duration", "9"], "--duration has no effect without --swarm"),
+        (["run", "--swarm", "--scenario", "echo"], "--scenario has no effect with --swarm"),
+        (["run", "--swarm", "--duration", "nan"], "not a valid duration"),
         (["run", "--swarm", "--duration", "inf"], "not in the range"),
         (["run", "--swarm", "--keep", os.devnull], "cannot be made"),
-        (["shrink", "--seed", "1", "-o", "nowhere/x.json"], "'nowhere' is no directory"),
-        (["timeline", "--seed", "1", "-o", "nowhere/x.html"], "'nowhere' is no directory"),
+        (
+            ["shrink", "--seed", "1", "-o", "nowhere/x.json"],
+            "'nowhere' is not a writable directory",
+        ),
+        (
+            ["timeline", "--seed", "1", "-o", "nowhere/x.html"],
+            "'nowhere' is not a writable directory",
+        ),
     ],
 )
-def test_what_cannot_be_or_would_do_nothing_is_refused_before_anything_is_played(
-    arguments, complaint
-):
+def test_what_cannot_be_or_would_do_nothing_is_refused_before_anything_runs(arguments, complaint):
     result = call(*arguments)
     assert 2 == result.exit_code
     assert complaint in result.output

@@ -320,7 +320,7 @@ async def flow_control_stops_a_writer_whose_reader_sleeps():
 
 
 @program
-async def connecting_where_nobody_listens_is_refused():
+async def connecting_without_a_listener_is_refused():
     with socket.socket() as probe:
         probe.bind((HOST, 0))
         port = probe.getsockname()[1]

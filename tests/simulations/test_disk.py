@@ -70,7 +70,7 @@ def test_both_disks_behave_alike(tmp_path, node, run):
 
 
 async def cancel_a_rename(disk):
-    """What is found under the new name when nobody waited for the rename's end."""
+    """What is found under the new name when no task waited for the rename's end."""
     await disk.write("spool/x", b"whole")
     renaming = asyncio.ensure_future(disk.rename("spool/x", "blobs/x"))
     await asyncio.sleep(0.01)
@@ -82,7 +82,7 @@ async def cancel_a_rename(disk):
 
 
 def test_a_cancelled_call_that_has_begun_goes_on(tmp_path, node, run):
-    """As on a thread: whoever cleans up after a cancelled call must expect its effect."""
+    """As on a thread: a clean-up after a cancelled call must expect its effect."""
 
     async def on_the_real_one():
         disk = HostDisk(tmp_path)

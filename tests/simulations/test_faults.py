@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 from peerdisco_dht.blobs.identity import chunk_list_of, partition_of_blob
-from peerdisco_sim.campaign.play import play
+from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.campaign.result import result_of
-from peerdisco_sim.play.faults import FAULTS
-from peerdisco_sim.play.nemesis import SELECTORS
-from peerdisco_sim.play.schedule import Fault, Schedule, Value, WorkloadSpec
+from peerdisco_sim.run.faults import FAULTS
+from peerdisco_sim.run.schedule import Fault, Schedule, Value, WorkloadSpec
+from peerdisco_sim.run.targets import SELECTORS
 
 NEEDS_WORK = (*(kind for kind in FAULTS if kind.startswith("worker_")), "bit_rot")
 PARAMS: dict[str, dict[str, Value]] = {
@@ -21,10 +21,10 @@ PARAMS: dict[str, dict[str, Value]] = {
 }
 
 
-def played(*faults, work=(), nodes=3):
-    """A short play with these faults, judged for hygiene only."""
+def run(*faults, work=(), nodes=3):
+    """A short run with these faults, judged for hygiene only."""
     last = max(fault.at for fault in faults)
-    outcome = play(
+    outcome = execute(
         Schedule(
             seed=3,
             nodes=nodes,
@@ -42,9 +42,9 @@ def played(*faults, work=(), nodes=3):
 @pytest.mark.parametrize("kind", [kind for kind in FAULTS if kind not in NEEDS_WORK])
 def test_each_kind_happens_and_the_cluster_comes_to_rest(kind):
     target = "n2" if FAULTS[kind].needs_target else ""
-    outcome = played(Fault(1.0, kind, target, PARAMS.get(kind, {})))
+    outcome = run(Fault(1.0, kind, target, PARAMS.get(kind, {})))
     assert {kind: 1} == outcome.fired
-    assert outcome.calm_s < 60.0
+    assert outcome.recovery_s < 60.0
 
 
 def test_faults_of_workers_happen_where_attempts_run():
@@ -57,14 +57,14 @@ def test_faults_of_workers_happen_where_attempts_run():
         Fault(0.6, "worker_leak", "all", {"responses": 2, "for_s": 1.0}),
         Fault(0.7, "worker_lie", "all", {"chance": 1.0, "for_s": 3.0}),
     ]
-    outcome = played(*faults, work=work)
+    outcome = run(*faults, work=work)
     assert len(faults) == sum(outcome.fired.values()), (outcome.fired, outcome.missed)
 
 
-def test_rot_spares_the_last_good_copy():
+def test_corruption_spares_the_last_good_copy():
     work = (WorkloadSpec("ingest", {"jobs_max": 1}),)
     faults = [Fault(3.0 + number, "bit_rot", "all", {"files": 3}) for number in range(3)]
-    outcome = played(*faults, work=work)
+    outcome = run(*faults, work=work)
     assert outcome.fired.get("bit_rot", 0) + outcome.missed.get("bit_rot", 0) == 3
 
 
@@ -83,7 +83,7 @@ class Lonely:
         assert node is not None
         for number in range(12):
             data = bytes([number]) * self._size
-            home = node.storage._layouts.home(partition_of_blob(chunk_list_of(data).id))
+            home = node.storage._layouts.replica_set(partition_of_blob(chunk_list_of(data).id))
             if home[0] == node.identity.node_id:
                 put = node.storage.blobs.put_bytes(data, replicas=1)
                 arena.cluster.node("n1").spawn(put).add_done_callback(self._stored)
@@ -109,32 +109,32 @@ def test_the_last_copy_is_taken_only_if_the_schedule_says_so(kind, size):
     for last_copy in (False, True):
         fault = Fault(0.5, kind, "n1", {"last_copy": last_copy})
         stormy = msgspec.structs.replace(schedule, faults=(fault,))
-        outcome = play(stormy, more_workloads={"lonely": Lonely})
+        outcome = execute(stormy, more_workloads={"lonely": Lonely})
         assert not outcome.failures, "\n".join(each.line() for each in outcome.failures)
         assert {kind: 1} == (outcome.fired if last_copy else outcome.missed)
 
 
 def test_a_dead_node_is_not_killed_twice():
-    outcome = played(Fault(1.0, "kill", "n2", {"back_s": 3.0}), Fault(2.0, "kill", "n2"))
+    outcome = run(Fault(1.0, "kill", "n2", {"back_s": 3.0}), Fault(2.0, "kill", "n2"))
     assert {"kill": 1} == outcome.fired
     assert {"kill": 1} == outcome.missed
 
 
 def test_what_does_not_happen_in_time_is_told():
     faults = (Fault(1.0, "kill", "n77"), Fault(9.0, "kill", "n2"))
-    outcome = play(Schedule(nodes=3, duration_s=2.0, faults=faults))
+    outcome = execute(Schedule(nodes=3, duration_s=2.0, faults=faults))
     assert {"kill": 2} == outcome.missed
     assert "0 faults (2 missed)" in result_of(outcome, "seed 1", "", 0.0).text()
 
 
 def test_one_machine_may_lose_its_disk_and_no_second():
-    outcome = played(Fault(1.0, "disk_loss", "n2"), Fault(6.0, "disk_loss", "n3"))
+    outcome = run(Fault(1.0, "disk_loss", "n2"), Fault(6.0, "disk_loss", "n3"))
     assert {"disk_loss": 1} == outcome.fired
     assert {"disk_loss": 1} == outcome.missed
 
 
 def test_what_happened_is_written_down_with_names():
-    outcome = played(Fault(1.0, "kill", "leader:layout"), Fault(2.0, "partition", "minority"))
+    outcome = run(Fault(1.0, "kill", "leader:layout"), Fault(2.0, "partition", "minority"))
     names = [fault.target for fault in outcome.fired_faults]
     assert all(name[:1] == "n" and name[1:].isdigit() for name in names), names
     events = [event for event in outcome.events if event.kind == "fault"]
@@ -143,7 +143,7 @@ def test_what_happened_is_written_down_with_names():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("selector", sorted(SELECTORS))
-def test_each_selector_finds_somebody_at_work(selector):
+def test_each_selector_finds_a_node_at_work(selector):
     target = {"leader": "leader:new", "joined": "joined:new"}.get(selector, selector)
     faults = [
         Fault(0.5, "join"),
@@ -151,12 +151,12 @@ def test_each_selector_finds_somebody_at_work(selector):
         Fault(1.5, "kill", "leader:layout"),
     ]
     work = (WorkloadSpec("ingest", {"jobs_max": 3}), WorkloadSpec("tags"))
-    outcome = played(*faults, work=work)
+    outcome = run(*faults, work=work)
     assert 1 == outcome.fired.get("pause", 0), outcome.missed
 
 
 def test_outside_the_core_damage_stays_and_the_rest_finishes():
-    outcome = played(
+    outcome = run(
         Fault(1.0, "kill", "n4", {"back_s": -1.0}),
         work=(WorkloadSpec("wordcount", {"jobs_max": 2}),),
         nodes=4,

@@ -162,18 +162,18 @@ def test_a_full_disk_takes_what_fits_and_says_so():
     assert 1000 == files.free_bytes
 
 
-def test_rot_flips_one_bit_that_a_power_cut_does_not_heal():
+def test_corruption_flips_one_bit_that_a_power_cut_does_not_heal():
     files = FileSystem(random.Random(1), 1 << 20)
     inode = files.create("a")
     files.write(inode, 0, bytes(100))
     inode.sync()
     files.sync_names()
-    files.rot("a")
+    files.corrupt("a")
     files.lose_power()
     assert 1 == sum(byte.bit_count() for byte in contents(files)["a"])
 
 
-def test_rot_spares_no_file_that_is_being_replaced():
+def test_corruption_spares_no_file_that_is_being_replaced():
     """Who counted it as a good copy would be wrong a moment later (seed 40913)."""
     files = FileSystem(random.Random(1), 1 << 20)
     for name in ("a", "b"):
@@ -182,7 +182,7 @@ def test_rot_spares_no_file_that_is_being_replaced():
         inode.sync()
         files.sync_names()
     files.rename("b", "a")
-    files.rot("a")
+    files.corrupt("a")
     files.lose_power()
     assert 1 == sum(byte.bit_count() for byte in contents(files)["a"])
 

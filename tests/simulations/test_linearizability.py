@@ -5,7 +5,8 @@ from __future__ import annotations
 import itertools
 from collections.abc import Hashable
 
-from hypothesis import given, settings
+import pytest
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco_sim.rules.linearizability import NEVER, Operation, Verdict, decide
@@ -119,7 +120,6 @@ operations = st.builds(
 )
 
 
-@settings(max_examples=100, deadline=None)
 @given(st.lists(operations, max_size=5))
 def test_it_agrees_with_trying_all_orders(history):
     verdict = decide(history, Register()).verdict
@@ -180,24 +180,48 @@ def test_a_list_that_keeps_all_appends_in_order_is_right():
     assert judge(appends, reads, ("a", "b", "c")) == []
 
 
-def complaint(appends, reads, final):
-    wrong = judge(appends, reads, final)
-    assert wrong
-    return wrong[0]
+def test_an_append_may_be_told_of_the_list_and_of_later_ones():
+    appends = [
+        Append(0, 1, ("a",), seen=("a",)),
+        Append(0.5, 2, ("b",), seen=("a", "b")),
+        Append(0, NEVER, ("c",)),
+        Append(0, NEVER, ("d",)),
+        Append(0, 9, ("e",)),
+    ]
+    reads = [Read(1.5, 1.8, ("a",)), Read(3, 4, ("a", "b", "c"))]
+    assert judge(appends, reads, ("a", "b", "c", "e")) == []
 
 
-def test_a_list_that_loses_doubles_invents_tears_or_reorders_is_found_out():
-    a, b = Append(0, 1, ("a",)), Append(2, 3, ("b",))
-    assert "acknowledged and lost" in complaint([a, b], [], ("a",))
-    assert "applied twice" in complaint([a, b], [], ("a", "b", "a"))
-    assert "never appended" in complaint([a, b], [], ("a", "b", "z"))
-    assert "another order" in complaint([a, b], [Read(4, 5, ("b",))], ("a", "b"))
-    assert "stands before it" in complaint([a, b], [], ("b", "a"))
-    assert "stands before it" in complaint([a, b], [Read(4, 5, ("a",))], ("a", "b"))
-    assert "stands before it" in complaint([a, b], [Read(0, 1, ("a", "b"))], ("a", "b"))
-    both = Append(0, 9, ("c", "d"))
-    assert "fell apart" in complaint([a, both], [], ("c", "a", "d"))
-    assert "fell apart" in complaint([both], [], ("d",)) or "lost" in complaint([both], [], ("d",))
-    assert "a part of" in complaint([both], [Read(1, 2, ("c",))], ("c", "d"))
-    stale = [Read(10, 11, ("a", "b")), Read(12, 13, ("a",))]
-    assert "stands before it" in complaint([Append(0, NEVER, ("b",)), a], stale, ("a", "b"))
+A, B, BOTH = Append(0, 1, ("a",)), Append(2, 3, ("b",)), Append(0, 9, ("c", "d"))
+
+
+@pytest.mark.parametrize(
+    ("appends", "reads", "final", "complaint"),
+    [
+        ([A, B], [], "a", "acknowledged and lost"),
+        ([A, B], [], "aba", "applied twice"),
+        ([A, Append(0, NEVER, ("b",))], [], "abb", "applied twice"),
+        ([A, B], [], "abz", "never appended"),
+        ([A, B], [Read(4, 5, ("b",))], "ab", "another order"),
+        ([A, B], [], "ba", "stands before it"),
+        ([A, B], [Read(4, 5, ("a",))], "ab", "stands before it"),
+        ([A, B], [Read(0, 1, ("a", "b"))], "ab", "stands before it"),
+        ([A], [Read(2, 3, ())], "a", "stands before it"),
+        ([Append(5, NEVER, ("a",))], [Read(2, 3, ("a",))], "a", "stands before it"),
+        (
+            [Append(0, NEVER, ("b",)), A],
+            [Read(10, 11, ("a", "b")), Read(12, 13, ("a",))],
+            "ab",
+            "stands before it",
+        ),
+        ([A, BOTH], [], "cad", "fell apart"),
+        ([BOTH], [], "d", "lost"),
+        ([BOTH], [Read(1, 2, ("c",))], "cd", "a part of"),
+        ([Append(0, 1, ("a",), seen=("b",)), B], [], "ba", "without being there"),
+        ([Append(0, 1, ("a",), seen=("b", "a")), B], [], "ab", "another order"),
+    ],
+)
+def test_a_list_that_loses_doubles_invents_tears_or_reorders_is_found_out(
+    appends, reads, final, complaint
+):
+    assert any(complaint in wrong for wrong in judge(appends, reads, tuple(final)))

@@ -8,7 +8,7 @@ import sys
 import pytest
 from click.testing import CliRunner
 
-from peerdisco_sim.campaign.play import check
+from peerdisco_sim.campaign.execute import check
 from peerdisco_sim.planted import BUGS, CANARY
 from peerdisco_sim.planted.command import canary, planted
 from peerdisco_sim.planted.search import SEEDS_MAX

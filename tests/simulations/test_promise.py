@@ -1,7 +1,7 @@
 """The verdict on real daemons: nothing is promised before it holds, and all nodes agree."""
 
 from peerdisco.coordination.state.messages import Form
-from peerdisco_sim.play.daemon import PEER_PORT
+from peerdisco_sim.run.daemon import PEER_PORT
 from peerdisco_sim.world.world import World
 from peerdisco_webui.verdict import judge
 from tests.peerdisco.test_layout_group import Spread

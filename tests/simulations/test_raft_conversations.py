@@ -1,4 +1,4 @@
-"""Nodes with the real Raft driver, recorded as text: beats, batches, quiet groups, outcomes.
+"""Nodes with the real Raft driver, recorded as text: heartbeats, batches, quiet groups, outcomes.
 
 The format is that of `tests/election/test_conversations.py`; run with PEERDISCO_REWRITE=1 to record
 anew, and review the difference. `quietly` writes nothing down, `briefly` what callers are told.
@@ -23,7 +23,14 @@ from peerdisco_election import (
     RaftError,
     Recovery,
 )
-from peerdisco_election.messages import Beat, BeatReply, Envelope, Frame, Leading, Pulse
+from peerdisco_election.messages import (
+    Datagram,
+    Envelope,
+    Frame,
+    Leading,
+    NodeHeartbeat,
+    NodeHeartbeatReply,
+)
 from peerdisco_sim.scenarios.raft_node import Plan, RaftNode
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.world import World
@@ -56,14 +63,14 @@ class Disk:
 
 
 class Scribe:
-    """Plays commands and writes down what happens."""
+    """Runs commands and writes down what happens."""
 
     def __init__(self, world):
         self.world = world
         self.lines: list[str] = []
         self.lives: dict[str, RaftNode] = {}
         self.plans = {name: Plan(founders, founders) for name, founders in FOUNDERS.items()}
-        self.beats_lost = False
+        self.heartbeats_lost = False
         self.cluster = Cluster(world, self._serve)
         self._addresses: dict[str, str] = {}
 
@@ -87,9 +94,9 @@ class Scribe:
 
         def thrown(address, channel, payload):
             peer = next(name for name, ip in self._addresses.items() if ip == address[0])
-            lost = " (lost)" if self.beats_lost else ""
-            self.say(f"{me} ~> {peer}: {self._part(decode(payload, Pulse).part)}{lost}")
-            return self.beats_lost or throw(address, channel, payload)
+            lost = " (lost)" if self.heartbeats_lost else ""
+            self.say(f"{me} ~> {peer}: {self._part(decode(payload, Datagram).part)}{lost}")
+            return self.heartbeats_lost or throw(address, channel, payload)
 
         def admitted(*arguments):
             group = admit(*arguments)
@@ -113,10 +120,12 @@ class Scribe:
         match part:
             case Envelope():
                 return f"{part.group}: {script.message(part.message)}"
-            case Beat():
-                return f"Beat {part.number}, start {part.generation}"
-            case BeatReply():
-                return f"BeatReply {part.number} {'agreed' if part.agreed else 'disagrees'}"
+            case NodeHeartbeat():
+                return f"NodeHeartbeat {part.number}, start {part.generation}"
+            case NodeHeartbeatReply():
+                return (
+                    f"NodeHeartbeatReply {part.number} {'agreed' if part.agreed else 'disagrees'}"
+                )
             case Leading():
                 led = ", ".join(f"{name} in term {term}" for name, term in part.groups)
                 return f"Leading {led or 'nothing'}"
@@ -155,8 +164,8 @@ class Scribe:
                 self.cluster.isolate(name)
             case ["heal"]:
                 self.cluster.heal()
-            case ["lose", "beats"]:
-                self.beats_lost = True
+            case ["lose", "heartbeats"]:
+                self.heartbeats_lost = True
             case ["status"]:
                 self._status()
             case [verb, name, group, *arguments]:
@@ -190,7 +199,8 @@ class Scribe:
             except RaftError as error:
                 self.say(f"{name}: {what}: {type(error).__name__}: {error}")
             else:
-                known = "" if result is None or isinstance(result, Recovery) else f" as {result}"
+                place = len(result) if isinstance(result, tuple) else result
+                known = "" if place is None or isinstance(place, Recovery) else f" as {place}"
                 self.say(f"{name}: {what}: done{known}")
 
         self.cluster.node(name).spawn(outcome())
@@ -206,7 +216,7 @@ class Scribe:
                 member = self._member(name, group)
                 core = member.status().core
                 timer = "asleep" if member.core.deadline is None else "awake"
-                said = b" ".join(self.lives[name].ledgers[group].entries).decode()
+                said = " ".join(self.lives[name].ledgers[group].entries)
                 self.lines.append(
                     f"  {name} {group}: {core.role} of {core.leader or '-'} in {core.term}, "
                     f"commit {core.commit} of {core.last}, {timer}, ledger {said or '-'}"
@@ -238,8 +248,8 @@ def record(text):
 def test_a_conversation_of_nodes_goes_as_recorded(path):
     """Line by line, in virtual time."""
     recorded = path.read_text(encoding="utf-8")
-    played = record(recorded)
+    run = record(recorded)
     if os.environ.get("PEERDISCO_REWRITE"):
-        path.write_text(played, encoding="utf-8")
+        path.write_text(run, encoding="utf-8")
         return
-    assert recorded == played
+    assert recorded == run

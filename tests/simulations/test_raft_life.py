@@ -1,7 +1,7 @@
 """The life of the layout's Raft group on real daemons: it grows from one voter to three, and a
 voter that dies is replaced, the leader too."""
 
-from peerdisco_sim.play.daemon import PEER_PORT, Ready, daemon
+from peerdisco_sim.run.daemon import PEER_PORT, Ready, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.world import World
 
@@ -70,7 +70,7 @@ def test_the_group_keeps_its_three_voters_while_one_of_them_is_away_for_long():
 
 
 def test_a_layout_group_that_was_recovered_by_force_takes_the_given_up_back():
-    """They come back with what they had of the earlier era, and join the new one as new members."""
+    """They return with copies from before the recovery, and join again as new members."""
     with World(12) as world:
         life = Life(world)
         for name in ("n2", "n3"):

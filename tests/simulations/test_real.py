@@ -1,4 +1,4 @@
-"""Disasters on real daemons: the judgement, the drawing, and what the machine itself can do."""
+"""Faults on real daemons: the judgement, the drawing, and what the machine itself can do."""
 
 from __future__ import annotations
 
@@ -21,76 +21,23 @@ from click.testing import CliRunner
 
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_dht.blobs.identity import chunk_list_of
-from peerdisco_sim.play.faults import FAULTS
-from peerdisco_sim.play.schedule import Fault, Schedule, WorkloadSpec
 from peerdisco_sim.real.abilities import Abilities, find_abilities
 from peerdisco_sim.real.cluster import RealCluster
 from peerdisco_sim.real.command import real
+from peerdisco_sim.real.corruption import is_good
 from peerdisco_sim.real.daemons import Daemon
 from peerdisco_sim.real.draw import WORKER_WEIGHTS, draw_schedule
-from peerdisco_sim.real.histories import History, Observation
-from peerdisco_sim.real.inflict import IMPOSSIBLE, KINDS, Disasters
+from peerdisco_sim.real.execute import RealReport, left_out
+from peerdisco_sim.real.inflict import IMPOSSIBLE, KINDS, Injector
 from peerdisco_sim.real.namespaces import PREFIX, Switch, Wire, run_inside, sweep
-from peerdisco_sim.real.play import RealReport, left_out
 from peerdisco_sim.real.power import PowerDisk
-from peerdisco_sim.real.rot import is_good
 from peerdisco_sim.real.shell import ToolFailed, call
 from peerdisco_sim.real.skipping import NotNow, Skipped
 from peerdisco_sim.real.targets import Targets
+from peerdisco_sim.run.faults import FAULTS
+from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 
 PORT = 9000
-
-
-def seen(began, ended, *values, appended=""):
-    return Observation(began, ended, values, appended)
-
-
-# -- histories ------------------------------------------------------------------------------------
-
-
-def test_what_one_growing_list_can_have_shown_is_accepted():
-    history = History(
-        [
-            seen(0, 1, "a", appended="a"),
-            seen(0.5, 2, "a", "b", appended="b"),
-            seen(1.5, 1.8, "a"),
-            seen(3, 4, "a", "b", "c"),
-        ],
-        unknown={"c": None, "d": None},
-    )
-    assert [] == list(history.judge(["a", "b", "c"]))
-
-
-@pytest.mark.parametrize(
-    ("observations", "final", "word"),
-    [
-        ([seen(0, 1, "a", appended="a")], [], "acknowledged and lost: a"),
-        ([seen(0, 1, "a", appended="a")], ["a", "a"], "appended twice"),
-        ([seen(0, 1, "a", appended="a")], ["a", "x"], "never appended"),
-        ([seen(0, 1, "b", appended="a"), seen(0, 1, "b", appended="b")], ["b", "a"], "being there"),
-        ([seen(0, 1, "a", appended="a"), seen(2, 3)], ["a"], "stale"),
-        (
-            [seen(0, 1, "a", appended="a"), seen(0, 1, "b", appended="b"), seen(2, 3, "b", "a")],
-            ["a", "b"],
-            "not a beginning",
-        ),
-    ],
-)
-def test_each_way_of_contradiction_is_named(observations, final, word):
-    assert any(word in line for line in History(observations).judge(final))
-
-
-def test_values_of_unknown_outcome_may_be_there_or_not_but_not_twice():
-    history = History([seen(0, 1, "a", appended="a")], unknown={"b": None})
-    assert [] == list(history.judge(["a"]))
-    assert [] == list(history.judge(["a", "b"]))
-    assert any("twice" in line for line in history.judge(["a", "b", "b"]))
-
-
-def test_an_append_whose_answer_did_not_show_the_list_must_last_like_any_other():
-    history = History([seen(0, 1, "a", appended="a")], untold={"b": None})
-    assert [] == list(history.judge(["a", "b"]))
-    assert ["acknowledged and lost: b"] == list(history.judge(["a"]))
 
 
 # -- schedules ------------------------------------------------------------------------------------
@@ -127,7 +74,7 @@ def test_without_root_the_reasons_are_given():
 
 
 class Stage:
-    """Disasters for daemons that were never started; what is to happen later never does."""
+    """Faults for daemons that were never started; what is to happen later never does."""
 
     def __init__(self, tmp_path, abilities, nodes=3):
         cluster = RealCluster(tmp_path, None, abilities)
@@ -135,14 +82,14 @@ class Stage:
         cluster.daemons = {name: Daemon(name, tmp_path, None, None) for name in names}
         draws = random.Random(1)
         targets = Targets(cluster, str, draws)
-        self.disasters = Disasters(cluster, abilities, targets, lambda *_: None, draws)
+        self.injector = Injector(cluster, abilities, targets, lambda *_: None, draws)
 
 
 @pytest.mark.parametrize("kind", ["partition", "one_way", "cut_link", "swizzle", "degrade"])
 def test_without_a_network_of_ones_own_every_cut_is_skipped_with_the_reason(tmp_path, kind):
     stage = Stage(tmp_path, Abilities("--loopback", "--loopback"))
     with pytest.raises(Skipped, match="--loopback"):
-        stage.disasters.inflict(Fault(1.0, kind, "n1,n2"))
+        stage.injector.inflict(Fault(1.0, kind, "n1,n2"))
 
 
 class Recording(Wire):
@@ -159,17 +106,17 @@ class Recording(Wire):
 def test_of_a_bad_network_only_the_loss_counts_and_the_rest_is_named(tmp_path):
     stage = Stage(tmp_path, Abilities("", ""))
     wires = [Recording(number) for number in (1, 2, 3)]
-    for daemon, wire in zip(stage.disasters._cluster.daemons.values(), wires, strict=True):
+    for daemon, wire in zip(stage.injector._cluster.daemons.values(), wires, strict=True):
         daemon.wire = wire
     slow = Fault(1.0, "degrade", "", {"loss": 0.0, "latency_s_max": 0.2})
     with pytest.raises(Skipped, match="can only be lost"):
-        stage.disasters.inflict(slow)
+        stage.injector.inflict(slow)
     assert [[], [], []] == [wire.losses for wire in wires]
     lossy = Fault(1.0, "degrade", "", {"loss": 0.3, "duplicate": 0.0, "reorder": 0.0})
-    stage.disasters.inflict(lossy)
+    stage.injector.inflict(lossy)
     assert [[0.3], [0.3], [0.3]] == [wire.losses for wire in wires]
-    assert "latency_s_max" == stage.disasters.left_out(lossy)
-    assert "" == stage.disasters.left_out(Fault(1.0, "partition", "n1"))
+    assert "latency_s_max" == stage.injector.left_out(lossy)
+    assert "" == stage.injector.left_out(Fault(1.0, "partition", "n1"))
 
 
 def put_copies(stage, count, nodes):
@@ -178,7 +125,7 @@ def put_copies(stage, count, nodes):
     for number in range(count):
         data = random.Random(number).randbytes((1 << 20) + 5)
         blobs.append(chunk_list_of(data).id)
-        for daemon in list(stage.disasters._cluster.daemons.values())[:nodes]:
+        for daemon in list(stage.injector._cluster.daemons.values())[:nodes]:
             path = daemon.data / file_path(blobs[-1])
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(data)
@@ -186,59 +133,59 @@ def put_copies(stage, count, nodes):
     return blobs
 
 
-def test_one_copy_of_a_blob_rots_and_never_the_last_but_one(tmp_path):
+def test_one_copy_of_a_blob_is_corrupted_and_never_the_last_but_one(tmp_path):
     stage = Stage(tmp_path, Abilities("--loopback", "--loopback"))
     blobs = put_copies(stage, 3, 3)
-    data = [daemon.data for daemon in stage.disasters._cluster.daemons.values()]
-    stage.disasters.inflict(Fault(1.0, "bit_rot", "n1", {"files": 2}))
+    data = [daemon.data for daemon in stage.injector._cluster.daemons.values()]
+    stage.injector.inflict(Fault(1.0, "bit_rot", "n1", {"files": 2}))
     assert 1 == sum(is_good(data[0], blob) for blob in blobs)
-    stage.disasters.inflict(Fault(1.0, "bit_rot", "n2", {"files": 9}))
+    stage.injector.inflict(Fault(1.0, "bit_rot", "n2", {"files": 9}))
     assert [2, 2, 2] == [sum(is_good(each, blob) for each in data) for blob in blobs]
     with pytest.raises(NotNow):
-        stage.disasters.inflict(Fault(1.0, "bit_rot", "n3"))
+        stage.injector.inflict(Fault(1.0, "bit_rot", "n3"))
 
 
-def test_what_has_two_copies_only_does_not_rot(tmp_path):
+def test_what_has_two_copies_only_is_not_corrupted(tmp_path):
     stage = Stage(tmp_path, Abilities("--loopback", "--loopback"))
     put_copies(stage, 3, 2)
     with pytest.raises(NotNow):
-        stage.disasters.inflict(Fault(1.0, "bit_rot", "n1"))
+        stage.injector.inflict(Fault(1.0, "bit_rot", "n1"))
 
 
-def test_whoever_is_down_cannot_be_paused(tmp_path):
+def test_a_daemon_that_is_down_cannot_be_paused(tmp_path):
     with pytest.raises(NotNow):
-        Stage(tmp_path, Abilities("", "")).disasters.inflict(Fault(1.0, "pause", "n1"))
+        Stage(tmp_path, Abilities("", "")).injector.inflict(Fault(1.0, "pause", "n1"))
 
 
 def test_a_daemon_may_end_while_its_disk_is_full_and_a_little_later(tmp_path, monkeypatch):
     now = [100.0]
     clock = SimpleNamespace(monotonic=lambda: now[0])
     monkeypatch.setattr("peerdisco_sim.real.inflict.time", clock)
-    disasters = Stage(tmp_path, Abilities("", "")).disasters
+    injector = Stage(tmp_path, Abilities("", "")).injector
     disk = SimpleNamespace(fill=lambda _: None, empty=lambda: None)
-    monkeypatch.setattr(disasters._cluster.daemons["n1"], "disk", disk)
+    monkeypatch.setattr(injector._cluster.daemons["n1"], "disk", disk)
     monkeypatch.setattr(Daemon, "restart", lambda _: None)
-    disasters.inflict(Fault(1.0, "disk_full", "n1", {"for_s": 20.0}))
-    disasters.inflict(Fault(1.0, "disk_low", "n1", {"for_s": 2.0}))
+    injector.inflict(Fault(1.0, "disk_full", "n1", {"for_s": 20.0}))
+    injector.inflict(Fault(1.0, "disk_low", "n1", {"for_s": 2.0}))
     may_end = []
     for moment in (101.0, 121.0, 160.0):
         now[0] = moment
-        may_end.append([disasters.may_end(name) for name in ("n1", "n2")])
+        may_end.append([injector.may_end(name) for name in ("n1", "n2")])
     assert [[True, False], [True, False], [False, False]] == may_end
-    assert disasters.may_end("n1", quiet_s=50.0), "it had ended before anybody looked"
-    disasters.heal()
-    assert disasters.may_end("n1"), "its disk was full for longer than it should"
-    assert not disasters.may_end("n2")
+    assert injector.may_end("n1", quiet_s=50.0), "it had ended before anybody looked"
+    injector.heal()
+    assert injector.may_end("n1"), "its disk was full for longer than it should"
+    assert not injector.may_end("n2")
 
 
 def test_a_disk_is_emptied_before_its_daemon_is_started_again(tmp_path, monkeypatch):
-    """A full one would end it at once, and nobody would start it a second time."""
-    disasters, done = Stage(tmp_path, Abilities("", "")).disasters, []
-    for daemon in disasters._cluster.daemons.values():
+    """A full one would end it at once, and no supervisor would start it again."""
+    injector, done = Stage(tmp_path, Abilities("", "")).injector, []
+    for daemon in injector._cluster.daemons.values():
         disk = SimpleNamespace(empty=lambda: done.append("emptied"))
         monkeypatch.setattr(daemon, "disk", disk)
         monkeypatch.setattr(daemon, "restart", lambda: done.append("started"))
-    disasters.heal()
+    injector.heal()
     assert done == ["emptied", "started"] * 3
 
 
@@ -284,7 +231,7 @@ def test_a_failed_play_prints_the_line_that_replays_it(monkeypatch, tmp_path):
     def fail(schedule, _, __, replay):
         return RealReport(schedule.seed, schedule.nodes, replay, violations=[("rule", "detail")])
 
-    monkeypatch.setattr("peerdisco_sim.real.command.play_real", fail)
+    monkeypatch.setattr("peerdisco_sim.real.command.execute_real", fail)
     path = tmp_path / "mine.json"
     path.write_bytes(Schedule().encode())
     drawn = "peerdisco simulate real --seed 7 --nodes 4 --minutes 0.1 --loopback"
@@ -444,7 +391,7 @@ def test_a_power_cut_keeps_what_was_synced_and_nothing_else(disk):
     assert b"here" == (disk.directory / "synced").read_bytes()
 
 
-def test_a_disk_comes_back_although_somebody_has_a_copy_of_its_mount(disk):
+def test_a_disk_comes_back_although_another_process_has_a_copy_of_its_mount(disk):
     """As each container and each `ip netns exec` has of all mounts."""
     synced(disk.directory / "synced", b"here")
     holder = subprocess.Popen(

@@ -13,17 +13,17 @@ from pathlib import Path
 import pytest
 
 from peerdisco.messages import JobSpec
-from peerdisco_sim.play.schedule import Fault
 from peerdisco_sim.real import workload
 from peerdisco_sim.real.abilities import Abilities
 from peerdisco_sim.real.cluster import RealCluster
 from peerdisco_sim.real.daemons import PLAY, Daemon
 from peerdisco_sim.real.descendants import Descendant, descendants, end_marked, marked, send
 from peerdisco_sim.real.draw import WORKER_WEIGHTS, draw_schedule
-from peerdisco_sim.real.inflict import Disasters
+from peerdisco_sim.real.inflict import Injector
 from peerdisco_sim.real.skipping import NotNow
 from peerdisco_sim.real.targets import Targets
 from peerdisco_sim.real.workload import Clients
+from peerdisco_sim.run.schedule import Fault
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="this machine has no /proc")
 
@@ -59,7 +59,7 @@ def test_processes_are_found_at_their_depth(tree):
     assert descendants(found[1].pid) == []
 
 
-def test_a_number_that_belongs_to_somebody_else_by_now_is_left_alone(
+def test_a_number_that_belongs_to_another_process_by_now_is_left_alone(
     tree,
 ):
     one = descendants(tree.pid)[1]
@@ -84,14 +84,14 @@ def test_what_a_daemon_started_is_known_when_its_parents_are_gone(tree, tmp_path
     eventually(lambda: not cluster.processes())
 
 
-def disasters_of(tree, root, may_end=True):
+def injector_of(tree, root, may_end=True):
     abilities = Abilities("--loopback", "--loopback")
     cluster = RealCluster(root, None, abilities)
     cluster.daemons = {"n1": Daemon("n1", root, None, None)}
     cluster.daemons["n1"]._process = tree
     draws = random.Random(1)
     targets = Targets(cluster, str, draws)
-    return Disasters(cluster, abilities, targets, lambda *_: None, draws, lambda: may_end)
+    return Injector(cluster, abilities, targets, lambda *_: None, draws, lambda: may_end)
 
 
 def test_every_depth_is_hit_and_never_the_daemon(tree, tmp_path, monkeypatch):
@@ -99,26 +99,26 @@ def test_every_depth_is_hit_and_never_the_daemon(tree, tmp_path, monkeypatch):
     monkeypatch.setattr(
         "peerdisco_sim.real.inflict.send", lambda one, number: hit.append((one.depth, number))
     )
-    disasters = disasters_of(tree, tmp_path)
+    injector = injector_of(tree, tmp_path)
     for _ in range(60):
-        disasters.inflict(Fault(1.0, "worker_kill", "n1"))
+        injector.inflict(Fault(1.0, "worker_kill", "n1"))
     assert {depth for depth, _ in hit} == {1, 2}
     assert {number for _, number in hit} == {signal.SIGKILL}
-    assert disasters.depths.total() == 60
-    assert min(disasters.depths.values()) > 15
+    assert injector.depths.total() == 60
+    assert min(injector.depths.values()) > 15
 
 
 def test_a_worker_that_hangs_goes_on_in_the_calm_at_the_latest(tree, tmp_path, monkeypatch):
-    disasters = disasters_of(tree, tmp_path)
+    injector = injector_of(tree, tmp_path)
     monkeypatch.setattr(Daemon, "restart", lambda _: None)
 
     def stopped():
         states = [Path(f"/proc/{one.pid}/stat").read_text() for one in descendants(tree.pid)]
         return sum(state.rpartition(")")[2].split()[0] == "T" for state in states)
 
-    disasters.inflict(Fault(1.0, "worker_hang", "n1"))
+    injector.inflict(Fault(1.0, "worker_hang", "n1"))
     eventually(lambda: stopped() == 1)
-    disasters.heal()
+    injector.heal()
     eventually(lambda: stopped() == 0)
 
 
@@ -129,7 +129,7 @@ def test_no_job_loses_more_processes_than_one_of_its_tasks_may(tree, tmp_path):
     clients._running = {"older": 1, "newer": 0}
     assert [clients.may_lose_process() for _ in range(4)] == [True, True, False, False]
     with pytest.raises(NotNow, match="as many processes as a single task may"):
-        disasters_of(tree, tmp_path, may_end=False).inflict(Fault(1.0, "worker_kill", "n1"))
+        injector_of(tree, tmp_path, may_end=False).inflict(Fault(1.0, "worker_kill", "n1"))
     assert len(descendants(tree.pid)) == 3
 
 

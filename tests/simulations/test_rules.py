@@ -163,7 +163,7 @@ def test_raft_forgotten_promises_are_noticed():
     rules.recovered("g", "a", 3, 0)
     assert verdicts.taken() == ["R5 term forgotten"]
     rules.spoke("g", "a", 9)
-    assert verdicts.taken() == ["R5 term of nobody"]
+    assert verdicts.taken() == ["R5 term without candidate"]
     rules.stands("g", "b", 4, 7)
     rules.stands("g", "b", 3, 7)
     assert verdicts.taken() == ["R5 term went back"]
@@ -240,7 +240,7 @@ def test_membership_numbers_that_lie_are_noticed():
     assert verdicts.taken() == ["M4 numbers went back"]
 
 
-def test_membership_the_dead_that_rise_and_strangers_are_noticed():
+def test_membership_dead_members_that_return_and_unknown_nodes_are_noticed():
     verdicts = Verdicts()
     rules = MembershipRules(verdicts)
     rules.born("b", 1)
@@ -249,7 +249,7 @@ def test_membership_the_dead_that_rise_and_strangers_are_noticed():
     rules.believed("a", "b", (LEFT, (1, 0)), (SUSPECT, (1, 0)))
     assert verdicts.taken() == ["M5 resurrection"]
     rules.met("a", "z", (1, 0))
-    assert verdicts.taken() == ["M7 stranger"]
+    assert verdicts.taken() == ["M7 unknown node"]
 
 
 def test_membership_gossip_without_end_is_noticed():
@@ -263,7 +263,7 @@ def test_membership_gossip_without_end_is_noticed():
     assert verdicts.taken() == []
     for _ in range(3):
         rules.took([b"news"], 3)
-    assert verdicts.taken() == ["M6 told too often"]
+    assert verdicts.taken() == ["M6 sent too often"]
 
 
 # -- traffic ----------------------------------------------------------------------------------
@@ -358,14 +358,28 @@ def test_registers_broken_promises_are_noticed():
 # -- blobs ------------------------------------------------------------------------------------
 
 
+def test_what_the_archive_of_a_job_does_not_name_may_go():
+    verdicts = Verdicts()
+    rules = BlobRules(verdicts)
+    for blob in ("result", "abandoned record", "input"):
+        rules.acked("n1", blob, "job", ["n1", "n2"], enough=True)
+    rules.named("inputs", ["input"], 1)
+    rules.archived("job", ["result"])
+    rules.counted("abandoned record", [])
+    assert verdicts.taken() == []
+    for blob in ("result", "input"):
+        rules.counted(blob, [])
+        assert verdicts.taken() == ["B1 blob lost"]
+
+
 def test_blobs_that_are_kept_and_released_are_fine():
     verdicts = Verdicts()
     rules = BlobRules(verdicts)
     rules.begun("b")
     rules.acked("n", "b", "me", ["n", "m"], enough=True)
     rules.counted("b", ["m"])
-    rules.on_disk("n", "b", intact=False, rotten=True)
-    rules.on_disk("m", "b", intact=True, rotten=False)
+    rules.on_disk("n", "b", intact=False, corrupt=True)
+    rules.on_disk("m", "b", intact=True, corrupt=False)
     rules.released("b", "me")
     rules.dropped("n", "b")
     rules.counted("b", [])
@@ -384,15 +398,15 @@ def test_blobs_that_are_lost_torn_or_invented_are_noticed():
     rules.released("b", "me")
     rules.dropped("n", "b")
     assert verdicts.taken() == ["B6 needed blob dropped"]
-    rules.on_disk("n", "b", intact=False, rotten=False)
+    rules.on_disk("n", "b", intact=False, corrupt=False)
     assert verdicts.taken() == ["B4 partial blob"]
-    rules.on_disk("n", "z", intact=True, rotten=False)
+    rules.on_disk("n", "z", intact=True, corrupt=False)
     assert verdicts.taken() == ["B3 phantom"]
     rules.acked("n", "b", "me", ["n", "m"], enough=True)
     assert rules.must_live("b")
 
 
-def test_blobs_that_nobody_names_may_go_when_their_lease_is_over():
+def test_unnamed_blobs_may_be_deleted_when_their_lease_is_over():
     verdicts, now = Verdicts(), 0.0
     rules = BlobRules(verdicts, lambda: now, lease_s=10.0)
     for blob, owner in (("named", TAG_OWNER), ("nameless", TAG_OWNER), ("owned", "job:j")):
@@ -420,20 +434,20 @@ def test_a_clock_that_jumps_shortens_leases_by_as_much_and_no_more():
     assert not rules.must_live("b")
 
 
-def test_blobs_that_a_tag_names_must_not_be_condemned():
+def test_blobs_that_a_tag_names_must_not_be_marked_for_deletion():
     verdicts = Verdicts()
     rules = BlobRules(verdicts)
-    rules.condemned("n", "b", 3)
+    rules.marked_for_deletion("n", "b", 3)
     rules.named("list", ["b"], 4)
-    rules.condemned("n", "b", 4)  # it may have read the tag before
-    rules.condemned("n", "other", 5)
+    rules.marked_for_deletion("n", "b", 4)  # it may have read the tag before
+    rules.marked_for_deletion("n", "other", 5)
     assert verdicts.taken() == []
-    rules.condemned("n", "b", 5)
-    assert verdicts.taken() == ["B6 needed blob condemned"]
+    rules.marked_for_deletion("n", "b", 5)
+    assert verdicts.taken() == ["B6 needed blob marked for deletion"]
     rules.changed("list")
-    rules.condemned("n", "b", 6)
+    rules.marked_for_deletion("n", "b", 6)
     rules.named("list", ["b"], 6)
-    rules.condemned("n", "b", 7)
+    rules.marked_for_deletion("n", "b", 7)
     assert verdicts.taken() == []
 
 
@@ -469,7 +483,7 @@ def test_jobs_a_life_with_a_backup_and_a_loss_is_fine():
     assert (rules.attempts, rules.backups) == (3, 2)
 
 
-def test_jobs_runs_that_nobody_ordered_are_noticed():
+def test_jobs_attempts_that_were_not_assigned_are_noticed():
     verdicts = Verdicts()
     rules = JobRules(verdicts)
     rules.assigned("j", 1, (0, 0), "a", 1.0, backup=False)

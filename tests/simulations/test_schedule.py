@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from peerdisco_sim.campaign.play import check
-from peerdisco_sim.play.schedule import BadSchedule, Fault, Schedule, WorkloadSpec, decode_schedule
+from peerdisco_sim.campaign.execute import check
+from peerdisco_sim.run.schedule import BadSchedule, Fault, Schedule, WorkloadSpec, decode_schedule
 
 
 def schedule(**changes):

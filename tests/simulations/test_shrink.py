@@ -4,7 +4,7 @@ import msgspec
 
 from peerdisco_sim.campaign.result import Result, Violation
 from peerdisco_sim.campaign.shrink import Shrinker, minimize
-from peerdisco_sim.play.schedule import Fault, Schedule, WorkloadSpec
+from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 
 FAULTS = tuple(Fault(float(at), "kill", f"n{at % 5}") for at in range(40))
 
@@ -42,9 +42,9 @@ def test_nothing_to_leave_out_stays():
 
 
 class Overworked(Shrinker):
-    """Plays nothing: a schedule fails if each user has at least three jobs."""
+    """Runs nothing: a schedule fails if each user has at least three jobs."""
 
-    def _play(self, schedules):
+    def _run(self, schedules):
         return [
             Result(
                 label="",

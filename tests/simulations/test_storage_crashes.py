@@ -2,7 +2,7 @@
 
 The victim loses its process or its power before the n-th step, for all n; then it comes back, and
 in the end all machines lose power together. Whatever was acknowledged must be there, once, and
-nothing half made may be seen by anybody. The same for syncs that fail, full disks, and rot.
+nothing half made may be visible. The same for failed syncs, full disks and corruption.
 """
 
 from __future__ import annotations
@@ -17,8 +17,6 @@ import pytest
 
 from peerdisco_dht import Durability, StorageError
 from peerdisco_dht.blobs.blob_store import file_path
-from peerdisco_dht.layout import cache as layouts
-from peerdisco_dht.layout.placement import Table, place
 from peerdisco_sim.world.world import World
 from tests.simulations.storage_world import CONFIG, Storages
 
@@ -27,25 +25,9 @@ STEPS_MAX = 200
 """No activity has more: the sweep would not end."""
 
 
-@pytest.fixture(autouse=True, scope="module")
-def shared_tables():
-    """All nodes compute the same table; once will do."""
-    with pytest.MonkeyPatch.context() as patch:
-        computed: dict[object, Table] = {}
-
-        def placed(candidates, replicas):
-            key = (tuple(candidates), replicas)
-            if key not in computed:
-                computed[key] = place(candidates, replicas)
-            return computed[key]
-
-        patch.setattr(layouts, "place", placed)
-        yield
-
-
 @dataclass
 class Acknowledged:
-    """What was promised to somebody."""
+    """What was acknowledged to a client."""
 
     blobs: dict[str, bytes] = field(default_factory=dict)
     entries: list[str] = field(default_factory=list)
@@ -57,7 +39,7 @@ def content(size, seed):
 
 
 async def put(storages, name, told, data):
-    info = await storages.storages[name].blobs.put_bytes(data, owner="somebody")
+    info = await storages.storages[name].blobs.put_bytes(data, owner="client")
     told.blobs[info.id] = data
     return info.id
 
@@ -97,8 +79,8 @@ async def repairing(storages, name, told):
     for blob in told.blobs:
         await victim._blob_store.drop(blob)
     for blob in told.blobs:
-        storages.storages[name]._repair.want(blob)
-        storages.storages["n2"]._repair.want(blob)
+        storages.storages[name]._repair.check_soon(blob)
+        storages.storages["n2"]._repair.check_soon(blob)
     for _ in range(100):
         await asyncio.sleep(0.05)
         if all(victim._blob_store.holds(blob) for blob in told.blobs):
@@ -109,7 +91,7 @@ async def repairing(storages, name, told):
 async def collecting(storages, name, told):
     """Two generations, far enough apart for garbage to go."""
     for blob in told.blobs:
-        await storages.storages[name].blobs.delete(blob, owner="somebody")
+        await storages.storages[name].blobs.delete(blob, owner="client")
     for _ in range(2):
         await asyncio.sleep(1.0)
         await storages.storages[name].collector.collect(dry_run=False)
@@ -125,8 +107,8 @@ ACTIVITIES: dict[str, Activity] = {
 }
 
 
-def play(activity, actor, victim, step, *, power):
-    """One play; False when the activity has not as many steps that change anything."""
+def execute(activity, actor, victim, step, *, power):
+    """One run; False when the activity has not as many steps that change anything."""
     told = Acknowledged()
     with World(step) as world:
         storages = Storages(world, config=QUICK)
@@ -185,7 +167,7 @@ def check(storages, told):
 @pytest.mark.parametrize("name", ACTIVITIES)
 def test_a_crash_at_any_step_of_the_disk_loses_nothing(name, actor, power):
     steps = 0
-    while play(ACTIVITIES[name], actor, "n1", steps + 1, power=power):
+    while execute(ACTIVITIES[name], actor, "n1", steps + 1, power=power):
         steps += 1
         assert steps < STEPS_MAX
     assert steps >= 3
@@ -260,18 +242,18 @@ def test_a_disk_that_fills_up_at_any_write_keeps_nothing_half():
         assert all(storages.storages["n1"]._blob_store.holds(blob) for blob in told.blobs)
 
 
-def test_rot_is_found_by_a_scrub_and_mended_by_the_others():
+def test_corruption_is_found_by_a_scrub_and_mended_by_the_others():
     told = Acknowledged()
     with World(6) as world:
         storages = Storages(world)
         storages.run("n0", prepare(storages, told))
         victim = storages.storages["n1"]
         large = next(blob for blob, data in told.blobs.items() if len(data) == LARGE)
-        storages.disk("n1").rot(file_path(large))
+        storages.disk("n1").corrupt(file_path(large))
         assert not storages.run("n0", storages.storages["n0"].health.scrub())
         world.run_for(5.0)
         last = victim.health._scrub.state.last
         assert last
-        assert last.rotten == 1
+        assert last.corrupt == 1
         check(storages, told)
         assert victim._blob_store.holds(large)

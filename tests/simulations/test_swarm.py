@@ -6,16 +6,16 @@ from typing import TypeVar
 
 import msgspec
 
-import peerdisco_sim.play.daemon as daemon_module
+import peerdisco_sim.run.daemon as daemon_module
 from peerdisco_sim.campaign.campaign import UNREACHED_SEEDS_MIN, UNUSED_SEEDS_MIN, Campaign
-from peerdisco_sim.campaign.play import check
+from peerdisco_sim.campaign.execute import check
 from peerdisco_sim.campaign.result import Result, unreached, untrusting, unused
 from peerdisco_sim.campaign.swarm import generate
 from peerdisco_sim.checkers.marks import MARKS
-from peerdisco_sim.play.arena import Arena
-from peerdisco_sim.play.faults import FAULTS
-from peerdisco_sim.play.knobs import KNOBS, PROMISES, USUAL, knobs_of
-from peerdisco_sim.play.schedule import Schedule
+from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.faults import FAULTS
+from peerdisco_sim.run.knobs import BY_NAME, KNOBS, PROMISES, USUAL, knobs_of
+from peerdisco_sim.run.schedule import Schedule
 from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_sim.world.world import World
 
@@ -102,7 +102,7 @@ def test_a_node_asks_for_every_knob(monkeypatch):
         Arena(world, Schedule()).add_node("n1")
         world.run_for(2.0)
         assert not world.failures
-    assert not [name for name in [*KNOBS, *PROMISES, *USUAL] if name not in asked]
+    assert not [name for name in [*KNOBS, *PROMISES, *BY_NAME, *USUAL] if name not in asked]
     for name, allowed in KNOBS.items():
         assert type(asked[name]) is type(allowed.least) is type(allowed.most), name
 

@@ -1,10 +1,10 @@
 """Losing a machine when the cluster says that one may be lost."""
 
 from peerdisco.api import cluster
-from peerdisco_sim.campaign.play import Outcome, play
+from peerdisco_sim.campaign.execute import Outcome, execute
 from peerdisco_sim.campaign.result import result_of, untrusting
 from peerdisco_sim.campaign.swarm import generate
-from peerdisco_sim.play.schedule import Fault, Schedule, WorkloadSpec
+from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_webui.messages import Lack
 
@@ -25,7 +25,7 @@ def lines(outcome):
 
 
 def test_a_machine_is_lost_when_all_nodes_allow_it_and_nothing_goes_with_it():
-    outcome = play(GROWING)
+    outcome = execute(GROWING)
     assert lines(outcome) == []
     assert outcome.marks["machine.lost"] >= 1
 
@@ -33,7 +33,7 @@ def test_a_machine_is_lost_when_all_nodes_allow_it_and_nothing_goes_with_it():
 def test_a_verdict_that_only_counts_nodes_is_found_out(monkeypatch):
     """It allowed the loss of a second machine while registers moved, and tags went with it."""
     monkeypatch.setattr(cluster, "lacking", lambda *_: ())
-    assert any("some tags are unavailable" in line for line in lines(play(GROWING)))
+    assert any("some tags are unavailable" in line for line in lines(execute(GROWING)))
 
 
 def test_a_verdict_that_is_withheld_for_a_minute_is_a_violation(
@@ -42,7 +42,7 @@ def test_a_verdict_that_is_withheld_for_a_minute_is_a_violation(
     lack = Lack(what="nobody knows why")
     monkeypatch.setattr(cluster, "lacking", lambda *_: (lack,))
     schedule = Schedule(nodes=3, duration_s=2.0, trusting=True)
-    (line,) = lines(play(schedule))
+    (line,) = lines(execute(schedule))
     assert "V2 verdict withheld" in line
     assert "nobody knows why" in line
 
@@ -51,7 +51,7 @@ def test_a_campaign_needs_a_third_of_plays_that_lost_a_machine():
     lost = result_of(Outcome(Schedule(), marks={"machine.lost": 1}), "", "", 0.0)
     none = result_of(Outcome(Schedule()), "", "", 0.0)
     assert untrusting([lost, none, none]) == []
-    assert "only 1 of 4 plays" in untrusting([lost, none, none, none])[0]
+    assert "only 1 of 4 runs" in untrusting([lost, none, none, none])[0]
 
 
 def test_enough_seeds_are_trusting():

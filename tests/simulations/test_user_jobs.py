@@ -1,4 +1,4 @@
-"""A user's job under disasters: the command, the reference run, the pytest fixture."""
+"""A user's job under faults: the command, the reference run, the pytest fixture."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ from msgspec.structs import replace
 
 from peerdisco.client import Job, JobError
 from peerdisco.client.errors import BadInput, BadJob
-from peerdisco_sim.campaign.play import play
+from peerdisco.functions import csv_reader
+from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.campaign.result import Result, Violation
-from peerdisco_sim.play.schedule import Fault, Schedule, WorkloadSpec
+from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 from peerdisco_sim.userjob.command import job
 from peerdisco_sim.userjob.load import INPUT_BYTES_MAX, load_program
 from peerdisco_sim.userjob.reference import count_records, run_alone
@@ -109,6 +110,11 @@ def test_pieces_hold_every_line_once_and_whole(program):
     assert len(pieces) > 3
     assert TEXT.encode() == b"".join(piece.data for piece in pieces)
     assert all(piece.data.endswith(b"\n") for piece in pieces)
+
+
+def test_a_table_is_one_piece_that_has_its_header(program):
+    table = {"map": split, "map_reader": csv_reader, "input": program.parent / "text"}
+    assert 1 == len(load_program(table, nodes=5).pieces)
 
 
 def test_a_text_without_a_last_newline_keeps_its_last_line():
@@ -207,9 +213,10 @@ def test_a_job_that_the_machines_end_is_submitted_again_and_is_not_wrong(program
     user = load_program(program)
     work = functools.partial(UserJob, user, run_alone(user))
     crashes = Fault(1.0, "worker_crash", "all", {"chance": 1.0, "for_s": 6.0})
-    schedule = Schedule(seed=3, nodes=1, duration_s=8.0, faults=(crashes,))
+    knobs = {"coordination.job.retries": 1}
+    schedule = Schedule(seed=3, nodes=1, duration_s=8.0, faults=(crashes,), knobs=knobs)
     schedule = replace(schedule, workloads=(WorkloadSpec(NAME),), checkers=("jobs",))
-    outcome = play(schedule, more_workloads={NAME: work})
+    outcome = execute(schedule, more_workloads={NAME: work})
     assert [] == [failure.line() for failure in outcome.failures]
     assert outcome.facts["resubmitted"] > 0 < outcome.facts["jobs"]
 
@@ -221,7 +228,7 @@ def test_inputs_stay_although_clocks_jump_by_days(program):
     schedule = Schedule(nodes=3, duration_s=15.0, faults=(jump,), checkers=("jobs",))
     knobs = {"storage.trash_s": 3.0, "storage.collection_interval_s": 4.0}
     schedule = replace(schedule, workloads=(WorkloadSpec(NAME),), knobs=knobs)
-    outcome = play(schedule, more_workloads={NAME: work})
+    outcome = execute(schedule, more_workloads={NAME: work})
     assert [] == [failure.line() for failure in outcome.failures]
 
 
@@ -243,11 +250,11 @@ def test_a_job_that_is_not_the_same_every_time_is_found_and_named(program):
     path = str(program.parent / "forgetful.py")
     result = CliRunner().invoke(job, [path, "--nodes", "3", "--seeds", "0", "--jobs", "1"])
     assert 1 == result.exit_code
-    assert result.output.startswith("This job cannot be judged: even without a disaster")
+    assert result.output.startswith("This job cannot be tested: it fails even without faults")
     assert "replay: peerdisco simulate job" in result.output
 
 
-def test_whoever_waits_at_a_terminal_sees_how_far_it_is(program, monkeypatch):
+def test_a_terminal_shows_the_progress(program, monkeypatch):
     options = [str(program), "--nodes", "3", "--seeds", "0", "--jobs", "1"]
     assert "" == CliRunner().invoke(job, options).stderr
     monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)

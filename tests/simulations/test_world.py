@@ -190,7 +190,7 @@ def test_a_dead_process_runs_no_finally_block_until_the_world_ends():
     assert ["finally"] == ended
 
 
-def test_what_a_dead_process_starts_never_runs_and_warns_nobody(world, node):
+def test_what_a_dead_process_starts_never_runs_and_causes_no_warning(world, node):
     loop = node.loop
     assert loop is not None
     node.kill()
@@ -213,7 +213,7 @@ def test_an_unhandled_exception_in_a_callback_is_a_failure(world, node):
     assert world.now == pytest.approx(1)
 
 
-def test_an_exception_that_nobody_retrieves_is_a_failure(world, node):
+def test_an_exception_that_is_not_retrieved_is_a_failure(world, node):
     async def spoil():
         asyncio.get_running_loop().create_task(fail())
 

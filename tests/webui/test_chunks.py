@@ -1,7 +1,7 @@
-"""Cutting a stream at line ends."""
+"""Splitting a stream at line ends."""
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco_webui.http.chunks import LineTooLong, chunks_of_lines
@@ -12,7 +12,6 @@ async def pieces_of(data, size):
         yield data[start : start + size]
 
 
-@settings(max_examples=100)
 @given(
     st.lists(st.binary(max_size=12).map(lambda line: line.replace(b"\n", b"")), max_size=30),
     st.booleans(),
@@ -30,7 +29,7 @@ async def test_chunks_join_to_the_text_and_never_split_a_line(lines, ends, size,
     assert b"" not in chunks
 
 
-async def test_a_line_without_end_is_refused():
+async def test_an_endless_line_is_refused():
     with pytest.raises(LineTooLong):
         async for _ in chunks_of_lines(pieces_of(b"x" * 200, 10), 20, line_max=50):
             pass

@@ -1,12 +1,4 @@
-"""Pages of what is stored, as a whole node draws them."""
-
-import pytest
-
-
-@pytest.fixture
-async def web(whole_node):
-    async with whole_node.client(whole_node.app(), headers={"X-Peerdisco": "1"}) as client:
-        yield client
+"""Pages of tags on a whole node."""
 
 
 async def tag(web, name, *urls):
@@ -15,7 +7,7 @@ async def tag(web, name, *urls):
         assert response.status == 200
 
 
-async def test_the_tags_of_jobs_do_not_bury_those_of_people(web):
+async def test_tags_of_jobs_are_listed_separately(web):
     jobs = [f"disco:{kind}:j@{number}" for kind in ("input", "job") for number in range(60)]
     people = ["a", "disco:results:j@1", "logs"]
     for name in (*people, *jobs):
@@ -40,9 +32,7 @@ async def test_the_data_page_shows_sizes_and_pages(web):
     assert "after=logs%3A49" in html
 
 
-async def test_the_page_of_a_protected_tag_says_so_and_asks_for_no_password(
-    web,
-):
+async def test_the_page_of_a_protected_tag_causes_no_password_dialogue(web):
     headers = {"X-Peerdisco-Tag-Token": "s3cret"}
     body = {"urls": [["raw://concealed"]]}
     async with web.post("/api/v1/tags/secret", json=body, headers=headers) as response:

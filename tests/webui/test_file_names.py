@@ -1,4 +1,4 @@
-"""What files were called: in the entries of tags, on pages, and in downloads."""
+"""Names of files in the entries of tags, on pages, and in downloads."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ NAMES = [
 ]
 
 
-def test_no_two_names_are_one_and_each_comes_back():
+def test_encoded_names_are_unique_and_reversible():
     urls = [file_url(BLOB, name, 1.0) for name in NAMES]
     assert len(set(urls)) == len(NAMES)
     assert [file_name(["blob:x", url]) for url in urls] == [FileName(name) for name in NAMES]
@@ -55,25 +55,25 @@ def test_no_two_names_are_one_and_each_comes_back():
     st.binary(min_size=1, max_size=40).map(os.fsdecode),
     st.sampled_from([Part(), Part("records", 3, 10**15)]),
 )
-def test_any_name_that_a_file_can_have_comes_back(name, part):
+def test_every_possible_file_name_is_reversible(name, part):
     assert file_name([file_url(BLOB, name, 5.5)]) == FileName(name)
     assert file_name([chunk_url(BLOB, name, part)]) == FileName(name, part)
 
 
-def test_a_name_is_one_word_of_a_line_and_moves_nothing_on_a_screen():
+def test_a_shown_name_is_one_word_without_control_characters():
     for name in NAMES:
         url = file_url(BLOB, name, 1.0)
         assert url.split() == [url]
         assert url.encode().decode().isprintable()
 
 
-def test_a_name_cannot_write_over_a_message():
+def test_a_name_cannot_overwrite_a_message():
     assert str(FileName("a\x1b[31m\nb\u202etxt.exe")) == r"a\x1b[31m\nb\u202etxt.exe"
     assert str(FileName("юни é.csv", Part("lines", 3, 5))) == "lines 3 to 5 of юни é.csv"
 
 
-def test_disco_programs_see_the_names_that_they_can_have():
-    """And so does every node and program of an earlier release."""
+def test_disco_programs_see_safe_names():
+    """So do nodes and programs of earlier releases."""
     for name in NAMES:
         stored = entry_inward([f"blob:{BLOB}", file_url(BLOB, name, 1.0)])
         assert stored == (f"blob:{BLOB}", file_url(BLOB, name, 1.0))
@@ -81,22 +81,16 @@ def test_disco_programs_see_the_names_that_they_can_have():
     assert file_url(BLOB, "log", 1.0) == f"disco://localhost/ddfs/vol0/blob/{BLOB}/log$0-1-0"
 
 
-def test_a_name_of_an_earlier_release_may_have_been_another():
+def test_a_safe_name_of_an_earlier_release_may_stand_for_another_name():
     assert file_name([blob_url("h", BLOB, "a_b$1-2-3")]) == FileName("a_b", is_exact=False)
     assert file_name([blob_url("h", BLOB, "a:b-c$1-2-3")]) == FileName("a:b-c")
     assert file_name([f"blob:{BLOB}"]) is None
 
 
-def test_an_entry_is_read_by_the_url_of_its_blob():
+def test_the_first_url_of_an_entry_is_that_of_its_blob():
     named = file_url(BLOB, "июнь.csv", 1.0)
     assert readable([f"blob:{BLOB}", named]) == readable([named]) == (f"blob:{BLOB}",)
     assert readable(["http://x/y", named]) == ("http://x/y", f"blob:{BLOB}")
-
-
-@pytest.fixture
-async def web(whole_node):
-    async with whole_node.client(whole_node.app(), headers={"X-Peerdisco": "1"}) as client:
-        yield client
 
 
 async def put(web):
@@ -105,9 +99,7 @@ async def put(web):
     return blob
 
 
-async def test_the_page_of_a_tag_shows_names_and_gives_files_back_by_them(
-    web,
-):
+async def test_the_page_of_a_tag_shows_names_and_downloads_use_them(web):
     blob = await put(web)
     urls = (
         (f"blob:{blob}", file_url(blob, "июнь <b>.csv", 1.0)),
@@ -138,7 +130,7 @@ async def test_the_page_of_a_tag_shows_names_and_gives_files_back_by_them(
         ("a/", f'filename="{BLOB[:3]}'),
     ],
 )
-async def test_a_download_has_a_name_and_no_folder(web, name, header):
+async def test_a_download_has_a_name_without_folders(web, name, header):
     blob = await put(web)
     async with web.get(f"/api/v1/blobs/{blob}", params={"name": name}) as response:
         given_header = response.headers["Content-Disposition"]

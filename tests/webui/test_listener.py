@@ -1,4 +1,4 @@
-"""Connections that prove nothing: the oldest go, and nobody else notices them."""
+"""Unauthenticated connections: the oldest are closed when there are too many."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 
 from peerdisco_webui.http import listener
-from peerdisco_webui.http.listener import STRANGERS_MAX
+from peerdisco_webui.http.listener import UNAUTHENTICATED_MAX
 from peerdisco_webui.http.security import Access, by_token
 
 Address = tuple[str, int]
@@ -40,8 +40,8 @@ async def until_closed(connection):
         pass
 
 
-async def test_the_oldest_strangers_go_and_nobody_else_notices(address, caplog):
-    """The reader's connection is the oldest of all, and has proved whose it is."""
+async def test_the_oldest_unauthenticated_connections_are_closed(address, caplog):
+    """The oldest connection of all is authenticated, and stays."""
     known, writer = await asyncio.open_connection(*address)
 
     async def ask():
@@ -53,7 +53,7 @@ async def test_the_oldest_strangers_go_and_nobody_else_notices(address, caplog):
         return head.partition(b"\r")[0]
 
     assert await ask() == b"HTTP/1.1 200 OK"
-    async with idle(address, STRANGERS_MAX + 20) as connections:
+    async with idle(address, UNAUTHENTICATED_MAX + 20) as connections:
         for connection in connections[:20]:
             await until_closed(connection)
         assert not connections[20].at_eof()
@@ -65,8 +65,8 @@ async def test_the_oldest_strangers_go_and_nobody_else_notices(address, caplog):
     assert sum("idle_connections_closed" in line for line in caplog.messages) == 1
 
 
-async def test_one_address_does_not_take_the_room_of_others(address, monkeypatch):
-    monkeypatch.setattr(listener, "STRANGERS_PER_ADDRESS_MAX", 2)
+async def test_one_address_cannot_use_up_all_connections(address, monkeypatch):
+    monkeypatch.setattr(listener, "UNAUTHENTICATED_PER_ADDRESS_MAX", 2)
     monkeypatch.setattr(listener, "_is_local", lambda _: False)
     async with idle(address, 3) as (first, second, _):
         await until_closed(first)

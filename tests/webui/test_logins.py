@@ -1,4 +1,4 @@
-"""A link logs a person in once; the session opens what the same token would."""
+"""A login link works once; the session has the rights of its token."""
 
 import re
 
@@ -23,7 +23,7 @@ def clock():
 
 @pytest.fixture
 async def person(whole_node, clock):
-    """A browser of a stranger: it keeps cookies, and has none."""
+    """A browser that is not logged in: it keeps cookies."""
     numbers = iter(range(10_000))
     logins = Logins(
         lambda: "https://node-a:8989/",
@@ -44,7 +44,7 @@ async def person(whole_node, clock):
 
 
 async def make_link(person):
-    """The token of a link that an administrator made."""
+    """The token of a link made by an administrator."""
     headers = {**WRITE, "Authorization": "Bearer admin"}
     async with person.post("/api/v1/login-links", headers=headers) as response:
         link = (await response.json())["link"]
@@ -59,7 +59,7 @@ async def log_in(person, token):
         return response.status, await response.text()
 
 
-async def test_a_session_opens_pages_and_what_they_fetch(person):
+async def test_a_session_gives_access_to_pages_and_their_data(person):
     async with person.get("/", headers=PAGE) as response:
         text = await response.text()
         assert (response.status, response.content_type) == (401, "text/html")
@@ -74,7 +74,7 @@ async def test_a_session_opens_pages_and_what_they_fetch(person):
         assert response.status == 200
 
 
-async def test_the_cookie_is_for_this_node_and_for_no_script(person):
+async def test_the_cookie_is_limited_to_this_node_and_hidden_from_scripts(person):
     headers = {**WRITE, "Authorization": f"Bearer {await make_link(person)}"}
     async with person.post("/api/v1/login", headers=headers) as response:
         (cookie,) = response.cookies.values()
@@ -85,7 +85,7 @@ async def test_the_cookie_is_for_this_node_and_for_no_script(person):
     assert not cookie["domain"]
 
 
-async def test_other_sites_can_do_nothing_with_a_session(person):
+async def test_other_websites_cannot_use_a_session(person):
     await log_in(person, await make_link(person))
     form = {"Content-Type": "text/plain", "User-Agent": "Mozilla/5.0"}
     for headers, status in (
@@ -120,7 +120,7 @@ async def test_a_link_of_another_node_says_so(person):
         assert (status, "created on another node" in words) == (403, True)
 
 
-async def test_links_are_remembered_within_a_limit(person):
+async def test_the_number_of_used_links_is_limited(person):
     first = await make_link(person)
     second = await make_link(person)
     for _ in range(999):
@@ -129,8 +129,8 @@ async def test_links_are_remembered_within_a_limit(person):
     assert 204 == (await log_in(person, second))[0]
 
 
-async def test_a_session_ends(person, clock):
-    """The open page says why it cannot be renewed, and no browser asks for a password."""
+async def test_a_session_expires(person, clock):
+    """The open page says why it cannot be refreshed, and no browser asks for a password."""
     await log_in(person, await make_link(person))
     clock.now += 12 * 3600 + 1
     async with person.get("/jobs", headers=FETCH) as response:

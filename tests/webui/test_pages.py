@@ -1,24 +1,32 @@
-"""The pages: readable without a network, safe against hostile names, and well-formed."""
+"""The pages: self-contained, safe with hostile names, and well-formed."""
 
 from __future__ import annotations
 
 import asyncio
+import re
 from html.parser import HTMLParser
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
 
+from peerdisco.api.cluster import ClusterApi
+from peerdisco.api.jobs import JobsApi
+from peerdisco.api.tags import TagsApi
+from peerdisco_webui import Access, by_token
 from peerdisco_webui.assets import Assets
+from peerdisco_webui.errors import NotFound
 from peerdisco_webui.job_messages import (
     AttemptView,
     ErrorView,
+    JobPage,
     JobState,
     JobSummary,
     JobView,
     StageView,
 )
-from peerdisco_webui.messages import MemberState, TagView
+from peerdisco_webui.messages import ClusterFacts, MemberState, MemberView, TagPage, TagView
 from peerdisco_webui.progress import Progress
 
 HOSTILE = "<script>alert(1)</script>\"'><img src=x onerror=alert(2)>"
@@ -26,7 +34,7 @@ VOID = {"meta", "link", "img", "input", "br", "rect"}
 
 
 class Page(HTMLParser):
-    """What a page refers to, and whether its tags are balanced."""
+    """The references of a page, and whether its tags are balanced."""
 
     def __init__(self, html):
         super().__init__()
@@ -63,18 +71,69 @@ class Page(HTMLParser):
 
 
 @pytest.fixture
-def busy(backend):
-    """A cluster in which everything has a hostile name."""
-    cluster = backend.cluster
-    cluster.listed = [
-        msgspec.structs.replace(cluster.listed[0], name=HOSTILE, http="127.0.0.1:1", slots_busy=2),
-        msgspec.structs.replace(cluster.listed[1], state=MemberState.SUSPECT, slots=64),
-        msgspec.structs.replace(cluster.listed[2], state=MemberState.DEAD, total_bytes=-1),
+def members(monkeypatch):
+    """Three members in the states that a test needs."""
+    facts = ClusterFacts(cluster="c", node="node-a", name="node-a", version="1")
+    known = [
+        MemberView(id=one, name=one, address="10.0.0.1:8990", state=MemberState.ALIVE, storage=True)
+        for one in ("node-a", "node-b", "node-c")
     ]
+    monkeypatch.setattr(ClusterApi, "status", lambda _: facts)
+    monkeypatch.setattr(ClusterApi, "members", lambda _: known)
+    return known
+
+
+class Jobs(dict[str, JobView]):
+    """Jobs that the node knows, by name, in whatever state a test wants them.
+
+    Attributes:
+        asked: How often one was asked for.
+        answers: Cleared while the nodes that list jobs are gone.
+    """
+
+    def __init__(self):
+        self.asked = 0
+        self.answers = asyncio.Event()
+        self.answers.set()
+
+    def add(self, name, state, **more):
+        self[name] = JobView(name=name, owner="", state=state, **more)
+
+    async def status(self, name):
+        self.asked += 1
+        if name not in self:
+            raise NotFound(f"job {name!r} does not exist")
+        return self[name]
+
+    async def events(self, name, **_):
+        await self.status(name)
+        return []
+
+    async def list(self, **_):
+        await self.answers.wait()
+        jobs = [JobSummary(name=name, owner="", state=job.state) for name, job in self.items()]
+        return JobPage(jobs=tuple(jobs))
+
+
+@pytest.fixture
+def jobs(monkeypatch):
+    known = Jobs()
+    for method in ("status", "events", "list"):
+        monkeypatch.setattr(JobsApi, method, staticmethod(getattr(known, method)))
+    return known
+
+
+@pytest.fixture
+def busy(members, jobs, monkeypatch):
+    """A cluster in which every name is hostile."""
+    change = msgspec.structs.replace
+    members[0] = change(members[0], name=HOSTILE, http="127.0.0.1:1", slots=4, slots_busy=2)
+    members[1] = change(members[1], state=MemberState.SUSPECT, slots=64, total_bytes=10**12)
+    members[2] = change(members[2], state=MemberState.DEAD)
     error = ErrorView(
         kind="user", message=HOSTILE, traceback=HOSTILE, input=HOSTILE, record=3, node=HOSTILE
     )
-    backend.jobs.jobs["bad"] = JobView(
+    jobs["bad"] = JobView(
         name="bad",
         owner=HOSTILE,
         state=JobState.DEAD,
@@ -86,17 +145,17 @@ def busy(backend):
         error=error,
         submitted_at=1.0,
     )
-    blob = backend.files.add(b"hello")
-    urls = ((blob.url,), (HOSTILE,), ("tag://other",))
-    backend.files.tags["t"] = TagView(name="t", version=1, urls=urls, attributes={HOSTILE: HOSTILE})
-    return backend
+    urls = (("blob:b3-1",), (HOSTILE,), ("tag://other",))
+    tag = TagView(name="t", version=1, urls=urls, attributes={HOSTILE: HOSTILE}, entries=3)
+    monkeypatch.setattr(TagsApi, "tag", AsyncMock(return_value=tag))
+    monkeypatch.setattr(TagsApi, "list", AsyncMock(return_value=TagPage(names=("t",))))
 
 
 PAGES = ["/", "/jobs", "/jobs/bad", "/data", "/data/t", "/no/such/page", "/jobs?prefix=%3Cb%3E"]
 
 
 @pytest.mark.parametrize("path", PAGES)
-async def test_pages_are_self_contained_escaped_and_locked_down(web, busy, path):
+async def test_pages_are_self_contained_escaped_and_locked_down(busy, web, path):
     async with web.get(path, headers={"Accept": "text/html"}) as response:
         html = await response.text()
         policy = response.headers["Content-Security-Policy"]
@@ -108,7 +167,7 @@ async def test_pages_are_self_contained_escaped_and_locked_down(web, busy, path)
     assert own == [link for link in page.links if not link.startswith("http://127.0.0.1:")]
     assert HOSTILE not in html
     assert "<img src=x" not in html
-    assert html.count("<script") == 1
+    assert html.count("<script") == html.count('<script type="module" src="/static/')
     assert "unsafe" not in policy
     assert "default-src 'none'" in policy
     assert len(page.ids) == len(set(page.ids))
@@ -118,27 +177,22 @@ async def test_pages_are_self_contained_escaped_and_locked_down(web, busy, path)
     assert page.links[page.links.index("#main")] == "#main"
 
 
-async def test_the_front_page_says_what_can_be_lost(web):
+async def test_the_first_page_says_which_losses_the_cluster_survives(members, web):
     async with web.get("/") as response:
         html = await response.text()
     assert "3 nodes alive; can lose 1 of them without losing data or jobs" in html
 
 
-async def test_commands_in_the_verdict_are_set_as_code(web, backend):
-    lost, *others = backend.cluster.listed
-    backend.cluster.listed = [msgspec.structs.replace(lost, state=MemberState.DEAD), *others]
+async def test_commands_in_the_verdict_are_formatted_as_code(members, web):
+    members[0] = msgspec.structs.replace(members[0], state=MemberState.DEAD)
     async with web.get("/") as response:
         text = await response.text()
     assert "for good, remove it: <code>peerdisco layout remove NODE --force</code>.</p>" in text
 
 
-async def test_the_front_page_says_who_is_full_and_what_is_rebuilt(web, backend):
-    full, rebuilding, fine = backend.cluster.listed
-    backend.cluster.listed = [
-        msgspec.structs.replace(full, space="read-only"),
-        msgspec.structs.replace(rebuilding, rebuild_bytes=3 << 30, rebuild_s=65),
-        fine,
-    ]
+async def test_the_first_page_shows_full_disks_and_rebuilding(members, web):
+    members[0] = msgspec.structs.replace(members[0], space="read-only", total_bytes=10**12)
+    members[1] = msgspec.structs.replace(members[1], rebuild_bytes=3 << 30, rebuild_s=65)
     async with web.get("/") as response:
         text = await response.text()
     assert "<small>read-only</small>" in text
@@ -146,80 +200,75 @@ async def test_the_front_page_says_who_is_full_and_what_is_rebuilt(web, backend)
     assert text.count("<small>sends") == 1
 
 
-async def test_stages_that_a_list_leaves_out_are_asked_for_once_a_job_ended(web, backend):
+async def test_stages_missing_in_a_list_are_fetched_once_for_ended_jobs(jobs, web):
     stages = (StageView(name="map", done=3, pending=1),)
     for state in (JobState.READY, JobState.ACTIVE):
-        name = f"job-{state.value}"
-        backend.jobs.jobs[name] = JobView(name=name, owner="", state=state, stages=stages)
-    backend.jobs.left_out = ("stages",)
+        jobs.add(f"job-{state.value}", state, stages=stages)
     for _ in range(3):
         async with web.get("/jobs") as response:
             html = await response.text()
         assert html.count("3 of 4 tasks done") == 2 * 2
-    assert backend.jobs.asked == 1 + 3
+    assert jobs.asked == 1 + 3
 
 
-async def test_the_first_page_shows_what_it_knows_while_the_cluster_does_not_answer(web, backend):
+async def test_the_first_page_works_without_a_response_about_jobs(jobs, web, whole_node):
     async def first_page():
         async with web.get("/") as response:
             assert response.status == 200
             return await response.text()
 
-    backend.jobs.answers.clear()
+    jobs.answers.clear()
     unknown = await first_page()
     assert "Not all nodes have answered" in unknown
     assert "No jobs yet" not in unknown
-    backend.jobs.answers.set()
+    whole_node.do(jobs.answers.set)
     assert "No jobs yet" in await first_page()
-    backend.jobs.jobs["early"] = JobView(name="early", owner="", state=JobState.ACTIVE)
+    jobs.add("early", JobState.ACTIVE)
     assert "Not all nodes have answered" not in await first_page()
-    backend.jobs.answers.clear()
+    jobs.answers.clear()
     known = await first_page()
     assert "early" in known
     assert "Not all nodes have answered" in known
 
 
-async def test_jobs_that_do_not_answer_are_listed_all_the_same(web, backend, monkeypatch):
+async def test_jobs_without_a_response_are_listed_anyway(jobs, web, monkeypatch):
     stages = (StageView(name="map", done=3, pending=1),)
     for name in ("lost", "fine"):
-        backend.jobs.jobs[name] = JobView(name=name, owner="", state=JobState.ACTIVE, stages=stages)
-    backend.jobs.left_out = ("stages",)
-    status = backend.jobs.status
+        jobs.add(name, JobState.ACTIVE, stages=stages)
 
-    async def ask(name):
+    async def ask(_, name):
         if name == "lost":
             await asyncio.Event().wait()
-        return await status(name)
+        return await jobs.status(name)
 
-    monkeypatch.setattr(backend.jobs, "status", ask)
+    monkeypatch.setattr(JobsApi, "status", ask)
     async with web.get("/jobs") as response:
         html = await response.text()
     assert "lost" in html
     assert html.count("3 of 4 tasks done") == 2
 
 
-async def test_a_list_of_jobs_keeps_none_of_their_results_in_memory(backend):
+async def test_a_list_of_jobs_keeps_no_results_in_memory(jobs):
     stages = (StageView(name="map", done=3),)
-    job = JobView(name="j", owner="", state=JobState.READY, stages=stages, results=(("raw://x",),))
-    backend.jobs.jobs["j"], backend.jobs.left_out = job, ("stages",)
-    page = await backend.jobs.list(prefix="", after="", limit=1)
-    progress = Progress(backend.jobs)
+    jobs.add("j", JobState.READY, stages=stages, results=(("raw://x",),))
+    page = await jobs.list()
+    progress = Progress(jobs)
     for _ in range(2):
         (shown,) = await progress.of(page.jobs)
         assert (JobSummary, stages) == (type(shown), shown.stages)
 
 
-async def test_the_page_of_a_job_says_how_to_read_its_results(web, backend):
-    """The files behind the links are in a format of our own."""
-    results = (("blob:b3-1",),)
-    backend.jobs.jobs["j"] = JobView(name="j", owner="", state=JobState.READY, results=results)
+async def test_the_page_of_a_job_says_how_to_read_its_results(jobs, web):
+    """The linked files have a format of peerdisco."""
+    jobs.add("j", JobState.READY, results=(("blob:b3-1",),))
     async with web.get("/jobs/j") as response:
         assert "<code>peerdisco job results j --records</code>" in await response.text()
 
 
-async def test_what_is_empty_says_so(web, backend):
-    backend.files.tags["t"] = TagView(name="t", version=1, urls=())
-    backend.jobs.jobs["j"] = JobView(name="j", owner="", state=JobState.INITIALIZING)
+async def test_empty_pages_say_so(jobs, web):
+    jobs.add("j", JobState.INITIALIZING)
+    async with web.put("/api/v1/tags/t", json={"urls": []}) as response:
+        assert response.status == 200
     for path, words in [
         ("/data/t", "No entries."),
         ("/jobs/j", "planning"),
@@ -229,7 +278,7 @@ async def test_what_is_empty_says_so(web, backend):
             assert words in await response.text()
 
 
-async def test_static_files_are_served_and_nothing_else(web):
+async def test_only_static_files_are_served(web):
     for name in Assets().static:
         async with web.get(f"/static/{name}") as response:
             assert response.status == 200
@@ -240,8 +289,8 @@ async def test_static_files_are_served_and_nothing_else(web):
             assert response.status == 404
 
 
-def test_every_template_refers_only_to_fields_that_exist(busy):
-    """StrictUndefined makes each page above fail for an unknown field; here for the error page."""
+def test_templates_refer_only_to_existing_fields():
+    """StrictUndefined makes each page above fail for an unknown field; this is the error page."""
     context: dict[str, Any] = {"problem": {"title": "T", "detail": "D"}}
     with pytest.raises(Exception, match="undefined"):
         Assets().render("problem.html", **context)
@@ -249,19 +298,34 @@ def test_every_template_refers_only_to_fields_that_exist(busy):
 
 @pytest.mark.needs_extra("chromium")
 @pytest.mark.slow
-async def test_a_page_that_cannot_be_renewed_says_why(web, backend, tmp_path):
+async def test_a_page_that_cannot_be_refreshed_says_why(jobs, web, tmp_path):
     assert web._base_url is not None
-    backend.jobs.jobs["gone"] = JobView(name="gone", owner="", state=JobState.ACTIVE)
+    jobs.add("gone", JobState.ACTIVE)
     browser = await asyncio.create_subprocess_exec(
         "chromium", "--headless", "--no-sandbox", "--disable-gpu", "--no-first-run",
         f"--user-data-dir={tmp_path}", "--virtual-time-budget=10000", "--dump-dom",
         str(web._base_url / "jobs/gone"),
         stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.DEVNULL,
     )  # fmt: skip
-    while backend.jobs.asked < 2:  # noqa: ASYNC110 - a count of the job and its events has no bell
+    while jobs.asked < 2:  # noqa: ASYNC110 - a count of the job and its events has no bell
         await asyncio.sleep(0.01)
-    del backend.jobs.jobs["gone"]
+    del jobs["gone"]
     html = (await browser.communicate())[0].decode()
-    assert "Error: <span>there is no job gone</span>" in html
+    assert "Error: <span>job 'gone' does not exist</span>" in html
     assert '<aside id="refusal" class="notice danger" role="status">' in html
     assert '<h1 class="name">gone</h1>' in html
+
+
+async def test_an_administrator_can_pause_and_resume_nodes(members, whole_node):
+    members[1] = msgspec.structs.replace(members[1], paused="its disk is slow")
+    members[2] = msgspec.structs.replace(members[2], state=MemberState.DEAD)
+    policy = by_token({"writes": Access.WRITE, "manages": Access.ADMIN}.__getitem__)
+    async with whole_node.client(whole_node.app(authorize=policy)) as web:
+        for token, expected in (
+            ("writes", []),
+            ("manages", ["/api/v1/nodes/node-a/pause", "/api/v1/nodes/node-b/resume"]),
+        ):
+            async with web.get("/", headers={"Authorization": f"Bearer {token}"}) as response:
+                html = await response.text()
+            assert expected == re.findall(r'class="action" data-path="([^"]*)"', html)
+            assert "<small>its disk is slow</small>" in html

@@ -1,4 +1,4 @@
-"""How values look to people."""
+"""Values formatted for people."""
 
 import pytest
 from hypothesis import given
@@ -68,7 +68,7 @@ COUNTS = st.integers(0, 10**6)
 
 
 @given(COUNTS, COUNTS, COUNTS, COUNTS)
-def test_the_pieces_of_a_bar_never_overlap_nor_overflow(waiting, pending, running, done):
+def test_the_segments_of_a_bar_never_overlap_nor_overflow(waiting, pending, running, done):
     stage = StageView(name="map", waiting=waiting, pending=pending, running=running, done=done)
     position = 0
     for piece in bar(stage):
@@ -79,7 +79,7 @@ def test_the_pieces_of_a_bar_never_overlap_nor_overflow(waiting, pending, runnin
         assert position == BAR_WIDTH
 
 
-def test_one_running_task_among_thousands_is_seen():
+def test_one_running_task_among_thousands_is_visible():
     stage = StageView(name="map", done=5000, running=1, waiting=4999)
     assert [piece.kind for piece in bar(stage)] == ["done", "running", "waiting"]
 
@@ -90,12 +90,12 @@ def test_tallies():
     assert tally([]) == "no tasks yet"
 
 
-def test_the_place_of_an_error_is_told_as_far_as_it_is_known():
+def test_the_location_of_an_error_is_shown_as_far_as_known():
     full = ErrorView(kind="user", message="m", stage="map", task=17, node="grace", record=3)
     assert place(full) == "map task 17 on grace at record 4"
     assert place(ErrorView(kind="input", message="m", input="blob:x")) == "in an input"
     assert place(ErrorView(kind="node", message="m")) == ""
 
 
-def test_percentages_of_nothing_are_nothing():
+def test_percentages_of_zero_are_zero():
     assert (percent(1, 0), percent(1, 3), percent(9, 3)) == (0, 33, 100)

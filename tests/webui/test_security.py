@@ -1,4 +1,4 @@
-"""What is refused: every route is tried by strangers, by foreign pages, and without a token."""
+"""Access checks of every route: unauthenticated clients, foreign websites, missing tokens."""
 
 from __future__ import annotations
 
@@ -10,26 +10,13 @@ import pytest
 from aiohttp import web as aioweb
 from aiohttp.test_utils import make_mocked_request
 
-from peerdisco_webui import (
-    Access,
-    InsecureListener,
-    OwnUser,
-    Policy,
-    by_token,
-    everybody,
-)
+from peerdisco_webui import Access, InsecureListener, OwnUser, Policy, by_token, public_policy
 from peerdisco_webui.app import ROUTES
 from peerdisco_webui.http.security import check_exposure, token_of
 from peerdisco_webui.http.wire import read_body
 
 LOGIN = "/api/v1/login"
 TOKENS = {"reader": Access.READ, "writer": Access.WRITE, "admin": Access.ADMIN}
-
-
-@pytest.fixture
-async def web(whole_node):
-    async with whole_node.client(whole_node.app(), headers={"X-Peerdisco": "1"}) as client:
-        yield client
 
 
 def verify(token):
@@ -40,7 +27,7 @@ def address_of(route):
     return re.sub(r"\{\w+\}", "x", route.path)
 
 
-def test_every_route_of_the_application_stands_in_the_table(whole_node):
+def test_the_table_has_every_route_of_the_application(whole_node):
     app = whole_node.app()
     table = {(route.method, route.path) for route in app[ROUTES]}
     heads = {("HEAD", path) for method, path in table if method == "GET"}
@@ -60,9 +47,12 @@ def test_only_harmless_routes_are_public(whole_node):
     }  # fmt: skip
 
 
-def test_whatever_changes_something_needs_more_than_reading(whole_node):
+def test_every_change_needs_more_than_read_access(whole_node):
     for route in whole_node.app()[ROUTES]:
         changes = route.method != "GET" and route.path != LOGIN
+        changes = changes or route.path.endswith(
+            "/ddfs/ctrl/gc_start"
+        )  # Disco's programs send a GET
         assert (route.access > Access.READ) == changes, route
 
 
@@ -98,7 +88,7 @@ async def test_every_route_refuses_other_hosts_and_foreign_pages(web, whole_node
                 assert response.status == 403, (route, attack)
 
 
-async def test_every_write_needs_what_a_foreign_form_cannot_send(whole_node):
+async def test_every_write_needs_a_header_that_foreign_forms_cannot_send(whole_node):
     app = whole_node.app()
     async with whole_node.client(app) as client:
         for route in app[ROUTES]:
@@ -113,15 +103,15 @@ async def test_every_write_needs_what_a_foreign_form_cannot_send(whole_node):
             assert response.status == 200
 
 
-async def test_the_content_type_of_a_form_passes_from_discos_programs_alone(
-    whole_node,
-):
+async def test_only_disco_programs_may_send_the_content_type_of_forms(whole_node):
     curl, browser = {"User-Agent": "PycURL/7.43.0"}, {"User-Agent": "Mozilla/5.0 (X11) Gecko"}
     form = {"Content-Type": "application/x-www-form-urlencoded"}
     foreign = {"Origin": "http://evil.example"}
     async with whole_node.client(whole_node.app()) as client:
         for path, headers, status in (
             ("/ddfs/tag/t", curl, 200),
+            ("/ddfs/tag/t", {"User-Agent": "Go-http-client/1.1"}, 200),
+            ("/ddfs/tag/t", {"User-Agent": ""}, 200),
             ("/ddfs/tag/t", browser, 415),
             ("/ddfs/tag/t", {**curl, **foreign}, 403),
             ("/ddfs/tag/t", {**curl, "Origin": "null"}, 403),
@@ -142,9 +132,7 @@ async def test_the_content_type_of_a_form_passes_from_discos_programs_alone(
             assert not [name for name in response.headers if name.startswith("Access-Control")]
 
 
-async def test_a_link_from_elsewhere_opens_a_page_but_no_data(
-    web,
-):
+async def test_a_link_on_another_website_opens_a_page_but_no_data(web):
     link = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate"}
     async with web.get("/", headers=link) as response:
         assert response.status == 200
@@ -153,12 +141,12 @@ async def test_a_link_from_elsewhere_opens_a_page_but_no_data(
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1:9", "[::1]:8989", "LOCALHOST:1"])
-async def test_loopback_names_are_ours(web, host):
+async def test_loopback_names_are_accepted_hosts(web, host):
     async with web.get("/healthz", headers={"Host": host}) as response:
         assert response.status == 200
 
 
-async def test_the_advertised_host_is_ours(whole_node):
+async def test_the_advertised_host_is_accepted(whole_node):
     async with (
         whole_node.client(whole_node.app(hosts=["Node7.lan"])) as client,
         client.get("/healthz", headers={"Host": "node7.lan:8989"}) as response,
@@ -191,20 +179,20 @@ async def test_browsers_may_send_the_token_as_a_password(whole_node):
         ("", ""),
     ],
 )
-def test_the_token_is_found_in_the_header(header, token):
+def test_the_token_is_read_from_the_header(header, token):
     assert token_of(make_mocked_request("GET", "/", headers={"Authorization": header})) == token
 
 
-def test_an_open_listener_is_refused():
+def test_an_insecure_listener_is_refused():
     secret = by_token(verify)
-    check_exposure("127.0.0.1", tls=False, authorize=everybody)
-    check_exposure("::1", tls=False, authorize=everybody)
+    check_exposure("127.0.0.1", tls=False, authorize=public_policy)
+    check_exposure("::1", tls=False, authorize=public_policy)
     check_exposure("10.0.0.7", tls=True, authorize=secret)
     for host in ("", "0.0.0.0", "::", "10.0.0.7", "node7.lan"):
         with pytest.raises(InsecureListener, match="TLS"):
             check_exposure(host, tls=False, authorize=secret)
         with pytest.raises(InsecureListener, match="tokens"):
-            check_exposure(host, tls=True, authorize=everybody)
+            check_exposure(host, tls=True, authorize=public_policy)
 
 
 async def test_bodies_over_the_limit_are_refused_unread(whole_node):
@@ -227,9 +215,7 @@ async def test_bodies_over_the_limit_are_refused_unread(whole_node):
             assert response.status == 413
 
 
-async def test_a_connection_is_asked_about_once_and_only_without_a_token(
-    whole_node,
-):
+async def test_the_user_of_a_connection_is_looked_up_once_and_only_without_a_token(whole_node):
     asked: list[object] = []
     answers = [True, False]
 

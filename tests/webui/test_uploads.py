@@ -1,4 +1,4 @@
-"""Uploads whose connection breaks: what came stays, for a while, and nothing comes twice."""
+"""Interrupted uploads: received bytes are kept for a while and not sent again."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Begin = Callable[..., Awaitable["Sender"]]
 
 
 class Sender:
-    """Begins an upload over a connection of its own, which a test may break."""
+    """Starts an upload over a connection that a test can break."""
 
     def __init__(self, web):
         self._web = web
@@ -39,9 +39,19 @@ class Sender:
         self.writer.transport.abort()
 
 
+@pytest.fixture(autouse=True)
+def forgotten(whole_node):
+    """Lets the next test use the same names of uploads."""
+    yield
+    uploads = whole_node.node.api.blobs.uploads
+    uploads._stored.clear()
+    for name in list(uploads._running):
+        whole_node.do(uploads._give_up, name)
+
+
 @pytest.fixture
 async def begin(web):
-    """Sends the head and the beginning of an upload."""
+    """Sends the head and the first bytes of an upload."""
     senders: list[Sender] = []
 
     async def begun(part, name=NAME, query=""):
@@ -55,7 +65,7 @@ async def begin(web):
 
 
 async def reached(web, name=NAME):
-    """What the node says that it has; None when it knows nothing of the upload."""
+    """The offset that the node reports; None for an unknown upload."""
     async with web.post(f"/api/v1/uploads/{name}") as response:
         assert response.status in (200, 404)
         return (await response.json()).get("size") if response.status == 200 else None
@@ -69,9 +79,14 @@ async def eventually(holds):
     raise AssertionError("not within 5 s")
 
 
-async def arrived(backend, size):
-    """Wait until the puts have taken so many bytes."""
-    await eventually(lambda: backend.files.received >= size)
+async def arrived(puts, size):
+    """Wait until the node has received this many bytes."""
+    await eventually(lambda: puts.received >= size)
+
+
+async def content(web, blob):
+    async with web.get(f"/api/v1/blobs/{blob['id']}") as response:
+        return await response.read()
 
 
 async def rest(web, offset, data):
@@ -80,37 +95,37 @@ async def rest(web, offset, data):
         return response.status, await response.json()
 
 
-async def test_an_upload_goes_on_where_its_connection_broke(web, begin, backend):
+async def test_an_upload_resumes_after_a_broken_connection(web, begin, puts):
     sender = await begin(DATA[:1_000_000])
-    await arrived(backend, 1_000_000)
+    await arrived(puts, 1_000_000)
     sender.cut()
     assert await reached(web) == 1_000_000
-    assert backend.files.blobs == {}
+    assert puts.blobs == []
     status, blob = await rest(web, 1_000_000, DATA[1_000_000:])
     assert status == 201
-    assert backend.files.blobs == {blob["id"]: DATA}
+    assert await content(web, blob) == DATA
     # Who did not hear the answer hears it now.
     assert await reached(web) == len(DATA)
     assert await rest(web, len(DATA), b"") == (201, blob)
 
 
-async def test_what_an_older_connection_still_brings_is_not_taken(web, begin, backend):
-    """A client whose line was silent comes back while the node still believes in the old one."""
+async def test_bytes_of_an_older_connection_are_ignored(web, begin, puts):
+    """A client may return before the node notices that the old connection is dead."""
     sender = await begin(DATA[:1_000_000])
-    await arrived(backend, 1_000_000)
+    await arrived(puts, 1_000_000)
     sender.writer.write(DATA[1_000_000:2_000_000])
     size = await reached(web)
     assert size is not None
     assert size >= 1_000_000
     assert await sender.reader.read() == b""
     _, blob = await rest(web, size, DATA[size:])
-    assert backend.files.blobs == {blob["id"]: DATA}
+    assert await content(web, blob) == DATA
 
 
-async def test_only_the_bytes_that_lack_are_taken(web, begin, backend):
-    """A quota admitted the length that was told first."""
+async def test_only_missing_bytes_are_accepted(web, begin, puts):
+    """The quota was checked for the announced length."""
     sender = await begin(DATA[:1_000_000])
-    await arrived(backend, 1_000_000)
+    await arrived(puts, 1_000_000)
     sender.cut()
     for offset, data in [(0, DATA), (1_000_000, DATA), (1_000_000, b""), (10**6 + 1, DATA[:9])]:
         status, problem = await rest(web, offset, data)
@@ -119,35 +134,35 @@ async def test_only_the_bytes_that_lack_are_taken(web, begin, backend):
             f"the upload must resume at byte 1000000 of {len(DATA)}",
         )
     await begin(b"")  # a name is used once
-    assert (await rest(web, 1_000_000, DATA[1_000_000:]))[0] == 201
-    assert list(backend.files.blobs.values()) == [DATA]
+    status, blob = await rest(web, 1_000_000, DATA[1_000_000:])
+    assert (status, await content(web, blob)) == (201, DATA)
 
 
-async def test_an_upload_is_given_up_when_nobody_comes_back(web, begin, backend, monkeypatch):
+async def test_an_abandoned_upload_is_deleted(web, begin, puts, monkeypatch):
     monkeypatch.setattr(uploads, "KEPT_S", 0.05)
     sender = await begin(DATA[:1_000_000])
-    await arrived(backend, 1_000_000)
+    await arrived(puts, 1_000_000)
     sender.cut()
-    await eventually(lambda: backend.files.failures)
-    assert "did not reconnect" in str(backend.files.failures)
+    await eventually(lambda: puts.failures)
+    assert "did not reconnect" in str(puts.failures)
     assert await reached(web) is None
-    assert backend.files.blobs == {}
+    assert puts.blobs == []
 
 
-async def test_only_so_many_uploads_wait_the_latest_ones(web, begin, backend):
+async def test_only_the_latest_interrupted_uploads_are_kept(web, begin, puts):
     names = [f"{NAME}-{number}" for number in range(uploads.KEPT_MAX + 2)]
     for number, name in enumerate(names, 1):
         await begin(DATA[:100_000], name)
-        await arrived(backend, number * 100_000)
+        await arrived(puts, number * 100_000)
         assert await reached(web, name) == 100_000
     assert [await reached(web, name) for name in names] == [None] * 2 + [100_000] * uploads.KEPT_MAX
-    assert len(backend.files.failures) == 2
+    assert len(puts.failures) == 2
 
 
-async def test_a_quota_refuses_an_upload_before_its_first_byte(
-    web,
-    begin,
-):
+async def test_a_quota_refuses_an_upload_before_its_first_byte(web, begin):
+    quota = {"kind": "prefix", "name": "small:", "bytes": 10}
+    async with web.put("/api/v1/quotas", json=quota) as response:
+        assert response.status == 204
     sender = await begin(b"", query="?tag=small:t")
     assert b" 403 " in await sender.reader.readline()
     assert await reached(web) is None

@@ -1,4 +1,4 @@
-"""What the cluster can survive, for every size and every loss."""
+"""The verdict on clusters of every size, with every loss."""
 
 import msgspec
 import pytest
@@ -36,34 +36,34 @@ def test_verdicts(alive, dead, suspect, level, can_lose, words):
     assert words in verdict.headline
 
 
-def test_whoever_lost_a_machine_for_good_is_told_how_to_forget_it():
+def test_the_verdict_says_how_to_give_up_a_lost_machine():
     assert "`peerdisco layout remove NODE --force`" in judge(FACTS, members(2, dead=1)).detail
 
 
-def test_more_copies_survive_more():
+def test_more_replicas_survive_more_losses():
     facts = ClusterFacts(cluster="c", node="n", name="a", version="1", replicas=5)
     assert judge(facts, members(5)).can_lose == 2
     assert "can lose 1 more" in judge(facts, members(4, dead=1)).headline
 
 
-def test_a_node_without_storage_that_dies_takes_nothing_along():
+def test_the_death_of_a_node_without_storage_loses_nothing():
     worker = MemberView(id="w", name="w", address="a:1", state=MemberState.DEAD)
     assert judge(FACTS, [*members(3), worker]).level is Level.GOOD
 
 
 @pytest.mark.parametrize(("alive", "dead", "copies"), [(2, 0, 2), (9, 0, 3), (9, 2, 1), (1, 4, 0)])
-def test_copies_on_nodes_that_do_not_answer_do_not_count(alive, dead, copies):
+def test_replicas_on_unresponsive_nodes_do_not_count(alive, dead, copies):
     assert judge(FACTS, members(alive, dead)).copies == copies
 
 
-def test_tags_that_wait_for_removed_machines_are_no_good_news():
+def test_tags_that_wait_for_removed_machines_are_reported():
     verdict = judge(msgspec.structs.replace(FACTS, awaited=("eve", "joe")), members(3))
     assert verdict.level is Level.DANGER
     assert "some tags are unavailable without eve, joe" in verdict.headline
     assert "layout give-up" in verdict.detail
 
 
-def test_groups_that_stand_still_come_first():
+def test_groups_without_a_majority_come_first():
     """Whatever else is wrong."""
     facts = msgspec.structs.replace(FACTS, stuck=("job/a", "job/b", "job/c", "layout"))
     verdict = judge(facts, members(1, 2))
@@ -78,13 +78,13 @@ RARE = Lack(what="some files are on 2 nodes only", can_lose=1)
 
 
 def test_nothing_is_promised_before_it_holds():
-    """Also with enough nodes; and it is said what is missing and how long that takes."""
+    """Also with enough nodes; the verdict says what is missing and how long that takes."""
     verdict = judge(msgspec.structs.replace(FACTS, lacking=(MOVING,)), members(5))
     assert (Level.WARNING, 0) == (verdict.level, verdict.can_lose)
     assert "cannot lose a node yet: tags are being handed over (about 12 s)" in (verdict.headline)
 
 
-def test_what_survives_one_loss_but_not_two_is_said_to():
+def test_a_cluster_that_survives_one_loss_but_not_two_says_so():
     facts = msgspec.structs.replace(FACTS, replicas=5, lacking=(RARE,))
     verdict = judge(facts, members(5))
     assert (Level.GOOD, 1) == (verdict.level, verdict.can_lose)
@@ -94,14 +94,14 @@ def test_what_survives_one_loss_but_not_two_is_said_to():
     assert "no other node may fail" in judge(facts, members(4, dead=1)).headline
 
 
-def test_two_nodes_do_not_claim_two_copies_before_there_are():
+def test_two_nodes_do_not_claim_two_replicas_too_early():
     facts = msgspec.structs.replace(FACTS, lacking=(MOVING,), copies=1)
     verdict = judge(facts, members(2))
     assert verdict.copies == 1
     assert "Files have two copies" not in verdict.detail
 
 
-def test_a_full_disk_is_told_and_changes_nothing_about_what_may_be_lost():
+def test_a_full_disk_is_reported_beside_the_losses_that_are_survived():
     full, *others = members(3)
     verdict = judge(FACTS, [msgspec.structs.replace(full, space="read-only"), *others])
     assert (Level.WARNING, 1) == (verdict.level, verdict.can_lose)

@@ -1,7 +1,7 @@
 """The application: one route table, one middleware that refuses by default, one listener.
 
-`make_app` is a pure composition over the ports; `serving` binds it, and refuses to bind it
-where anybody on the network could use it.
+`make_app` composes the application; `serving` binds it, and refuses an address where anyone on the
+network could use it without a token.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from peerdisco_webui.errors import (
     Unauthorized,
     Unavailable,
 )
-from peerdisco_webui.http.listener import STRANGERS, Strangers, listening
+from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections, listening
 from peerdisco_webui.http.routes import Handler, Route
 from peerdisco_webui.http.security import (
     Access,
     Guard,
     Policy,
     check_exposure,
-    everybody,
     is_discos,
+    public_policy,
 )
 from peerdisco_webui.http.wire import problem_response
 from peerdisco_webui.logins import Logins
@@ -40,7 +40,7 @@ from peerdisco_webui.pages import Pages
 from peerdisco_webui.ports import Views
 
 CLUSTER_HEADER = "X-Peerdisco-Cluster"
-"""Names the cluster in answers to those who may read, so that clients notice a foreign node."""
+"""Names the cluster in authorized responses, so that clients detect a node of another one."""
 READ_AHEAD_BYTES = 512 << 10
 """How much of an upload is received before it is taken; less would stop the socket all the time."""
 
@@ -64,35 +64,39 @@ def make_app(
     services: Sequence[Service] = (),
     wall_time: Callable[[], float],
     hosts: Collection[str] = (),
-    authorize: Policy = everybody,
+    authorize: Policy = public_policy,
     logins: Logins | None = None,
+    serves: Callable[[str], bool] = lambda _: True,
 ) -> web.Application:
     """The REST API and the pages of one node.
 
     Args:
-        views: The node, behind its ports.
+        views: What the pages show.
         api: Further routes.
         services: What they need to run while the application serves.
         wall_time: Seconds since the epoch.
         hosts: By which names, beside loopback, clients reach the node; more may come.
         authorize: Tells a caller's access; the default is for loopback only.
         logins: Lets people in by links; without it they need a token like programs.
+        serves: Which paths there are.
     """
     pages = Pages(views, wall_time)
-    table = (
+    every = (
         *page_routes(pages),
         *api,
         *(login_routes(logins, pages) if logins else ()),
     )
+    table = tuple(route for route in every if serves(route.path))
     guard = Guard(hosts, authorize)
     access = {(route.method, route.path): route.access for route in table}
     app = web.Application(middlewares=[_gatekeeper(views, guard, access, pages)])
     app[GUARD] = guard
     app[ROUTES] = table
-    app[STRANGERS] = Strangers()
-    app.cleanup_ctx.append(app[STRANGERS].serve)
+    app[UNAUTHENTICATED] = UnauthenticatedConnections()
+    app.cleanup_ctx.append(app[UNAUTHENTICATED].serve)
     app.cleanup_ctx.append(pages.newest.serve)
     app.cleanup_ctx.extend(services)
+    app.on_response_prepare.append(_close_after_disco)
     for route in table:
         heads = (hdrs.METH_HEAD,) if route.method == hdrs.METH_GET else ()
         for method in (route.method, *heads):
@@ -108,6 +112,7 @@ def page_routes(pages: Pages) -> tuple[Route, ...]:
         Route("GET", "/", pages.cluster, Access.READ),
         Route("GET", "/jobs", pages.jobs, Access.READ),
         Route("GET", "/jobs/{name}", pages.job, Access.READ),
+        Route("GET", "/jobs/{name}/stages/{stage}", pages.stage, Access.READ),
         Route("GET", "/data", pages.data, Access.READ),
         Route("GET", "/data/{name}", pages.tag, Access.READ),
     )
@@ -124,13 +129,20 @@ def login_routes(logins: Logins, pages: Pages) -> tuple[Route, ...]:
 
 @asynccontextmanager
 async def serving(
-    app: web.Application, host: str, port: int, *, context: ssl.SSLContext | None = None
+    app: web.Application,
+    host: str,
+    port: int,
+    *,
+    context: ssl.SSLContext | None = None,
+    trusted: bool = False,
 ) -> AsyncIterator[tuple[str, int]]:
     """Listen while the block runs; yields the address that was bound.
 
-    Raises InsecureListener before anything is bound, and OSError when the port is taken.
+    Raises InsecureListener before anything is bound, unless the operator has `trusted` all who can
+    connect, and OSError when the port is taken.
     """
-    check_exposure(host, tls=context is not None, authorize=app[GUARD].authorize)
+    if not trusted:
+        check_exposure(host, tls=context is not None, authorize=app[GUARD].authorize)
     runner = web.AppRunner(
         app,
         access_log=None,
@@ -141,20 +153,27 @@ async def serving(
     )
     await runner.setup()
     try:
-        async with listening(runner, app[STRANGERS], host, port, context) as bound:
+        async with listening(runner, app[UNAUTHENTICATED], host, port, context) as bound:
             yield bound
     finally:
         await runner.cleanup()
 
 
+async def _close_after_disco(request: web.Request, response: web.StreamResponse) -> None:
+    """End the connection with the answer, as Disco did: some of its programs read until the end."""
+    if is_discos(request.path):
+        response.headers[hdrs.CONNECTION] = "close"
+        response.force_close()
+
+
 async def _ask_later(_: web.Request) -> None:
-    """Who waits to be asked for a body is asked when it is read; aiohttp would do it at once."""
+    """Defer `100 Continue` until the body is read; aiohttp would send it at once."""
 
 
 def _gatekeeper(
     views: Views, guard: Guard, access: dict[tuple[str, str], Access], pages: Pages
 ) -> Middleware:
-    """The one way in: guards first, and turns every failure into an answer."""
+    """Authorizes each request, and converts every failure into a response."""
     cluster = views.cluster.status().cluster
 
     @web.middleware
@@ -163,7 +182,7 @@ def _gatekeeper(
         try:
             guard.admit(request, needed)
             if needed is not None and needed > Access.PUBLIC:
-                request.app[STRANGERS].let_in(request)
+                request.app[UNAUTHENTICATED].authorized(request)
             response = await handler(request)
         except web.HTTPException as error:
             response = _refusal(request, _translate(error), guard, pages)
@@ -211,7 +230,7 @@ def _explain(request: web.Request, error: Exception) -> ApiError:
 
 
 def _refusal(request: web.Request, error: ApiError, guard: Guard, pages: Pages) -> web.Response:
-    """A page for people who may read pages, Disco's words for its programs, else problem+json."""
+    """A page for browsers with access, Disco's text for its programs, else problem+json."""
     if is_discos(request.path):
         return in_discos_words(error)
     is_page = not request.path.startswith("/api/")

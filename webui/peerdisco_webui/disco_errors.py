@@ -1,7 +1,7 @@
-"""Failures as Disco told them: a code and a line of text.
+"""Errors in Disco's format: a status code and a line of text.
 
-Where Disco had words for a failure these are its words, since programs show and compare them; what
-it did not know keeps its HTTP status and says in ours what happened.
+Errors that Disco had keep its text, since programs show and compare it; others have the status and
+the message of `errors.py`.
 """
 
 from __future__ import annotations
@@ -43,6 +43,8 @@ def in_discos_words(error: ApiError) -> web.Response:
         text = "Temporary server error. Try again."
     elif isinstance(error, BadRequest | Conflict):
         status = 403
+    elif status == 405 and not isinstance(error, Refused):
+        status, text = 404, "Not found."
     return web.Response(status=status, text=text, headers=headers)
 
 

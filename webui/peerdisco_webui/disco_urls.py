@@ -1,8 +1,8 @@
 """How Disco's programs name blobs and tags, and how tags keep such names. Pure.
 
 A blob's URL bears its content's name where Disco had two digits of a hash:
-`disco://HOST/ddfs/vol0/blob/b3-.../NAME$TIME`. In a tag it stands beside the blob's own URL, so
-that jobs and garbage collection see it. What else it tells there is in `file_names.py`.
+`disco://HOST/ddfs/vol0/blob/b3-.../NAME$TIME`. Tags contain it after the blob's own URL,
+which jobs and garbage collection use. What else it contains is in `file_names.py`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ ALIAS = re.compile(
 
 
 def entry_inward(entry: Sequence[str]) -> tuple[str, ...]:
-    """An entry as tags keep it: in front of a URL of Disco's the blob that it stands for."""
+    """An entry in its stored form: a Disco URL is preceded by that of its blob."""
     urls: dict[str, None] = {}
     named = False
     for url in entry:
@@ -97,7 +97,7 @@ def stamp(now: float) -> str:
 
 
 def calendar(at: float) -> str:
-    """A time as it stands in tags."""
+    """A time in the format of tags."""
     return datetime.fromtimestamp(at, UTC).strftime("%Y/%m/%d %H:%M:%S")
 
 

@@ -1,8 +1,8 @@
-"""Failures that a client is told about, each with its HTTP status.
+"""The errors of the REST API, with their HTTP status.
 
-What stands behind the ports raises these (or OSError, which means "unavailable at the moment");
-the application turns them into `application/problem+json`. Anything else is our own bug: it is
-logged and becomes a plain 500 without details.
+The API raises these, or OSError, which means "unavailable at the moment". The application converts
+them to `application/problem+json`. Any other exception is a bug: it is logged, and the response is
+a plain 500 without details.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Forbidden(ApiError):
 
 
 class NotFound(ApiError):
-    """There is no such job, tag, blob or page."""
+    """The job, tag, blob or page does not exist."""
 
     status = 404
     title = "Not found"
@@ -70,7 +70,7 @@ class TooSlow(ApiError):
 
 
 class Conflict(ApiError):
-    """The thing has changed since the caller looked."""
+    """The resource has changed since the caller read it."""
 
     status = 409
     title = "Conflict"
@@ -109,14 +109,14 @@ class RangeNotSatisfiable(ApiError):
 
 
 class Unavailable(ApiError):
-    """Too few nodes answer at the moment; whether the change happened is unknown."""
+    """Too few nodes respond at the moment; whether the change happened is unknown."""
 
     status = 503
     title = "Unavailable"
 
 
 class OverQuota(ApiError):
-    """A quota of an owner or of a prefix of tags does not allow so much; nothing was stored."""
+    """The quota of an owner or of a prefix would be exceeded; nothing was stored."""
 
     status = 403
     title = "Over quota"

@@ -1,4 +1,4 @@
-"""What an entry of a tag tells of the file that its blob was, or is a part of. Pure.
+"""File names in the entries of tags: of whole files and of chunks. Pure.
 
 Beside the blob's own URL stands one of Disco's (`disco_urls.py`). Disco's names have few
 characters, so what the file was really called stands there where Disco had the volume:
@@ -100,19 +100,19 @@ def is_file(entry: Sequence[str]) -> bool:
 
 
 def readable(entry: Sequence[str]) -> tuple[str, ...]:
-    """Where the thing in an entry can be read: URLs that only tell a name become the blob's own."""
+    """The readable URLs of an entry: those that only contain a name become that of the blob."""
     return tuple(dict.fromkeys(blob_of(url) or url for url in entry))
 
 
 def file_url(blob: str, name: str, now: float) -> str:
-    """The URL that tells what the file was called that is now a blob."""
+    """A URL that contains the name of a file that was stored as a blob."""
     safe = disco_name(name)
     volume = VOLUME if safe == name and "_" not in name else _volume(name)
     return blob_url(HOST, blob, f"{safe}${stamp(now)}", volume)
 
 
 def chunk_url(blob: str, name: str, part: Part) -> str:
-    """The URL that tells of which file a blob is a chunk, and what it holds of it."""
+    """A URL that contains the file name of a chunk, and its position in the file."""
     end = f"{part.unit}-{part.first}-{part.last}" if part.first else part.unit
     return blob_url(HOST, blob, f"{disco_name(name)}:{end}", _volume(name))
 
@@ -128,7 +128,7 @@ def disco_name(name: str) -> str:
 
 
 def spelt_out(name: str) -> str:
-    """A name for people and messages: what is no character to see becomes a number."""
+    """A name for people and messages: invisible characters become numbers."""
     name = name.encode(errors="backslashreplace").decode()
     return _UNSEEN.sub(lambda found: found[0].encode("unicode_escape").decode(), name)
 

@@ -1,4 +1,4 @@
-"""What the REST API says of jobs; see `messages.py`."""
+"""The JSON messages of the REST API about jobs; see `messages.py`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from peerdisco_webui.messages import View
 
 
 class JobState(enum.StrEnum):
-    """Where a job stands, in Disco's words."""
+    """The state of a job, in Disco's terms."""
 
     INITIALIZING = "initializing"
     ACTIVE = "active"
@@ -74,10 +74,10 @@ class EventList(View, frozen=True, kw_only=True):
 
 
 class ErrorView(View, frozen=True, kw_only=True):
-    """Why a job died, for its user.
+    """Why a job failed.
 
     Attributes:
-        kind: Whose fault it was: `user`, `worker_lost`, `input` or `node`.
+        kind: The cause: `user`, `worker_lost`, `input` or `node`.
         message: One line.
         traceback: The user's traceback; empty when there is none.
         input: URL of the input that was being read, when known.
@@ -85,6 +85,7 @@ class ErrorView(View, frozen=True, kw_only=True):
         node: Name of the node.
         stage: Name of the stage; empty when no task is to blame.
         task: Number of the task; -1 when no task is to blame.
+        exception: The exception as data, from which clients rebuild it; empty when there is none.
     """
 
     kind: str
@@ -95,6 +96,7 @@ class ErrorView(View, frozen=True, kw_only=True):
     node: str = ""
     stage: str = ""
     task: int = -1
+    exception: bytes = b""
 
 
 class JobSummary(View, frozen=True, kw_only=True):
@@ -102,11 +104,11 @@ class JobSummary(View, frozen=True, kw_only=True):
 
     Attributes:
         name: Its unique name.
-        owner: Who submitted it.
+        owner: The user that submitted it.
         state: Where it stands.
         submitted_at: At the client.
         finished_at: 0 while it runs.
-        coordinator: Name of the node that leads it; empty when nobody does at the moment.
+        coordinator: Name of the node that coordinates it; empty if there is none at the moment.
         tasks: Tasks of the stages that have begun.
         tasks_done: How many of them are done.
         stages: First to last; lists leave them out.
@@ -134,6 +136,9 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         attempts: What runs now.
         results: Replica lists of the result URLs, once the job is ready.
         error: Why it died.
+        side_results: Keys under which tasks kept something, each with the URL of the blob that has
+            it; of equal ones the last counts.
+        pack: The blob that holds its functions.
     """
 
     version: int = 0
@@ -143,6 +148,8 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     attempts: tuple[AttemptView, ...] = ()
     results: tuple[tuple[str, ...], ...] = ()
     error: ErrorView | None = None
+    side_results: tuple[tuple[str, str], ...] = ()
+    pack: str = ""
 
 
 class JobPage(View, frozen=True, kw_only=True):
@@ -150,8 +157,8 @@ class JobPage(View, frozen=True, kw_only=True):
 
     Attributes:
         jobs: One page of them.
-        next: Continues behind it; empty at the end.
-        incomplete: Jobs may be lacking, since not everybody answered; another node may know them.
+        next: Pass as `after` for the next page; empty at the end.
+        incomplete: Jobs may be missing, because not all nodes responded.
     """
 
     jobs: tuple[JobSummary, ...]
@@ -163,6 +170,18 @@ class Submitted(View, frozen=True, kw_only=True):
     """Answer of `POST /api/v1/jobs`: the job is acknowledged and survives."""
 
     name: str
+
+
+class OutputList(View, frozen=True, kw_only=True):
+    """Answer of `GET /api/v1/jobs/{name}/stages/{stage}`: a URL for each output."""
+
+    outputs: tuple[str, ...]
+
+
+class OutputView(View, frozen=True, kw_only=True):
+    """Answer of `GET /api/v1/outputs`: the path of the output's bytes in this API."""
+
+    path: str
 
 
 class JobResults(View, frozen=True, kw_only=True):

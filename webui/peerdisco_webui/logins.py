@@ -1,6 +1,6 @@
 """How a person logs in: a link that works once, for which a browser gets a session.
 
-The link's token stands behind `#`, where neither logs nor other sites see it; `static/login.js`
+The link's token is after `#`, where neither logs nor other sites see it; `static/login.js`
 takes it from there. The session is a token like those of programs, in a cookie for half a day.
 A link works at the node that made it and nowhere else: so it works once without asking anybody.
 """
@@ -36,7 +36,7 @@ class Logins:
 
     Args:
         address: Where a browser finds this node, with a slash at the end.
-        make_token: A token for this API that holds for so many seconds.
+        make_token: Makes a token for this API that is valid for the given seconds.
         entropy: That many random bytes.
         now: Seconds of a clock that never jumps.
     """

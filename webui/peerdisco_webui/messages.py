@@ -1,8 +1,8 @@
-"""What the REST API says and hears, as JSON: every body under `/api/v1` is one of these Structs.
+"""The JSON messages of the REST API: every body under `/api/v1` is one of these Structs.
 
 The pages are drawn from the same values, so the API can never know less than the page. Clients
 ignore fields that they do not know: append fields with a default, never rename or remove them.
-Times are seconds since the epoch, sizes are bytes, and -1 stands for a size that is not known.
+Times are seconds since the epoch, sizes are bytes, and -1 means unknown.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ import msgspec
 PROOF_HEADER = "X-Peerdisco-Tag-Token"
 """A token of the tag that a request is about, percent-encoded; it may be empty."""
 USER_HEADER = "X-Peerdisco-User"
-"""Who asks, percent-encoded, as `user@host`: the owner of a new tag, the author in its history."""
+"""The caller as `user@host`, percent-encoded: the owner of a new tag, and the author of changes."""
 OPERATION_HEADER = "X-Peerdisco-Operation"
 """`<session>/<number>` of a change of a tag: the same again is not applied again."""
 UPLOAD_HEADER = "X-Peerdisco-Upload"
-"""The client's name for a put that it may want to go on with after its connection broke."""
+"""The client's name for a put, by which it can resume after its connection broke."""
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,11 +48,14 @@ class MemberView(View, frozen=True, kw_only=True):
         free_bytes: Free space under its data directory.
         total_bytes: Size of that file system.
         version: Of its software.
-        storage: Whether the layout counts it as a home of data.
+        storage: Whether the layout assigns data to it.
         me: Whether it is the node that answers.
         space: `ok`; `low`: its storage takes no new copies; `read-only`: nor puts of clients.
         rebuild_bytes: What it still has to send, so that all blobs have their copies.
         rebuild_s: How long that takes at the present speed; -1 while it is unknown.
+        paused: Why it gets no new tasks; empty when it does.
+        ended: How many attempts have succeeded there, failed in a way that may pass, and failed for
+            good since its start.
     """
 
     id: str
@@ -70,6 +73,18 @@ class MemberView(View, frozen=True, kw_only=True):
     space: str = "ok"
     rebuild_bytes: int = 0
     rebuild_s: int = 0
+    paused: str = ""
+    ended: tuple[int, int, int] = (0, 0, 0)
+
+
+class PauseRequest(View, frozen=True, kw_only=True):
+    """Body of `POST /api/v1/nodes/{name}/pause`, which may also be empty.
+
+    Attributes:
+        reason: Why the node gets no tasks, for people.
+    """
+
+    reason: str = ""
 
 
 class Lack(View, frozen=True, kw_only=True):
@@ -96,15 +111,15 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         version: Of its software.
         replicas: How many copies the layout wants of everything.
         epoch: Number of the layout; 0 while there is none.
-        ready: Whether the node has joined and knows who holds what.
-        reason: Why it is not ready, for people; empty when it is.
-        stuck: Groups that have lost their majority, as far as any living node tells.
+        ready: Whether the node has joined and has received the layout.
+        reason: Why it is not ready; empty if it is.
+        stuck: Groups that have lost their majority, as far as any living node reports.
         awaited: Names of silent nodes without which some tags can be neither read nor changed.
         python: The `major.minor` of the jobs that it takes; empty when unknown.
         lacking: What living nodes still have to bring about, the worst first.
         copies: How many nodes have the rarest file, where some lack a majority of their copies; -1
             when none does.
-        notices: What whoever runs the nodes should know and do, in words.
+        notices: Messages for the operator.
     """
 
     cluster: str
@@ -132,7 +147,7 @@ class Level(enum.StrEnum):
 
 
 class Verdict(View, frozen=True, kw_only=True):
-    """What the cluster can survive, in words.
+    """Which failures the cluster can survive.
 
     Attributes:
         headline: One line.
@@ -196,7 +211,7 @@ class BlobView(View, frozen=True, kw_only=True):
 
     @property
     def url(self) -> str:
-        """As it stands in tags and job inputs."""
+        """The URL that tags and job inputs contain."""
         return f"blob:{self.id}"
 
 
@@ -240,7 +255,7 @@ class TagEvent(View, frozen=True, kw_only=True):
     Attributes:
         version: The version that it made.
         at: Its time.
-        by: Who made it, as the client said.
+        by: The author, as the client stated.
         what: `append`, `replace`, `attribute`, `token`, `delete` or `undelete`.
         entries: How many entries were put in.
         detail: The attribute or token that was set; with a minus in front when it was removed.
@@ -263,14 +278,14 @@ class TagHistory(View, frozen=True, kw_only=True):
 
 
 class Durability(enum.StrEnum):
-    """What is promised when a blob was stored. The other copies follow in each case."""
+    """What is guaranteed when a put returns. The other copies always follow."""
 
     LOCAL = "local"
-    """The node that took it has it on disk: enough for what can be made again."""
+    """One node has it on disk: enough for what can be recreated."""
     QUORUM = "quorum"
     """Two nodes have it on disk, in two zones if two can take it: any one node may be lost."""
     ALL = "all"
-    """Every node that shall keep a copy has it on disk; while one of them is away, puts fail."""
+    """Every replica has it on disk; puts fail while one of them is down."""
 
 
 class TagTokenKind(enum.StrEnum):
@@ -281,9 +296,15 @@ class TagTokenKind(enum.StrEnum):
 
 
 class TokenValue(View, frozen=True, kw_only=True):
-    """Body of `PUT /api/v1/tags/{name}/tokens/{kind}`. Tokens are never answered."""
+    """Body of `PUT /api/v1/tags/{name}/tokens/{kind}`."""
 
     token: str
+
+
+class TagToken(View, frozen=True, kw_only=True):
+    """Answer of `GET /api/v1/tags/{name}/tokens/{kind}`; None for a token that is not set."""
+
+    token: str | None
 
 
 class TagPage(View, frozen=True, kw_only=True):
@@ -291,8 +312,8 @@ class TagPage(View, frozen=True, kw_only=True):
 
     Attributes:
         names: In order.
-        next: Pass as `after` to go on; empty at the end.
-        missing: How many of the 4096 partitions did not answer: the list may lack names.
+        next: Pass as `after` for the next page; empty at the end.
+        missing: How many of the 4096 partitions did not respond, so that names may be missing.
         partitions: Their numbers, ascending.
     """
 
@@ -312,9 +333,9 @@ class Append(View, frozen=True, kw_only=True):
         sequence: Number of the operation in that session.
         owner: For whom the tag holds its blobs; those of a job go when the job is purged.
         brief: Answer with name and version only, without reading the tag.
-        delayed: The append may wait a second for others to this tag, which spares rounds.
+        delayed: Ignored: appends to one tag are always batched.
         if_version: Refuse when the tag does not have this version (0: does not exist).
-        replicas: Copies that the tag shall have at least of its blobs, from now on.
+        replicas: Minimum number of copies of all blobs of the tag, from now on.
     """
 
     urls: tuple[tuple[str, ...], ...]
@@ -359,7 +380,7 @@ PROTECTED_TAG = "peerdisco:protected-tag"
 
 
 class Problem(View, frozen=True, kw_only=True):
-    """Any failure (RFC 9457): a short title, and a detail that says what to do."""
+    """An error (RFC 9457): a short title, and a detail that says what to do."""
 
     type: str = "about:blank"
     title: str

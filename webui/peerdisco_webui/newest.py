@@ -54,7 +54,7 @@ class NewestJobs:
                 self._asking.cancel()
 
     async def get(self) -> Newest:
-        """As they are now, or were when the cluster told last. Raises what asking for them does."""
+        """The current jobs; the last known ones if the cluster is slow. Raises like the request."""
         assert self._group is not None, "requests come while the application serves"
         asking = self._asking
         if asking is None or asking.done():

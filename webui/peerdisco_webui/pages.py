@@ -1,10 +1,11 @@
 """The pages, drawn on the server; `static/live.js` exchanges their live parts every two seconds.
 
-Without JavaScript a reload does the same. Everything shown also stands in the REST API.
+Without JavaScript a reload does the same. The REST API has everything that they show.
 """
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 from collections.abc import Callable
 
@@ -12,19 +13,24 @@ from aiohttp import hdrs, web
 
 from peerdisco_webui.assets import Assets
 from peerdisco_webui.errors import ApiError, NotFound
-from peerdisco_webui.http.wire import BROWSER_CHALLENGE, tag_name
-from peerdisco_webui.job_messages import JobState
+from peerdisco_webui.http.security import GRANTED, Access
+from peerdisco_webui.http.wire import BROWSER_CHALLENGE, query_int, tag_name
 from peerdisco_webui.messages import TagPage
 from peerdisco_webui.newest import NewestJobs
 from peerdisco_webui.ports import Views
 from peerdisco_webui.progress import Progress
 from peerdisco_webui.sizes import Sizes
+from peerdisco_webui.tasks.messages import JobTimeline
+from peerdisco_webui.tasks.timeline import timeline_of
 from peerdisco_webui.verdict import summarize
 
 JOBS_PER_PAGE = 50
 TAGS_PER_PAGE = 50
 URLS_PER_PAGE = 200
 EVENTS_SHOWN = 100
+TASKS_PER_PAGE = 100
+TIMELINE_PATIENCE_S = 1.5
+"""So long the page of a job waits for its timeline, which it can do without."""
 
 JOBS_TAGS = ("disco:input", "disco:job:~")
 """Between these are the tags of what jobs read and made: more than all that people name."""
@@ -60,6 +66,7 @@ class Pages:
 
     async def cluster(self, request: web.Request) -> web.Response:
         """Verdict, members, newest jobs."""
+        await self._views.cluster.refresh()
         return self._page(request, "cluster.html", newest=await self.newest.get())
 
     async def jobs(self, request: web.Request) -> web.Response:
@@ -79,11 +86,43 @@ class Pages:
         )
 
     async def job(self, request: web.Request) -> web.Response:
-        """One job: stages, attempts, error, results, events."""
+        """One job: stages, timeline, attempts, error, results, events."""
         job = await self._views.jobs.status(request.match_info["name"])
+        times = await self._times(job.name)
         events = await self._views.jobs.events(job.name, after=0, limit=1000)
-        newest = list(reversed(events))[:EVENTS_SHOWN]
-        return self._page(request, "job.html", job=job, events=newest, dead=JobState.DEAD)
+        shown = len(events) if request.query.get("events") == "all" else EVENTS_SHOWN
+        return self._page(
+            request,
+            "job.html",
+            job=job,
+            events=events[::-1][:shown],
+            more_events=len(events) > shown,
+            times=times,
+            timeline=timeline_of(times, job) if times else None,
+        )
+
+    async def _times(self, job: str) -> JobTimeline | None:
+        """When the job did what; None if that is not to be had soon."""
+        try:
+            async with asyncio.timeout(TIMELINE_PATIENCE_S):
+                return await self._views.tasks.timeline(job)
+        except (ApiError, OSError):
+            return None
+
+    async def stage(self, request: web.Request) -> web.Response:
+        """The tasks of one stage of a job, a page at a time."""
+        job = await self._views.jobs.status(request.match_info["name"])
+        number = request.match_info["stage"]
+        if not number.isdecimal() or len(number) > 9 or int(number) >= len(job.stages):
+            raise NotFound(f"job {job.name} has no stage {number[:20]}")
+        only = request.query.get("only", "all")
+        first = query_int(request, "first", 0, most=10**9)
+        tasks = await self._views.tasks.tasks(
+            job.name, int(number), only=only, first=first, limit=TASKS_PER_PAGE
+        )
+        return self._page(
+            request, "stage.html", job=job, number=int(number), page=tasks, only=only, first=first
+        )
 
     async def data(self, request: web.Request) -> web.Response:
         """Tags with their number of blobs and their size; those of jobs only when asked for."""
@@ -111,11 +150,11 @@ class Pages:
         return self._page(request, "tag.html", tag=tag, rows=rows, total=len(tag.urls))
 
     async def login(self, request: web.Request) -> web.Response:
-        """Where links lead that log a person in; tells strangers nothing of the cluster."""
+        """The target of login links; reveals nothing about the cluster."""
         return self._login(request, 200)
 
     def login_needed(self, request: web.Request) -> web.Response:
-        """The same for a person who is not logged in."""
+        """The same, for a request without a login."""
         response = self._login(request, 401)
         response.headers[hdrs.WWW_AUTHENTICATE] = BROWSER_CHALLENGE
         return response
@@ -153,6 +192,8 @@ class Pages:
             now=self._wall_time(),
             scheme=request.scheme,
             path=request.path,
+            may_write=request.get(GRANTED, Access.PUBLIC) >= Access.WRITE,
+            may_manage=request.get(GRANTED, Access.PUBLIC) >= Access.ADMIN,
             **context,
         )
         etag = f'"{hashlib.sha256(html.encode()).hexdigest()[:32]}"'

@@ -1,4 +1,4 @@
-"""What the web room needs from a node, named by the room itself.
+"""The interface that the pages need from a node.
 
 A node hands in one value of each Protocol. Everything that can fail raises an `ApiError` of
 `errors.py`, or OSError for "not at the moment". `status` and `members` are local snapshots and
@@ -18,42 +18,56 @@ from peerdisco_webui.messages import (
     TagPage,
     TagView,
 )
+from peerdisco_webui.tasks.messages import JobTimeline, TaskList
 
 
 class Cluster(Protocol):
     """The node itself and its view of the others."""
 
     def status(self) -> ClusterFacts:
-        """What the node knows, without asking anybody."""
+        """What this node knows, without asking others."""
 
     def members(self) -> Sequence[MemberView]:
-        """All members and all who hold data, this node included, in a stable order."""
+        """All members and all nodes that store data, this one included, in a stable order."""
+
+    async def refresh(self) -> None:
+        """Ask the members how busy they are, for the next `members`."""
 
 
 class Jobs(Protocol):
-    """All jobs of the cluster, whoever coordinates them. Unknown names raise NotFound."""
+    """All jobs of the cluster. Unknown names raise NotFound."""
 
     async def list(self, *, prefix: str, after: str, limit: int) -> JobPage:
-        """Jobs whose name begins with the prefix, newest first, from behind the job `after`."""
+        """Jobs whose name begins with the prefix, newest first, after the job `after`."""
 
     async def status(self, name: str) -> JobView:
-        """Where the job stands now."""
+        """The current status of the job."""
 
     async def events(self, name: str, *, after: int, limit: int) -> Sequence[EventView]:
         """Events with a number above `after`, oldest first."""
+
+
+class Tasks(Protocol):
+    """The tasks of all jobs. Unknown names raise NotFound."""
+
+    async def tasks(self, name: str, stage: int, *, only: str, first: int, limit: int) -> TaskList:
+        """Those tasks of a stage that `only` selects, from number `first` of them on."""
+
+    async def timeline(self, name: str) -> JobTimeline:
+        """All attempts of a job at a glance."""
 
 
 class Tags(Protocol):
     """Tags list blobs, other tags and URLs. Unknown names raise NotFound."""
 
     async def tag(self, name: str, *, stale_ok: bool, brief: bool = False) -> TagView:
-        """The tag; Unavailable in a minority, unless a stale answer will do.
+        """The tag; Unavailable without a majority, unless a stale answer is acceptable.
 
         In brief a long one comes without its URLs, as quickly as a short one.
         """
 
     async def list(self, prefix: str, *, after: str, limit: int) -> TagPage:
-        """Names that begin with the prefix, in order, from behind `after`."""
+        """Names that begin with the prefix, in order, after `after`."""
 
 
 class Blobs(Protocol):
@@ -73,6 +87,10 @@ class Views(Protocol):
     @property
     def jobs(self) -> Jobs:
         """What runs and ran."""
+
+    @property
+    def tasks(self) -> Tasks:
+        """What their tasks did."""
 
     @property
     def tags(self) -> Tags:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from peerdisco_webui.job_messages import ErrorView, JobState, JobSummary, StageView
 from peerdisco_webui.messages import MemberState
+from peerdisco_webui.tasks.messages import AttemptState, SlowTaskView, TaskState
 
 UNKNOWN = "\N{EN DASH}"
 BAR_WIDTH = 1000
@@ -22,6 +23,13 @@ _SYMBOLS = {
     JobState.ACTIVE: "▶",
     JobState.READY: "✓",
     JobState.DEAD: "✕",
+    TaskState.PENDING: "○",
+    TaskState.WAITING: "○",
+    TaskState.RUNNING: "▶",
+    TaskState.DONE: "✓",
+    AttemptState.FAILED: "✕",
+    AttemptState.LOST: "✕",
+    AttemptState.STOPPED: "\N{FIGURE DASH}",
 }
 
 
@@ -76,7 +84,7 @@ def clock(at: float, now: float) -> str:
     return then.strftime("%H:%M:%S.%f" if then.date() == today else "%Y-%m-%d %H:%M:%S.%f")[:-5]
 
 
-def symbol(state: MemberState | JobState) -> str:
+def symbol(state: MemberState | JobState | TaskState | AttemptState) -> str:
     """A shape for a state, so that colour is never alone."""
     return _SYMBOLS[state]
 
@@ -148,6 +156,22 @@ def place(error: ErrorView) -> str:
     return " ".join(words)
 
 
+def slowness(task: SlowTaskView) -> str:
+    """Why a task stands out: `map 9 took 8.3 s on node-b, 21 times the median`."""
+    verb = "has been running for" if task.running else "took"
+    times = task.duration_s / max(task.median_s, 0.1)
+    words = f"{task.stage} {task.task} {verb} {span(task.duration_s)} on {task.node}"
+    words += f", {times:.0f} times the median"
+    if task.median_bytes and task.bytes_in >= 2 * task.median_bytes:
+        words += f"; it read {task.bytes_in / task.median_bytes:.0f} times the median"
+    return f"{words}; a second copy runs on {task.backup}" if task.backup else words
+
+
+def many(count: int) -> str:
+    """A number with its thousands apart: `50,000`."""
+    return f"{count:,}"
+
+
 def percent(part: int, whole: int) -> int:
     """A share in whole percent, 0 when nothing is known."""
     return max(0, min(100, round(100 * part / whole))) if whole > 0 else 0
@@ -164,4 +188,6 @@ FILTERS: dict[str, Callable[..., object]] = {
     "tally": tally,
     "percent": percent,
     "place": place,
+    "slowness": slowness,
+    "many": many,
 }

@@ -1,4 +1,4 @@
-"""The stages of jobs in a list, for those that the list itself does not tell.
+"""The stages of jobs in a list, for those that the list itself does not include.
 
 A list of jobs is cheap because it leaves their stages out; the pages want bars. What an ended job
 did never changes, so it is asked for once; a running job is asked each time a page is drawn.

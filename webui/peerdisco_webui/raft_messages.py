@@ -1,4 +1,4 @@
-"""What the REST API says and hears about Raft groups; the rules are those of `messages.py`."""
+"""The JSON messages of the REST API about Raft groups; see `messages.py` for the rules."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class GroupView(View, frozen=True, kw_only=True):
         state: How it is doing.
         detail: What is wrong and what to do about it; empty when nothing is.
         leader: Name of the node that leads; empty when none is known to.
-        term: How often a leader was elected, or somebody stood.
+        term: The Raft term.
         voters: Names of the nodes that vote.
     """
 
@@ -45,7 +45,7 @@ class GroupList(View, frozen=True, kw_only=True):
 
 
 class GroupMember(View, frozen=True, kw_only=True):
-    """One member of a Raft group; -1 stands for what is not known.
+    """One member of a Raft group; -1 means unknown.
 
     Attributes:
         node: Name of its node.
@@ -73,11 +73,11 @@ class GroupMember(View, frozen=True, kw_only=True):
 
 
 class ElectionView(View, frozen=True, kw_only=True):
-    """The latest election that anybody is known to have stood in.
+    """The latest known election.
 
     Attributes:
-        node: Who stood.
-        term: For which term.
+        node: The candidate.
+        term: Its Raft term.
         cause: Why.
         seconds_ago: How long ago.
     """
@@ -92,9 +92,9 @@ class GroupDetail(GroupView, frozen=True, kw_only=True):
     """Answer of `GET /api/v1/raft/{name}`.
 
     Attributes:
-        members: Who belongs to it, or did.
+        members: Current and former members.
         election: The latest.
-        era: Grows whenever it is recovered by force, or begun anew.
+        era: The recovery generation: incremented when the group is recovered or recreated.
         recovery: What the latest recovery by force kept, and what may have been lost.
     """
 
@@ -109,7 +109,7 @@ class Recover(View, frozen=True, kw_only=True):
 
     Attributes:
         keep: Name or id of the node whose copy of the group is kept.
-        confirmed: Do it; otherwise only say what would be done.
+        confirmed: Do it; otherwise only describe it.
     """
 
     keep: str

@@ -1,4 +1,4 @@
-"""What the REST API says and hears about the upkeep of the storage, as JSON.
+"""The JSON messages of the REST API about the maintenance of the storage.
 
 Garbage collection, the layout and lookups. The rules of `messages.py` hold: clients ignore fields
 that they do not know, fields are appended with a default, sizes are bytes, times are seconds.
@@ -27,7 +27,7 @@ class CollectionRequest(View, frozen=True, kw_only=True):
 
 
 class Tally(View, frozen=True, kw_only=True):
-    """Copies on all nodes that met a fate: keep, revive, condemn, remove or forget."""
+    """Number and size of the copies with one verdict: keep, revive, condemn, remove or forget."""
 
     verdict: str
     copies: int
@@ -35,7 +35,7 @@ class Tally(View, frozen=True, kw_only=True):
 
 
 class Doomed(View, frozen=True, kw_only=True):
-    """A copy that a dry run would have condemned or removed, and why."""
+    """A copy that a real run would mark for deletion or delete, and why."""
 
     id: str
     bytes: int
@@ -48,7 +48,7 @@ class CollectionView(View, frozen=True, kw_only=True):
 
     Attributes:
         generation: Its number; 0 when there was none.
-        running: Whether it goes on.
+        running: Whether it is still running.
         held: Whether an operator holds collections.
         phase: `begin`, `mark`, `sweep` or `done`.
         dry_run: Whether it changes nothing.
@@ -57,10 +57,10 @@ class CollectionView(View, frozen=True, kw_only=True):
         registers: Tags and other registers that were read.
         references: Blobs that they name.
         nodes: Nodes whose copies were judged.
-        participants: Nodes that take part.
+        participants: All participating nodes.
         tallies: What became of the copies so far.
-        failed: Why it ended early; then nothing was condemned that should not have been.
-        sample: Of a dry run: some of the copies that it would have condemned or removed.
+        failed: Why it was aborted, which never deletes anything by mistake.
+        sample: Of a dry run: some of the copies that a real run would delete.
         began_at: When the newest began that was no dry run; 0 when there was none.
     """
 
@@ -91,13 +91,13 @@ class LayoutNode(View, frozen=True, kw_only=True):
         capacity: Units of space that it offers.
         state: `up`, `draining` or `gone`.
         alive: Whether it seems to live.
-        partitions: How many partitions it is a home of.
+        partitions: For how many partitions it is a replica.
         blobs: Copies that it holds as a replica; -1 when it did not say.
         bytes: Their bytes; -1 when it did not say.
         leaving_blobs: Of those, copies that still have to move to other nodes; -1 when it did not
             say.
         leaving_bytes: Their bytes; -1 when it did not say.
-        trash_bytes: Bytes that a garbage collection condemned.
+        trash_bytes: Bytes marked for deletion.
         cache_bytes: Bytes that are there for speed only.
     """
 
@@ -122,9 +122,9 @@ class LayoutView(View, frozen=True, kw_only=True):
     Attributes:
         epoch: Its number.
         replicas: Copies of everything, when there are enough nodes.
-        moving: Whether registers are being handed over to new homes.
-        awaited: Names of silent nodes without which some cannot be.
-        given_up: Names of nodes that were given up, and never hold data again.
+        moving: Whether registers are being moved to new replicas.
+        awaited: Names of nodes that do not respond and are needed for that.
+        given_up: Names of nodes that were given up, which never store data again.
         voters: Names of the nodes that agree on it.
         nodes: In order of names.
     """
@@ -142,13 +142,13 @@ class LayoutAction(enum.StrEnum):
     """A change of the layout."""
 
     DRAIN = "drain"
-    """Move everything away from a node, and drop it there after."""
+    """Move all data off a node, and delete it there."""
     REMOVE = "remove"
-    """Let a node hold nothing and stay away until somebody asks."""
+    """Remove a node from the layout, until it is added again."""
     GIVE_UP = "give-up"
-    """Go on without a node that is gone for good, and without what only it knew."""
+    """Continue without a node that is lost for good, and without what only it stored."""
     ADD = "add"
-    """Let a node that was drained or removed hold data again."""
+    """Store data again on a node that was drained or removed."""
     REPLICAS = "replicas"
     """Change how many copies there are of everything."""
 
@@ -185,11 +185,11 @@ class LayoutPlan(View, frozen=True, kw_only=True):
 
     Attributes:
         nodes: In order of names.
-        moved: Homes of partitions that change hands.
-        homes: Of so many.
-        blobs: Blobs that have to be received by somebody.
+        moved: Replica assignments that change.
+        homes: All replica assignments.
+        blobs: Copies that have to be sent.
         bytes: Their bytes.
-        unknown: Names of nodes that did not say what they hold, so that sizes may be too small.
+        unknown: Names of nodes that did not report what they store, so sizes may be higher.
         copies: How many copies there will be of everything.
         copies_before: How many there are.
         stale: Share of all tags that may lack their last changes, if the node is given up.
@@ -221,9 +221,9 @@ class FoundView(View, frozen=True, kw_only=True):
     Attributes:
         key: The 160-bit key, in hex.
         partition: The partition that it lies in.
-        epoch: Of the layout that says so.
+        epoch: The epoch of the layout.
         home: The nodes responsible for it, first choice first.
-        told_by: The node that a lookup ended at; empty when nobody else answered.
+        told_by: The node that answered the lookup; empty if none did.
         nearest: The nodes nearest to the key that the lookup found.
     """
 
@@ -266,7 +266,7 @@ class NodeStorage(View, frozen=True, kw_only=True):
         id: The node.
         name: Its friendly name.
         state: `up`, `draining` or `gone`.
-        answers: Whether it said anything; if not, all that follows is unknown.
+        answers: Whether it responded; if not, the following fields are unknown.
         space: `ok`; `low`: it takes no new copies; `read-only`: nor puts of clients.
         free_bytes: What its file system has left.
         total_bytes: What its file system has.
@@ -274,7 +274,7 @@ class NodeStorage(View, frozen=True, kw_only=True):
         bytes: Their bytes.
         leaving_bytes: Of those, bytes that still have to move to other nodes.
         cache_bytes: Bytes that are there for speed only.
-        trash_bytes: Bytes that a garbage collection condemned.
+        trash_bytes: Bytes marked for deletion.
         repair: What it has to send to others.
     """
 
@@ -304,10 +304,10 @@ class PassView(View, frozen=True, kw_only=True):
 
     Attributes:
         began_at: Wall time.
-        finished_at: Wall time; 0 while it goes on.
+        finished_at: Wall time; 0 while it is running.
         blobs: Copies that were read to their end and found good.
         bytes: Their bytes.
-        rotten: Copies that had changed; they were set aside, and repair brings new ones.
+        rotten: Corrupt copies; they were set aside, and repair replaces them.
         unreadable: Copies that the disk refused to read; likewise.
     """
 
@@ -325,10 +325,10 @@ class NodeScrub(View, frozen=True, kw_only=True):
     Attributes:
         id: The node.
         name: Its friendly name.
-        answers: Whether it said anything.
+        answers: Whether it responded.
         running: The pass that is under way.
         last: The last one that was finished.
-        aside: Rotten copies that are kept because no good one has come in their place yet.
+        aside: Corrupt copies that are kept until they are replaced.
     """
 
     id: str
@@ -354,7 +354,7 @@ class UsageView(View, frozen=True, kw_only=True):
         tags: How many there are.
         blobs: Distinct blobs that they name.
         bytes: Their bytes, each blob once, without copies.
-        unknown: Blobs whose size nobody who answered knows.
+        unknown: Blobs whose size no node that responded knows.
     """
 
     prefix: str
@@ -380,7 +380,7 @@ class QuotaView(View, frozen=True, kw_only=True):
         name: Which.
         bytes: The limit on bytes, each blob once, without copies; None for none.
         tags: The limit on tags; None for none.
-        used_bytes: What is used; -1 where nobody counted.
+        used_bytes: What is used; -1 if it was not counted.
         used_tags: Likewise.
     """
 

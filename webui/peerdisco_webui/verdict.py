@@ -1,8 +1,8 @@
-"""What the cluster can survive, said in one line. A pure function of what a node knows.
+"""Which failures the cluster can survive, in one line. A pure function of what a node knows.
 
-A change is acknowledged by a majority of the homes of its key, and by at least two nodes where
-there are two. In the worst case all lost nodes are homes of the same key, so with R homes the
-cluster can lose (R - 1) // 2 of them and go on; fewer while something is not yet in its place.
+A change is acknowledged by a majority of the replicas of its key, and by at least two nodes if
+there are two. In the worst case all lost nodes are replicas of the same key, so with R replicas the
+cluster survives the loss of (R - 1) // 2 of them; fewer while data still has to be copied.
 """
 
 from __future__ import annotations
@@ -30,12 +30,14 @@ READ_ONLY = "read-only"
 def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
     """The verdict on a cluster, as the answering node sees it."""
     alive = [member for member in members if member.state is MemberState.ALIVE]
-    homes = [member for member in members if member.storage] or alive
-    silent = [member for member in homes if member.state in (MemberState.DEAD, MemberState.SUSPECT)]
-    copies = min(facts.replicas, len(homes)) - len(silent)
+    stores = [member for member in members if member.storage] or alive
+    silent = [
+        member for member in stores if member.state in (MemberState.DEAD, MemberState.SUSPECT)
+    ]
+    copies = min(facts.replicas, len(stores)) - len(silent)
     if facts.copies >= 0:
         copies = min(copies, facts.copies)
-    verdict = replace(_say(facts, alive, homes, silent), copies=max(0, copies))
+    verdict = replace(_say(facts, alive, stores, silent), copies=max(0, copies))
     full = [member.name or member.id[:8] for member in alive if member.space == READ_ONLY]
     return _besides_full(verdict, full) if full else verdict
 
@@ -43,10 +45,10 @@ def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
 def _say(
     facts: ClusterFacts,
     alive: Sequence[MemberView],
-    homes: Sequence[MemberView],
+    stores: Sequence[MemberView],
     silent: Sequence[MemberView],
 ) -> Verdict:
-    usual = (min(facts.replicas, len(homes)) - 1) // 2 - len(silent)
+    usual = (min(facts.replicas, len(stores)) - 1) // 2 - len(silent)
     margin = min([usual, *(lack.can_lose for lack in facts.lacking)])
     count = nodes(len(alive)) + " alive"
     if facts.stuck:
@@ -55,12 +57,12 @@ def _say(
         return _incomplete(count, facts.awaited)
     if silent:
         return _wounded(count, silent, margin, facts.lacking)
-    if len(homes) < NODES_FOR_SAFETY:
-        return _small(count, len(homes), facts.lacking)
+    if len(stores) < NODES_FOR_SAFETY:
+        return _small(count, len(stores), facts.lacking)
     if margin < 1:
         return _unsettled(count, facts.lacking)
     detail = (
-        f"Every file has {min(facts.replicas, len(homes))} copies, and every job survives the "
+        f"Every file has {min(facts.replicas, len(stores))} copies, and every job survives the "
         "loss of its coordinator."
     )
     if margin < usual:
@@ -74,7 +76,7 @@ def _say(
 
 
 def _besides_full(verdict: Verdict, names: Sequence[str]) -> Verdict:
-    """Nothing is lost by it, but somebody has to see to it."""
+    """A full disk loses no data, but the operator has to free space."""
     what = f"The disk of {few(names)} is full, so no new data is stored there: free some space"
     return replace(
         verdict,
@@ -96,7 +98,7 @@ def _stuck(count: str, groups: Sequence[str]) -> Verdict:
 
 
 def _incomplete(count: str, awaited: Sequence[str]) -> Verdict:
-    """Nodes were removed that alone know the newest state of some tags."""
+    """Nodes are missing that alone store the latest state of some tags."""
     return Verdict(
         level=Level.DANGER,
         headline=f"{count}; some tags are unavailable without {few(awaited)}",
@@ -107,7 +109,7 @@ def _incomplete(count: str, awaited: Sequence[str]) -> Verdict:
 
 
 def _unsettled(count: str, lacks: Sequence[Lack]) -> Verdict:
-    """There are enough nodes, and not everything is where it should be."""
+    """There are enough nodes, but some data still has to be copied."""
     return Verdict(
         level=Level.WARNING,
         headline=f"{count}; cannot lose a node yet: {_in_words(lacks[:1])}",
@@ -151,8 +153,8 @@ def _wounded(
     )
 
 
-def _small(count: str, homes: int, lacks: Sequence[Lack]) -> Verdict:
-    if homes <= 1:
+def _small(count: str, stores: int, lacks: Sequence[Lack]) -> Verdict:
+    if stores <= 1:
         detail = "All files and jobs are lost if this machine or its disk fails."
     elif lacks:
         detail = f"A disk failure can still lose data: {_in_words(lacks)}."
@@ -161,7 +163,7 @@ def _small(count: str, homes: int, lacks: Sequence[Lack]) -> Verdict:
             "Files have two copies, so a disk failure loses none; but if either node stops, "
             "jobs and changes of tags wait until it is back."
         )
-    missing = NODES_FOR_SAFETY - max(homes, 1)
+    missing = NODES_FOR_SAFETY - max(stores, 1)
     return Verdict(
         level=Level.WARNING,
         headline=f"{count}; cannot survive the loss of one: "

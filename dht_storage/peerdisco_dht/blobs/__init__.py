@@ -1,1 +1,1 @@
-"""Blobs: immutable files named by their content, kept at the home set of their name."""
+"""Blobs: immutable files named by their content, stored on the replica set of their name."""

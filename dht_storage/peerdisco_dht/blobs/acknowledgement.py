@@ -21,22 +21,22 @@ class Durability(enum.StrEnum):
     """Two nodes (one, if there is only one) have synced copies, in two zones where there are two
     that can take them."""
     ALL = "all"
-    """Every home has a synced copy."""
+    """Every node of the replica set has a synced copy."""
 
 
 @dataclass(frozen=True, slots=True)
 class Targets:
-    """Who should receive copies.
+    """Which nodes should receive copies.
 
     Attributes:
-        homes: The home set, as many as replicas were asked for, first choice first.
-        now: Whom to send to at once.
-        spares: Whom to try, in order, when one of those fails.
+        replica_set: As many nodes as replicas were requested, first choice first.
+        now: Nodes to send to at once.
+        spares: Nodes to try, in order, when one of those fails.
         copies: How many must have a synced copy before the put is acknowledged.
-        zones: In how many zones, unless everybody was asked in vain.
+        zones: In how many zones, unless all nodes have failed.
     """
 
-    homes: tuple[NodeId, ...]
+    replica_set: tuple[NodeId, ...]
     now: tuple[NodeId, ...]
     spares: tuple[NodeId, ...]
     copies: int
@@ -51,45 +51,45 @@ class Targets:
 def choose_targets(
     blob: str,
     me: NodeId,
-    home: Sequence[NodeId],
+    candidates: Sequence[NodeId],
     nodes: Sequence[NodeId],
     alive: Sequence[NodeId],
     zone: Callable[[NodeId], str],
     replicas: int,
     durability: Durability,
 ) -> Targets:
-    """Whom a put of a blob should ask.
+    """The nodes that should receive a new blob.
 
-    Homes that seem dead are not waited for: living nodes stand in for them, and repair brings the
-    copies home later.
+    Replicas that seem dead are not waited for: living nodes replace them, and repair moves the
+    copies later.
 
     Args:
         blob: Id of the blob.
         me: This node, which has the bytes already.
-        home: Its whole home set.
-        nodes: All nodes that hold data.
-        alive: Who seems to live.
+        candidates: The whole replica set of the layout.
+        nodes: All nodes that store data.
+        alive: Nodes that seem to be alive.
         zone: Zone of a node.
-        replicas: Copies asked for.
-        durability: What the acknowledgement shall promise.
+        replicas: Requested number of copies.
+        durability: What the acknowledgement guarantees.
     """
-    homes = tuple(home[:replicas])
+    replica_set = tuple(candidates[:replicas])
     if durability is Durability.LOCAL:
-        return Targets(homes, tuple(dict.fromkeys((me, *homes))), (), 1, 1)
-    living = [node for node in homes if node in alive]
-    others = [node for node in nodes if node in alive and node not in homes]
+        return Targets(replica_set, tuple(dict.fromkeys((me, *replica_set))), (), 1, 1)
+    living = [node for node in replica_set if node in alive]
+    others = [node for node in nodes if node in alive and node not in replica_set]
     spares = sorted(others, key=lambda node: (node != me, rank(blob, node)))
     if durability is Durability.ALL:
-        return Targets(homes, homes, (), len(homes), 1)
-    copies = min(QUORUM_COPIES, len(homes))
+        return Targets(replica_set, replica_set, (), len(replica_set), 1)
+    copies = min(QUORUM_COPIES, len(replica_set))
     zones = dict.fromkeys(zone(node) for node in (*living, *spares))
     now = [*living, *spares[: max(0, copies - len(living))]]
     rest = [node for node in spares if node not in now]
-    rest += [node for node in homes if node not in living]
+    rest += [node for node in replica_set if node not in living]
     wanted_zones = max(1, min(copies, len(zones)))
-    return Targets(homes, tuple(now), tuple(rest), copies, wanted_zones)
+    return Targets(replica_set, tuple(now), tuple(rest), copies, wanted_zones)
 
 
 def rank(blob: str, node: NodeId) -> bytes:
-    """An order of nodes that differs from blob to blob and is the same for everybody."""
+    """Sort key for nodes that differs between blobs and is the same on all nodes."""
     return hashlib.sha256(f"{blob}/{node}".encode()).digest()

@@ -1,11 +1,11 @@
-"""The blobs on this node: files and small ones in the index, durable, verified on every read.
+"""The blobs on this node: files, and small ones in the index; durable, and verified on every read.
 
-A blob of more than 64 KiB is a plain file that `cp` can rescue; smaller ones lie in the index
-store, whose group commit is then their only sync. The index row is written last: what has a row is
-complete, synced and was verified. A copy whose bytes no longer match is set aside and forgotten,
-so that repair brings a good one.
+A blob of more than 64 KiB is a plain file that `cp` can rescue. Smaller ones are rows of the index
+store, whose group commit is their only sync. The row of a blob is written last, so a blob with a
+row is complete, synced and verified. A corrupt copy is moved aside and its row removed, so that
+repair sends a good one.
 
-Nothing here talks to other nodes; see `service.py`, `putting.py` and `reading.py`.
+Nothing here communicates with other nodes; see `service.py`, `putting.py` and `reading.py`.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from peerdisco_dht.blobs.leases import Leases
 from peerdisco_dht.blobs.messages import (
     BlobRow,
     Copy,
+    Keep,
     Role,
     Stored,
     Verdict,
@@ -74,7 +75,7 @@ class Spool:
         if self._waiting_bytes >= BATCH_BYTES:
             await self._flush()
 
-    async def seal(self) -> None:
+    async def finish(self) -> None:
         """Make it durable and finish it."""
         await self._flush()
         await self._writer.sync()
@@ -103,7 +104,7 @@ class BlobStore:
         self._locks = KeyedLocks()
         self._inline_files: dict[str, str] = {}
         self._lost: list[Callable[[str], None]] = []
-        self._doubted: dict[str, None] = {}
+        self._suspects: dict[str, None] = {}
 
     async def clean(self) -> None:
         """Forget what a crash left unfinished; call before anything else."""
@@ -111,10 +112,10 @@ class BlobStore:
             try:
                 await self._site.disk.remove_tree(directory)
             except OSError as error:  # only space is lost: names are never used again
-                logger.warning(f"event=garbage_stays {directory=} {error=}")
+                logger.warning(f"event=remove_failed {directory=} {error=}")
 
     def on_lost(self, listener: Callable[[str], None]) -> None:
-        """Be told the id of every copy that turns out to be corrupt or unreadable."""
+        """Call the listener with the id of every copy that proves corrupt or unreadable."""
         self._lost.append(listener)
 
     def row(self, blob: str) -> BlobRow | None:
@@ -127,9 +128,9 @@ class BlobStore:
         try:
             return decode(data, BlobRow)
         except BadMessage as error:
-            if blob not in self._doubted:
+            if blob not in self._suspects:
                 logger.warning(f"event=corrupt_row {blob=} {error=}")
-                self.doubt(blob)
+                self.suspect(blob)
             return BlobRow(0, Where.NOWHERE, Role.CACHE, Pins())
 
     def holds(self, blob: str) -> bool:
@@ -137,18 +138,21 @@ class BlobStore:
         row = self.row(blob)
         return row is not None and row.where is not Where.NOWHERE
 
-    def vouches(self, blob: str) -> bool:
+    def has_good(self, blob: str) -> bool:
         """Whether a copy is here, and nothing is known against it."""
-        return self.holds(blob) and blob not in self._doubted
+        return self._is_usable(blob, self.row(blob))
+
+    def _is_usable(self, blob: str, row: BlobRow | None) -> bool:
+        return row is not None and row.where is not Where.NOWHERE and blob not in self._suspects
 
     def counts(self, blob: str) -> bool:
         """Whether a copy is here that others may rely on: no cache, which may go at any time."""
         row = self.row(blob)
-        return row is not None and row.role is Role.REPLICA and self.vouches(blob)
+        return row is not None and row.role is Role.REPLICA and self._is_usable(blob, row)
 
-    def doubt(self, blob: str) -> None:
-        """A copy seems to be corrupt or unreadable: nobody relies on it until there is another."""
-        self._doubted[blob] = None
+    def suspect(self, blob: str) -> None:
+        """Do not rely on a copy that may be corrupt or unreadable, until it is replaced."""
+        self._suspects[blob] = None
         for listener in self._lost:
             listener(blob)
 
@@ -159,7 +163,7 @@ class BlobStore:
         return len(rows), _id_in(rows[-1][0]) if len(rows) == limit else ""
 
     def scan(self, after: str, limit: int) -> list[tuple[str, BlobRow]]:
-        """Rows behind an id, in order of ids."""
+        """Rows after an id, in order of ids."""
         start = ROWS + after.encode() + b"\0"
         rows = self._site.index.scan(start, ROWS + b"\xff", limit=limit)
         named = [(_id_in(key), data) for key, data in rows]
@@ -177,25 +181,31 @@ class BlobStore:
 
     async def keep_file(
         self,
-        spool: Spool,
+        path: str,
         chunks: ChunkList,
         pins: Pins,
         role: Role,
         lease: float | None = None,
         replicas: int = 0,
     ) -> Stored:
-        """Turn a spool whose chunks were verified against the list into a durable copy.
+        """Turn a synced file whose chunks were verified against the list into a durable replica.
 
-        The lease is a fresh one unless the copy brings its own.
+        The lease is a fresh one unless the replica brings its own.
         """
         blob = chunks.id
-        await spool.seal()
         async with self._locks.hold(blob):
-            await self._site.disk.rename(spool.path, file_path(blob))
+            await self._site.disk.rename(path, file_path(blob))
             hashes: Write = (CHUNKS + blob.encode(), chunks.hashes)
             lease = self._leases.of_copy(lease)
             new = BlobRow(chunks.size, Where.FILE, role, pins, lease, replicas=replicas)
             return await self._keep(blob, new, [hashes])
+
+    def small_copy(self, data: bytes, pins: Pins) -> Keep:
+        """A small blob with all that a node must know to keep it."""
+        blob = chunk_list_of(data).id
+        row = self.row(blob)
+        replicas = row.replicas if row is not None and row.where is not Where.NOWHERE else 0
+        return Keep(blob, pins, data, self._leases.fresh(), replicas)
 
     async def keep_inline(
         self,
@@ -229,7 +239,7 @@ class BlobStore:
                 if row.where is not Where.NOWHERE:
                     await self._remove(blob, row, merged)
                 return Stored(Copy.RELEASED, merged)
-            if not self.vouches(blob):
+            if not self._is_usable(blob, row):
                 return Stored(Copy.MISSING)
             if replicas is None:
                 replicas = row.replicas
@@ -237,14 +247,14 @@ class BlobStore:
             if lease > row.lease or merged.live != row.pins.live:
                 new = self._leases.touch(new, max(lease, row.lease))
             await self._commit(blob, row, new)
-            condemned = new.condemned is not None
-            return Stored(Copy.HELD, merged, replicas=replicas, condemned=condemned)
+            trashed = new.trashed is not None
+            return Stored(Copy.HELD, merged, replicas=replicas, trashed=trashed)
 
     async def pin(self, blob: str, pin: str) -> Stored:
         """Keep a copy that something is about to name: out of the trash, with a fresh lease."""
         async with self._locks.hold(blob):
             row = self.row(blob)
-            if row is None or not self.vouches(blob):
+            if row is None or not self._is_usable(blob, row):
                 return Stored(Copy.MISSING)
             pins = merge(row.pins, Pins((pin,)))
             new = msgspec.structs.replace(row, pins=pins, role=Role.REPLICA)
@@ -264,7 +274,7 @@ class BlobStore:
                 await self._remove(blob, row, pins)
 
     async def demote(self, blob: str) -> None:
-        """Let a copy count as a cache: its homes have theirs."""
+        """Let a copy count as a cache, since all replicas have theirs."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is not None and row.where is not Where.NOWHERE:
@@ -287,8 +297,8 @@ class BlobStore:
         """Let a garbage collection decide about a row, and carry out what it decides."""
         async with self._locks.hold(blob):
             row = self.row(blob)
-            if row is None or (row.where is Where.NOWHERE and blob in self._doubted):
-                return Verdict.KEEP  # a row that is corrupt tells nothing of the bytes beside it
+            if row is None or (row.where is Where.NOWHERE and blob in self._suspects):
+                return Verdict.KEEP  # the row is corrupt, the bytes may not be
             verdict, judged = judgement(blob, row)
             if verdict is Verdict.REMOVE:
                 await self._forget(blob)
@@ -302,7 +312,7 @@ class BlobStore:
     async def remove_orphan(self, directory: str, name: str) -> bool:
         """Remove a file that a crash left without a row; True when it was one."""
         async with self._locks.hold(name):
-            if self.holds(name) or name in self._doubted:  # its row may be corrupt, not the file
+            if self.holds(name) or name in self._suspects:  # its row may be corrupt, not the file
                 return False
             return await self._delete(f"{directory}/{name}")
 
@@ -317,7 +327,7 @@ class BlobStore:
             return True
 
     async def drop(self, blob: str) -> None:
-        """Drop a copy that nobody needs here: its homes have theirs, and this node leaves."""
+        """Remove a copy from a node that leaves, since all replicas have theirs."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is not None:
@@ -347,19 +357,18 @@ class BlobStore:
         return chunk
 
     async def set_aside(self, blob: str, index: int) -> bool:
-        """Forget a copy with a corrupt chunk but keep its bytes: they may be the best there are.
+        """Remove a copy with a corrupt chunk, but keep its bytes: they may be the best ones left.
 
-        The chunk is looked at again: while somebody read the old copy, it may have been removed and
-        a new one acknowledged. False when there is no corrupt copy. The bytes go first, since a
-        file that has no row is garbage.
+        The chunk is read again, since the copy may have been replaced meanwhile. False when there
+        is no corrupt copy. The bytes are moved first, since a file without a row is garbage.
         """
-        was_doubted = blob in self._doubted
-        self.doubt(blob)  # at once: whoever reads may be cancelled, since another copy was quicker
+        was_suspect = blob in self._suspects
+        self.suspect(blob)  # at once: the reader may be cancelled when another copy is quicker
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None or row.where is Where.NOWHERE or await self._is_good(blob, index):
-                if not was_doubted:
-                    self._doubted.pop(blob, None)
+                if not was_suspect:
+                    self._suspects.pop(blob, None)
                 return False
             logger.error(f"event=corrupt_copy blob={blob}")
             path = f"{SET_ASIDE}/{blob}"
@@ -368,7 +377,7 @@ class BlobStore:
             elif await self._site.disk.size(file_path(blob)) is not None:
                 await self._site.disk.rename(file_path(blob), path)
             await self._forget(blob)
-            self._doubted.pop(blob, None)
+            self._suspects.pop(blob, None)
         return True
 
     async def _is_good(self, blob: str, index: int) -> bool:
@@ -382,7 +391,7 @@ class BlobStore:
             return False
 
     async def read_raw(self, blob: str, chunks: ChunkList, index: int) -> bytes:
-        """A chunk as it lies here, for somebody who verifies it himself."""
+        """A chunk without verification; the caller verifies it."""
         if chunks.size <= INLINE_BYTES_MAX:  # for a long blob, a look at its row for each chunk
             row = self.row(blob)
             if row is not None and row.where is Where.INLINE:
@@ -431,7 +440,7 @@ class BlobStore:
         new = msgspec.structs.replace(new, pins=pins, role=role, replicas=replicas)
         new = self._leases.touch(new, lease)
         await self._site.index.commit([*writes, (ROWS + blob.encode(), encode(new))])
-        self._doubted.pop(blob, None)
+        self._suspects.pop(blob, None)
         return Stored(Copy.HELD, pins)
 
     async def _commit(self, blob: str, row: BlobRow, new: BlobRow) -> None:
@@ -476,16 +485,16 @@ class BlobStore:
         try:
             await self._site.disk.remove(path)
         except OSError as error:
-            logger.warning(f"event=garbage_stays {path=} {error=}")
+            logger.warning(f"event=remove_failed {path=} {error=}")
             return False
         return True
 
 
 def file_path(blob: str) -> str:
-    """Where the file of a blob lies."""
+    """The path of a blob's file."""
     return f"{BLOBS}/{blob[3:5]}/{blob}"
 
 
 def _id_in(key: bytes) -> str:
-    """The id that the key of a row ends with; one that is corrupt is no id, but keeps its place."""
+    """The id in the key of a row; a corrupt one is not a valid id, but keeps its position."""
     return key[len(ROWS) :].decode(errors="replace")

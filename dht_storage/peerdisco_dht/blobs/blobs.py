@@ -1,7 +1,7 @@
-"""Blobs as users see them: put, get, read, delete, from any node.
+"""The interface to blobs: put, get, read, delete, from any node.
 
-A blob lives at the home set of its id, which is computed and stored nowhere. Other nodes may hold
-copies besides: whoever received it keeps it as a cache, and when homes are down others stand in.
+A blob belongs to the replica set of its id, which is computed and not stored. Other nodes may have
+copies too: the node that received it keeps a cache, and other nodes replace those that are down.
 Putting is in `putting.py`, reading in `reading.py`, this node's copies in `blob_store.py`.
 """
 
@@ -11,7 +11,6 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager
 
-from peerdisco.codec import decode, encode
 from peerdisco_dht.blobs.acknowledgement import Durability
 from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, check_id, partition_of_blob
@@ -31,7 +30,7 @@ from peerdisco_dht.site import Site
 class Blobs:
     """The blobs of the cluster.
 
-    Methods raise BadName for what is no blob id.
+    Methods raise BadName for an invalid blob id.
     """
 
     def __init__(
@@ -71,13 +70,27 @@ class Blobs:
         Raises StorageFull when this node has no room, Unavailable when too few nodes could store
         it, Limit when it is too large, and whatever `source` raises.
         """
-        began = asyncio.get_running_loop().time()
         if not vital:
             await self._admit()
+        options = PutOptions(replicas, durability, owner)
+        return await self._noted(options, self._putter.put(source, options))
+
+    async def adopt(self, path: str, size: int, *, owner: str = "") -> BlobInfo:
+        """Store a file of this node's disk in place; it must not change any more.
+
+        A large file is moved to the blobs, possibly also when this raises. Raises OSError when the
+        file has another size; otherwise as `put`.
+        """
+        await self._admit()
+        options = PutOptions(owner=owner)
+        return await self._noted(options, self._putter.adopt(path, size, options))
+
+    async def _noted(self, options: PutOptions, storing: Awaitable[BlobInfo]) -> BlobInfo:
+        """Store a blob in the foreground, and remember that it is pinned."""
+        began = asyncio.get_running_loop().time()
         with self._traffic.foreground():
-            info = await self._putter.put(source, PutOptions(replicas, durability, owner))
-        if durability is not Durability.LOCAL:
-            self._pinner.note_put(info.id, owner, began)
+            info = await storing
+        self._pinner.note_put(info.id, options.owner, began)
         return info
 
     async def put_bytes(
@@ -120,7 +133,7 @@ class Blobs:
             reading.close()
 
     async def _given(self, pieces: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
-        """The pieces. Repair yields to who waits for one, and not to who takes no more of them."""
+        """The pieces. Repair yields only while a piece is being waited for."""
         async with aclosing(pieces):
             while True:
                 with self._traffic.foreground():
@@ -155,22 +168,23 @@ class Blobs:
     async def local_path(self, blob: str) -> str | None:
         """The Disk path of this node's copy, or None when it has no good one.
 
-        Whoever opens the file verifies nothing, so it is read first, unless it was lately.
+        It is read first, unless it was recently, since a process that opens the file verifies
+        nothing.
         """
         if not await self._verification.is_good(check_id(blob)):
             return None
         return await self._blob_store.path(blob)
 
-    def home(self, blob: str) -> tuple[NodeId, ...]:
+    def replica_set(self, blob: str) -> tuple[NodeId, ...]:
         """The nodes where the blob belongs now; computed, no I/O."""
-        return self._site.layouts.home(partition_of_blob(check_id(blob)))
+        return self._site.layouts.replica_set(partition_of_blob(check_id(blob)))
 
     async def holders(self, blob: str) -> list[NodeId]:
-        """Nodes that hold a copy, homes first, asking everybody alive."""
+        """Nodes that have a copy, replicas first; asks all living nodes."""
         check_id(blob)
         holders, _ = await self._find_holders(blob)
-        home = self.home(blob)
-        return sorted(holders, key=lambda node: (node not in home, node))
+        replica_set = self.replica_set(blob)
+        return sorted(holders, key=lambda node: (node not in replica_set, node))
 
     async def exists(self, blob: str) -> bool:
         """Whether some node that answers holds a copy.
@@ -185,24 +199,25 @@ class Blobs:
         return bool(holders)
 
     async def delete(self, blob: str, *, owner: str = "") -> None:
-        """Drop an owner's claim; the blob disappears when nobody else has put the same content.
+        """Remove an owner's claim; the blob is deleted when no other owner has put the same bytes.
 
-        A home that cannot be reached hears of it from the others later. Raises Unavailable when
-        no home can be reached.
+        Unreachable replicas learn it from the others later. Raises Unavailable when no replica can
+        be reached.
         """
         check_id(blob)
-        body = encode(Release(blob, owner))
-        timeout_s = self._site.config.call_timeout_s
-        homes = [*self.home(blob), *self._site.layouts.earlier_homes(partition_of_blob(blob))]
+        nodes = [
+            *self.replica_set(blob),
+            *self._site.layouts.earlier_replicas(partition_of_blob(blob)),
+        ]
         answers = await ask_all(
-            list(dict.fromkeys([*homes, self._site.me])),
-            lambda node: self._site.rpc.call(node, RELEASE, body, timeout=timeout_s),
+            list(dict.fromkeys([*nodes, self._site.me])),
+            lambda node: self._site.call(node, RELEASE, Release(blob, owner)),
         )
-        if all(isinstance(answers[node], Exception) for node in self.home(blob)):
+        if all(isinstance(answers[node], Exception) for node in self.replica_set(blob)):
             raise Unavailable(f"no replica of {blob} is reachable")
 
     def local(self, *, after: str = "", limit: int = 1000) -> list[tuple[str, int]]:
-        """Ids and sizes of the copies on this node behind an id, in order of ids."""
+        """Ids and sizes of the copies on this node after an id, in order of ids."""
         rows = self._blob_store.scan(after, limit)
         return [(blob, row.size) for blob, row in rows if self._blob_store.holds(blob)]
 
@@ -213,37 +228,26 @@ class Blobs:
         )
 
     def _sources(self, blob: str) -> list[NodeId]:
-        """Whom to ask, best first: this node, living homes, earlier homes, the other homes."""
+        """Nodes to ask, best first: this one, living replicas, earlier ones, the other replicas."""
         partition = partition_of_blob(blob)
         alive = self._site.members.alive()
-        home = self._site.layouts.home(partition)
+        replica_set = self._site.layouts.replica_set(partition)
         candidates = [
             *([self._site.me] if self._blob_store.holds(blob) else []),
-            *(node for node in home if node in alive),
-            *(node for node in self._site.layouts.earlier_homes(partition) if node in alive),
-            *home,
+            *(node for node in replica_set if node in alive),
+            *(node for node in self._site.layouts.earlier_replicas(partition) if node in alive),
+            *replica_set,
         ]
-        return [
-            node for node in dict.fromkeys(candidates) if node != self._site.me or self._holds(blob)
-        ]
-
-    def _holds(self, blob: str) -> bool:
-        return self._blob_store.holds(blob)
+        is_here = self._blob_store.holds(blob)
+        return [node for node in dict.fromkeys(candidates) if node != self._site.me or is_here]
 
     async def _find_holders(self, blob: str) -> tuple[list[NodeId], bool]:
-        """Everybody alive or in the layout who holds a copy, and whether all of them answered."""
+        """All nodes, alive or in the layout, that have a copy, and whether all responded."""
         layout = [node.id for node in self._site.layouts.layout.nodes]
-        everybody = list(dict.fromkeys([*self._site.members.alive(), *layout]))
-        body = encode(Ids((blob,)))
-
-        async def ask(node: NodeId) -> bool:
-            timeout_s = self._site.config.call_timeout_s
-            data = await self._site.rpc.call(node, HAS, body, timeout=timeout_s)
-            return any(decode(data, Held).held)
-
-        answers = await ask_all(everybody, ask)
-        holders = [node for node, answer in answers.items() if answer is True]
-        return holders, all(isinstance(answer, bool) for answer in answers.values())
+        all_nodes = list(dict.fromkeys([*self._site.members.alive(), *layout]))
+        answers = await ask_all(all_nodes, lambda node: self._site.call(node, HAS, Ids((blob,))))
+        held = {node: each.held for node, each in answers.items() if isinstance(each, Held)}
+        return [node for node, has in held.items() if any(has)], len(held) == len(answers)
 
 
 __all__ = ["CHUNK_BYTES", "BlobInfo", "Blobs", "CorruptCopy", "Durability"]

@@ -1,8 +1,8 @@
-"""The name of a blob, and the chunk list that lets every part of it be verified alone. Pure.
+"""The name of a blob, and the chunk list with which each chunk is verified separately. Pure.
 
 A blob is cut into chunks of 1 MiB. Its id is `b3-` and the BLAKE3 of its chunk hashes in order,
-followed by its size in 8 bytes. Whoever holds the chunk list can verify it against the id, and
-then each chunk against the list, in any order and from any source.
+followed by its size in 8 bytes. The chunk list can be verified against the id, and then each chunk
+against the list, in any order and from any source.
 """
 
 from __future__ import annotations
@@ -33,6 +33,11 @@ def check_id(blob: str) -> str:
 def is_id(blob: str) -> bool:
     """Whether this is a blob id."""
     return _ID.fullmatch(blob) is not None
+
+
+def digest_of(blob: str) -> bytes:
+    """The 32 bytes of an id."""
+    return bytes.fromhex(blob[3:])
 
 
 def key_of_blob(blob: str) -> bytes:
@@ -82,7 +87,7 @@ class Chunker:
 
     def __init__(self) -> None:
         self._parts: list[bytes] = []
-        self._room = CHUNK_BYTES
+        self._missing = CHUNK_BYTES
         self._hash = blake3()
         self._hashes: list[bytes] = []
         self.size = 0
@@ -91,8 +96,8 @@ class Chunker:
         """The chunks that a piece completes, each in parts."""
         self.size += len(piece)
         start = 0
-        while len(piece) - start >= self._room:
-            end = start + self._room
+        while len(piece) - start >= self._missing:
+            end = start + self._missing
             self._add(piece[start:end])
             start = end
             yield self._take()
@@ -109,11 +114,11 @@ class Chunker:
 
     def _add(self, part: bytes) -> None:
         self._parts.append(part)
-        self._room -= len(part)
+        self._missing -= len(part)
         self._hash.update(part)
 
     def _take(self) -> list[bytes]:
-        parts, self._parts, self._room = self._parts, [], CHUNK_BYTES
+        parts, self._parts, self._missing = self._parts, [], CHUNK_BYTES
         self._hashes.append(self._hash.digest())
         self._hash = blake3()
         return parts

@@ -1,9 +1,9 @@
-"""Leases: how long the garbage collection must leave a copy alone, whatever it finds.
+"""Leases: how long the garbage collection must keep a copy, whatever it finds.
 
-Every copy that is put, pinned or handed over gets a lease on the wall clock, so that a client has
-time to name what it uploaded. Since clocks jump, each touch also notes the newest generation of the
-collection that this node has heard of: a generation never condemns what was touched after it
-began here, whatever the time. The rules that read both are in `collection/rules.py`.
+Every copy that is put, pinned or handed over gets a lease by the wall clock, so that a client has
+time to name what it uploaded. Since clocks jump, the row also stores the newest generation of the
+collection that this node knows: a generation never trashes a copy that was touched after it began
+here, whatever the clock says. The rules for both are in `collection/rules.py`.
 """
 
 from __future__ import annotations
@@ -44,4 +44,4 @@ class Leases:
 
     def touch(self, row: BlobRow, lease: float) -> BlobRow:
         """The row with a lease, out of the trash, and safe from the generation that runs now."""
-        return msgspec.structs.replace(row, lease=lease, touched=self.generation, condemned=None)
+        return msgspec.structs.replace(row, lease=lease, touched=self.generation, trashed=None)

@@ -15,13 +15,13 @@ class Role(enum.StrEnum):
     """What a node's copy counts for."""
 
     REPLICA = "replica"
-    """Promised to somebody; kept until released."""
+    """Counts for durability; kept until it is released."""
     CACHE = "cache"
     """Kept for speed only."""
 
 
 class Where(enum.StrEnum):
-    """Where a node's copy lies."""
+    """Where a node's copy is stored."""
 
     FILE = "file"
     INLINE = "inline"
@@ -33,17 +33,17 @@ class Verdict(enum.StrEnum):
     """What a garbage collection decides about a row."""
 
     KEEP = "keep"
-    REVIVE = "revive"
+    RESTORE = "revive"
     """Something names it again: out of the trash."""
-    CONDEMN = "condemn"
+    TRASH = "condemn"
     """Nothing names it: into the trash."""
     REMOVE = "remove"
     FORGET = "forget"
     """Drop the memory of a copy that was released long ago."""
 
 
-class Condemned(Message, frozen=True, array_like=True):
-    """A garbage collection found that nothing names a copy; it lies in the trash.
+class Trashed(Message, frozen=True, array_like=True):
+    """A garbage collection marked a copy for deletion; it stays readable in the trash.
 
     Attributes:
         generation: Of the collection.
@@ -59,14 +59,14 @@ class BlobRow(Message, frozen=True, array_like=True):
 
     Attributes:
         size: Bytes.
-        where: Where it lies.
-        role: What it counts for.
+        where: Where it is stored.
+        role: Whether it counts for durability.
         pins: Who needs it.
-        lease: Wall time until which no garbage collection may condemn it.
-        touched: The newest generation of the collection that this node had heard of when the
-            blob was last put, pinned or handed over; an older one may never condemn it.
-        condemned: Set while it lies in the trash.
-        replicas: How many copies tags want; 0 for the layout's number.
+        lease: Wall time until which no garbage collection may trash it.
+        touched: The newest generation of the collection that this node knew when the blob was last
+            put, pinned or handed over; an older one may never trash it.
+        trashed: Set while it is marked for deletion.
+        replicas: Requested number of copies; 0 for the layout's number.
     """
 
     size: int
@@ -75,7 +75,7 @@ class BlobRow(Message, frozen=True, array_like=True):
     pins: Pins
     lease: float = 0.0
     touched: int = 0
-    condemned: Condemned | None = None
+    trashed: Trashed | None = None
     replicas: int = 0
 
 
@@ -86,11 +86,11 @@ class Ids(Message, frozen=True, array_like=True):
 
 
 class Look(Message, frozen=True, array_like=True):
-    """Which of these do you hold? See to it that each has all its copies.
+    """Ask which of these blobs a node has, and let it repair them.
 
     Attributes:
         ids: The blobs.
-        only_tell: Do nothing about them, and tell of copies that count as replicas only.
+        only_tell: Repair nothing, and report only copies that count as replicas.
     """
 
     ids: tuple[str, ...]
@@ -104,7 +104,7 @@ class Held(Message, frozen=True, array_like=True):
 
 
 class Sizes(Message, frozen=True, array_like=True):
-    """The size of each blob that was asked for, in order; -1 where there is no copy."""
+    """The size of each requested blob, in order; -1 where there is no copy."""
 
     sizes: tuple[int, ...]
 
@@ -113,9 +113,10 @@ class Hold(Message, frozen=True, array_like=True):
     """Merge these pins and this lease into your copy of a blob, if you have one, as a replica.
 
     Attributes:
-        replicas: How many copies there shall be; for who is no home and cannot know.
-        read_within_s: Read the copy before you answer, unless you did within so many seconds: the
-            sender is going to drop its own.
+        replicas: Requested number of copies, for nodes outside the replica set, which cannot know
+            it.
+        read_within_s: Read the copy before you answer, unless you did within this time: the sender
+            is going to delete its own.
     """
 
     id: str
@@ -140,7 +141,7 @@ class Copy(enum.StrEnum):
     RELEASED = "released"
     """Every pin of it was released; the pins are in the answer."""
     FULL = "full"
-    """Missing, and there is no room for it."""
+    """Missing, and there is no space for it."""
     FAILED = "failed"
 
 
@@ -148,12 +149,12 @@ class Stored(Message, frozen=True, array_like=True):
     """The answer to Hold, Keep and Offer.
 
     Attributes:
-        copy: What became of it.
-        pins: As they are merged.
+        copy: The result.
+        pins: After merging.
         reason: Why it failed.
-        replicas: Of a copy that is held: how many there shall be.
-        arriving: Of one that is missing: somebody is sending it now.
-        condemned: Of one that is held: it lies in the trash.
+        replicas: Of an existing copy: the requested number.
+        arriving: Of a missing one: another node is sending it now.
+        trashed: Of an existing copy: it is marked for deletion.
     """
 
     copy: Copy
@@ -161,7 +162,7 @@ class Stored(Message, frozen=True, array_like=True):
     reason: str = ""
     replicas: int = 0
     arriving: bool = False
-    condemned: bool = False
+    trashed: bool = False
 
 
 class PinAsks(Message, frozen=True, array_like=True):
@@ -198,7 +199,7 @@ class Offer(Message, frozen=True, array_like=True):
     """Store the blob whose bytes follow in this stream as a replica.
 
     Attributes:
-        background: Nobody waits for it: it must not be in the way of those that do.
+        background: No client waits for it, so it must not delay others.
     """
 
     id: str
@@ -219,7 +220,7 @@ class Get(Message, frozen=True, array_like=True):
 
 
 class Header(Message, frozen=True, array_like=True):
-    """The beginning of a stream of chunks, behind its own length in 4 bytes.
+    """The beginning of a stream of chunks, after its own length in 4 bytes.
 
     Attributes:
         found: Whether chunks follow.
@@ -233,7 +234,7 @@ class Header(Message, frozen=True, array_like=True):
 
 
 class ReplicaRequest(Message, frozen=True, array_like=True):
-    """A tag that names these blobs wants so many copies of them at least."""
+    """A tag that names these blobs requests at least this number of copies."""
 
     ids: tuple[str, ...]
     replicas: int

@@ -1,34 +1,34 @@
-"""Pinning: what a tag is about to name must be there, and must stay.
+"""Pinning: a blob must exist before a tag names it, and must not be collected afterwards.
 
-Before a change of a tag commits, the blobs that it names are pinned at their homes: a home that
-holds the bytes gives the copy a fresh lease, takes it out of the trash, and only then says yes. So
-between an upload, its tag and a garbage collection there is no order of events that loses a blob:
-the collection leaves leased and freshly touched copies alone, and the next one finds the tag.
+Before a change of a tag commits, the blobs that it names are pinned at their replicas: a node that
+has the bytes renews the lease of its copy, takes it out of the trash, and only then confirms. So no
+order of upload, tagging and garbage collection loses a blob: the collection skips leased and
+recently touched copies, and the next one finds the tag.
 
 A blob that was stored through this node for the same owner a moment ago was pinned and leased by
-its put, and is not asked about.
+its put, and is skipped here.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
-from peerdisco.codec import BadMessage, decode, encode
 from peerdisco_dht.blobs.acknowledgement import QUORUM_COPIES
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import check_id, partition_of_blob
 from peerdisco_dht.blobs.messages import BATCH_MAX, Copy, PinAsks, Stored, StoredItems
 from peerdisco_dht.blobs.pins import pin
 from peerdisco_dht.blobs.verification import Verification
+from peerdisco_dht.calls import Method, complete
 from peerdisco_dht.errors import BadName, NoSuchBlob, Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.site import Site
 
-PIN = "dht/blob/pin"
+PIN = Method("dht/blob/pin", PinAsks, StoredItems)
 URL = "blob:"
 EPOCH_CHANGES_MAX = 4
 """Layouts that may come in between before a pinning is given up."""
@@ -36,28 +36,37 @@ RECENT_MAX = 50_000
 RECENT_S = 600.0
 LONE_COPY_READ_S = 60.0
 """What a node has read so lately it need not read again: long copies take longer than a call."""
+REPLICATION_WAIT_S = 5.0
+"""How long a change of a tag waits for repair when only one replica of a blob is left."""
 RECENT_SHARE = 4
 """A put through this node counts as a pin for so long, at most this part of its lease."""
 
 
 class Pinner:
-    """Pins blobs at their homes, and answers for the copies of this node.
+    """Pins blobs at their replicas, and serves the same request for this node's copies.
 
     Args:
-        blob store: The copies on this node.
-        verification: Tells which of them are good.
-        repair: Told of blobs that have fewer copies than they should.
+        blob_store: The copies on this node.
+        verification: Knows which of them are good.
+        repair: Called with each blob here that has too few replicas.
     """
 
-    def __init__(self, site: Site, blob_store: BlobStore, verification: Verification) -> None:
+    def __init__(
+        self,
+        site: Site,
+        blob_store: BlobStore,
+        verification: Verification,
+        repair: Callable[[str], None],
+    ) -> None:
         self._site = site
+        self._repair = repair
         self._blob_store = blob_store
         self._verification = verification
         self._recent: OrderedDict[tuple[str, str], float] = OrderedDict()
         site.epochs.serve(PIN, self._answer)
 
     def note_put(self, blob: str, owner: str, began: float) -> None:
-        """A put that began at a time was acknowledged: enough nodes pin and lease the blob."""
+        """A put that began then was acknowledged: a tag may name its blob without another pin."""
         self._recent[blob, owner] = began
         self._recent.move_to_end((blob, owner))
         if len(self._recent) > RECENT_MAX:
@@ -73,9 +82,9 @@ class Pinner:
     async def pin(self, blobs: Sequence[str], owner: str, *, missing_ok: bool = False) -> None:
         """Return when enough copies of each blob are safe from the garbage collection.
 
-        Raises NoSuchBlob when everybody answered and nobody holds one of them, and Unavailable when
-        too few nodes could be asked. With `missing_ok` a blob of which nobody who answers has a
-        copy is passed over: who is silent may be so for ever, and condemns nothing meanwhile.
+        Raises NoSuchBlob when all nodes responded and none has one of them, and Unavailable when
+        too few nodes responded. With `missing_ok` a blob is skipped when no node that responds has
+        it: a silent node may be gone for good, and collects nothing meanwhile.
         """
         recent_s = min(RECENT_S, self._site.config.lease_s / RECENT_SHARE)
         since = asyncio.get_running_loop().time() - recent_s
@@ -96,36 +105,53 @@ class Pinner:
         raise Unavailable("the storage layout changes too often; retry later")
 
     async def _pin(self, blobs: Sequence[str], name: str, *, missing_ok: bool) -> None:
-        homes = {blob: self._site.layouts.home(partition_of_blob(blob)) for blob in blobs}
-        if not all(homes.values()):
+        replica_sets = {
+            blob: self._site.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
+        }
+        if not all(replica_sets.values()):
             raise Unavailable("this node has not received the storage layout yet")
-        held, _ = await self._ask(homes, name)
+        held, _ = await self._ask(replica_sets, name)
         lacking = [
-            blob for blob in blobs if held.get(blob, 0) < min(QUORUM_COPIES, len(homes[blob]))
+            blob
+            for blob in blobs
+            if held.get(blob, 0) < min(QUORUM_COPIES, len(replica_sets[blob]))
         ]
         if not lacking:
             return
         nodes = [node.id for node in self._site.layouts.layout.nodes]
-        everybody = tuple(dict.fromkeys([*self._site.members.alive(), *nodes]))
-        # Where others were garbage and are gone, nothing replaces one that is corrupt unseen.
-        held, silent = await self._ask(dict.fromkeys(lacking, everybody), name, read=True)
-        for blob in lacking:
-            copies = held.get(blob, 0)
-            if not copies and missing_ok:
-                continue
-            if copies < min(QUORUM_COPIES, len(homes[blob])) and silent:
-                raise Unavailable(
-                    f"only {copies} replicas of {blob} are reachable; {silent[0]} does not respond"
-                )
-            if not copies:
-                raise NoSuchBlob(blob)
+        all_nodes = tuple(dict.fromkeys([*self._site.members.alive(), *nodes]))
+        asks = dict.fromkeys(lacking, all_nodes)
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + REPLICATION_WAIT_S
+        while True:
+            # Where others were garbage and are gone, nothing replaces one that is corrupt unseen.
+            held, silent = await self._ask(asks, name, read=True)
+            scarce = ""
+            for blob in lacking:
+                copies = held.get(blob, 0)
+                enough = min(QUORUM_COPIES, len(replica_sets[blob]))
+                if copies >= enough or (not copies and missing_ok):
+                    continue
+                if silent:
+                    raise Unavailable(
+                        f"only {copies} replicas of {blob} are reachable; "
+                        f"{silent[0]} does not respond"
+                    )
+                if not copies:
+                    raise NoSuchBlob(blob)
+                scarce = blob
+            if not scarce or missing_ok:
+                return
+            if loop.time() >= deadline:
+                raise Unavailable(f"only one replica of {scarce} is left; retry when it has others")
+            await asyncio.sleep(self._site.config.retry_s)
 
     async def _ask(
         self, whom: dict[str, tuple[NodeId, ...]], name: str, *, read: bool = False
     ) -> tuple[dict[str, int], list[NodeId]]:
-        """How many of them hold each blob and pinned it, and who did not answer.
+        """How many nodes have each blob and pinned it, and which nodes did not respond.
 
-        The holder of a blob of which one copy is wanted counts for as many as are ever asked for.
+        The only requested copy of a blob counts as a quorum.
         """
         asks: dict[NodeId, list[str]] = {}
         for blob, nodes in whom.items():
@@ -153,35 +179,30 @@ class Pinner:
         held = []
         for start in range(0, len(blobs), BATCH_MAX):
             some = blobs[start : start + BATCH_MAX]
-            body = encode(PinAsks(tuple(some), name, read))
-            data = await self._site.epochs.call(
-                node, PIN, body, timeout_s=self._site.config.call_timeout_s
-            )
-            stored = decode(data, StoredItems).items
-            if len(stored) != len(some):
-                raise BadMessage(
-                    f"incomplete response from {node}: {len(stored)} of {len(some)} items"
-                )
-            answers = zip(some, stored, strict=True)
+            request = PinAsks(tuple(some), name, read)
+            timeout_s = self._site.config.call_timeout_s
+            stored = await self._site.epochs.call(node, PIN, request, timeout_s=timeout_s)
+            answers = zip(some, complete(node, stored.items, some), strict=True)
             held += [(blob, each.replicas) for blob, each in answers if each.copy is Copy.HELD]
         return held
 
-    async def _answer(self, peer: NodeId, body: bytes) -> bytes:
+    async def _answer(self, _peer: NodeId, request: PinAsks) -> StoredItems:
         """All at once, so that the changed rows share one commit."""
-        del peer
-        request = decode(body, PinAsks)
         async with asyncio.TaskGroup() as group:
             tasks = [
                 group.create_task(self._pin_one(blob, request.pin, read=request.read))
                 for blob in request.ids[:BATCH_MAX]
             ]
-        return encode(StoredItems(tuple(task.result() for task in tasks)))
+        return StoredItems(tuple(task.result() for task in tasks))
 
     async def _pin_one(self, blob: str, name: str, *, read: bool) -> Stored:
         try:
             within_s = LONE_COPY_READ_S if read else 0.0
             if not await self._verification.may_count(blob, within_s=within_s):
                 return Stored(Copy.MISSING)
-            return await self._blob_store.pin(check_id(blob), name)
+            stored = await self._blob_store.pin(check_id(blob), name)
+            if read and stored.copy is Copy.HELD:
+                self._repair(blob)
+            return stored
         except (OSError, BadName) as error:
             return Stored(Copy.FAILED, reason=str(error))

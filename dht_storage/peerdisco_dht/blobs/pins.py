@@ -1,10 +1,10 @@
-"""Who still needs a blob: pure rules.
+"""Which owners still need a blob: pure rules.
 
 Equal content has one id, so two jobs may have made the same blob, and deleting the output of one
-must not take that of the other. Every put leaves a *pin*, its owner and a number of its own; a
-delete releases the pins of one owner that the home knows; a blob goes when no pin is left. Homes
-that missed something merge their pins: what was released stays released, and a pin that nobody has
-seen released holds (an observed-remove set), so a merge never loses an acknowledged put.
+must not delete that of the other. Every put leaves a *pin*: its owner and a unique number. A delete
+releases the pins of one owner that the replica knows, and a blob without pins is deleted. Replicas
+merge their pins: a released pin stays released, and an unreleased one holds the blob (an
+observed-remove set), so a merge never loses an acknowledged put.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from __future__ import annotations
 from peerdisco.codec import Message
 
 LIVE_MAX = 64
-"""Owners told apart; a blob with more is kept until garbage collection."""
+"""Owners that are distinguished; a blob with more is kept until garbage collection."""
 GONE_MAX = 64
 """Released pins remembered; forgetting one can only bring back bytes, never lose them."""
 SHARED = "*"
-"""The pin that stands for more owners than can be told apart; never released."""
+"""The pin that stands for more owners than can be distinguished; never released."""
 
 
 class Pins(Message, frozen=True, array_like=True):
@@ -42,11 +42,11 @@ def owner_of(pin: str) -> str:
 
 
 def merge(ours: Pins, theirs: Pins) -> Pins:
-    """What two homes know together. An owner needs one live pin only, and keeps the older one.
+    """The merged pins of two replicas. An owner needs only one live pin, the older one.
 
-    So an owner that deletes a blob and then puts it again can lose the copy of a home that missed
-    the delete, until repair brings another. No owner does so: a job's claims end with its purge,
-    after which its name is refused, and those of tags end with garbage collection alone.
+    So an owner that deletes a blob and then puts it again can lose the copy of a replica that
+    missed the delete, until repair sends another. No owner does this: a job's claims end with its
+    purge, after which its name is refused, and those of tags end only with garbage collection.
     """
     gone = sorted({*ours.gone, *theirs.gone})
     live: dict[str, str] = {}

@@ -1,18 +1,20 @@
-"""Storing a blob: receive, hash, keep here, copy to the homes, acknowledge.
+"""Storing a blob: receive, hash, store locally, replicate, acknowledge.
 
-The home of a stream is unknown until its last byte, so the receiving node spools it while hashing.
-Then it keeps its own copy (a replica if it is a home, else a cache for locality) and sends copies
-to the homes in parallel: pushing needs one message less than telling the homes to pull, and the
-receiver verifies every chunk either way. The put is acknowledged as soon as enough nodes have
-synced copies; the remaining ones go on in the background, and what fails is left to repair.
+The replica set of a stream is unknown until its last byte, so the receiving node spools it while
+hashing. Then it keeps its own copy (a replica if it belongs to the replica set, else a cache) and
+sends copies to the replica set in parallel: pushing needs one message less than requesting a pull,
+and the receiver verifies every chunk either way. A small blob is in memory, so that all nodes sync
+it at the same time. The put is acknowledged as soon as enough nodes have synced copies; the
+remaining ones continue in the background, and repair handles failures.
 
-Few streams are written at a time, but a client that is slow to send keeps nobody from the disk: it
-has a turn only while there is something to write.
+Few streams are written at a time, but a slow client does not block others from the disk: it holds a
+slot only while there is something to write.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
@@ -21,11 +23,12 @@ from peerdisco_dht.blobs.acknowledgement import Durability, Targets, choose_targ
 from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore, Spool
 from peerdisco_dht.blobs.identity import (
     BLOB_BYTES_MAX,
+    CHUNK_BYTES,
     Chunker,
-    chunk_list_of,
+    ChunkList,
     partition_of_blob,
 )
-from peerdisco_dht.blobs.messages import Copy, Role, Stored
+from peerdisco_dht.blobs.messages import Copy, Keep, Role, Stored
 from peerdisco_dht.blobs.pins import Pins, pin
 from peerdisco_dht.blobs.sending import Sender
 from peerdisco_dht.errors import Limit, Unavailable
@@ -56,11 +59,11 @@ class BlobInfo:
 
 @dataclass(frozen=True, slots=True)
 class PutOptions:
-    """How a put wants its blob.
+    """Options of a put.
 
     Attributes:
-        replicas: Copies wanted, at most the home set; None for the layout's number.
-        durability: What the acknowledgement promises.
+        replicas: Requested copies, at most the replica set; None for the layout's number.
+        durability: What the acknowledgement guarantees.
         owner: Whose pin holds the blob.
     """
 
@@ -90,8 +93,7 @@ class Putter:
 
     async def put(self, source: AsyncIterator[bytes], options: PutOptions) -> BlobInfo:
         """Store a stream; see Blobs.put."""
-        if not self._site.layouts.layout.nodes:
-            raise Unavailable("this node has not received the storage layout yet")
+        self._check_layout()
         pieces: list[bytes] = []
         size = 0
         async for piece in source:
@@ -102,22 +104,40 @@ class Putter:
                     return await self._put_large(pieces, source, options)
         return await self._put_small(b"".join(pieces), options)
 
+    async def adopt(self, path: str, size: int, options: PutOptions) -> BlobInfo:
+        """Store a file of this node's disk; see Blobs.adopt."""
+        self._check_layout()
+        disk = self._site.disk
+        if size <= INLINE_BYTES_MAX:
+            data = await disk.read(path, 0, size)
+            _check_size(path, len(data), size)
+            return await self._put_small(data, options)
+        async with self._writing:
+            chunker = Chunker()
+            for start in range(0, size, CHUNK_BYTES):
+                list(chunker.push(await disk.read(path, start, CHUNK_BYTES)))
+            chunker.finish()
+            _check_size(path, chunker.size, size)
+            await disk.sync(path)
+            chunks = chunker.chunk_list()
+            kept = await self._keep_file(path, chunks, options)
+        return await self._spread(chunks.id, chunks.size, *kept)
+
+    def _check_layout(self) -> None:
+        if not self._site.layouts.layout.nodes:
+            raise Unavailable("this node has not received the storage layout yet")
+
     async def _put_small(self, data: bytes, options: PutOptions) -> BlobInfo:
-        """Everybody keeps it in the index at once; the local copy is one of them."""
-        blob = chunk_list_of(data).id
-        targets = self._targets(blob, options)
-        pins = Pins((pin(options.owner, self._site.unique()),))
-        role = Role.REPLICA if self._site.me in targets.now else Role.CACHE
-        stored = await self._blob_store.keep_inline(blob, data, pins, role)
-        assert stored.copy is Copy.HELD, "a pin that is new cannot have been released"
-        holders = [self._site.me] if self._site.me in targets.now else []
-        return await self._spread(blob, len(data), pins, targets, holders)
+        """Each replica keeps it in the index."""
+        small = self._blob_store.small_copy(data, self._pins(options))
+        targets = self._targets(small.id, options)
+        return await self._spread(small.id, len(data), small.pins, targets, small)
 
     async def _put_large(
         self, pieces: list[bytes], source: AsyncIterator[bytes], options: PutOptions
     ) -> BlobInfo:
         spool = await self._blob_store.spool()
-        kept = False
+        is_kept = False
         try:
             chunker = Chunker()
             for piece in pieces:
@@ -129,18 +149,29 @@ class Putter:
                 last = chunker.finish()
                 if last:
                     await spool.write(last)
+                await spool.finish()
                 chunks = chunker.chunk_list()
-                targets = self._targets(chunks.id, options)
-                pins = Pins((pin(options.owner, self._site.unique()),))
-                role = Role.REPLICA if self._site.me in targets.now else Role.CACHE
-                stored = await self._blob_store.keep_file(spool, chunks, pins, role)
-            kept = True
-            assert stored.copy is Copy.HELD, "a pin that is new cannot have been released"
+                kept = await self._keep_file(spool.path, chunks, options)
+            is_kept = True
         finally:
-            if not kept:
+            if not is_kept:
                 await self._blob_store.discard(spool)
-        holders = [self._site.me] if self._site.me in targets.now else []
-        return await self._spread(chunks.id, chunks.size, pins, targets, holders)
+        return await self._spread(chunks.id, chunks.size, *kept)
+
+    async def _keep_file(
+        self, path: str, chunks: ChunkList, options: PutOptions
+    ) -> tuple[Pins, Targets]:
+        """Keep the local copy; returns its pins, and which nodes should have copies."""
+        pins, targets = self._pins(options), self._targets(chunks.id, options)
+        _check_held(await self._blob_store.keep_file(path, chunks, pins, self._role(targets)))
+        return pins, targets
+
+    def _pins(self, options: PutOptions) -> Pins:
+        return Pins((pin(options.owner, self._site.unique()),))
+
+    def _role(self, targets: Targets) -> Role:
+        """What the local copy counts for."""
+        return Role.REPLICA if self._site.me in targets.now else Role.CACHE
 
     async def _write(self, spool: Spool, chunker: Chunker, piece: bytes) -> None:
         if chunker.size + len(piece) > BLOB_BYTES_MAX:
@@ -155,7 +186,7 @@ class Putter:
         return choose_targets(
             blob,
             self._site.me,
-            self._site.layouts.home(partition_of_blob(blob)),
+            self._site.layouts.replica_set(partition_of_blob(blob)),
             nodes,
             self._members.alive(),
             self._site.layouts.zone,
@@ -164,16 +195,24 @@ class Putter:
         )
 
     async def _spread(
-        self, blob: str, size: int, pins: Pins, targets: Targets, holders: list[NodeId]
+        self, blob: str, size: int, pins: Pins, targets: Targets, small: Keep | None = None
     ) -> BlobInfo:
-        """Send copies until enough are synced; leave the rest to the background."""
+        """Send copies until enough are synced; leave the rest to the background.
+
+        A large blob is on this node already; a `small` one is written meanwhile.
+        """
         results: _Results = asyncio.Queue()
         spares = deque(targets.spares)
-        asked = [node for node in targets.now if node not in holders]
+        asked = [node for node in targets.now if node != self._site.me]
         for node in asked:
-            self._begin(node, blob, pins, results)
+            self._begin(node, blob, pins, results, small)
         waiting = len(asked)
-        if any(node not in targets.now for node in targets.homes):
+        if small is not None:
+            keep = self._blob_store.keep_inline
+            role = self._role(targets)
+            _check_held(await keep(blob, small.data, pins, role, small.lease, small.replicas))
+        holders = [self._site.me] if self._site.me in targets.now else []
+        if any(node not in targets.now for node in targets.replica_set):
             self._repair(blob)
         reason = "no node with free space is alive"
         while not targets.satisfied(holders, self._site.layouts.zone):
@@ -184,7 +223,7 @@ class Putter:
                 )
             if not waiting and not spares:
                 if len(holders) >= targets.copies:
-                    break  # all that could take them lie in one zone; repair knows who lacks one
+                    break  # all that could take them are in one zone; repair continues
                 raise Unavailable(
                     f"cannot store {blob}: {len(holders)} of {targets.copies} copies written; "
                     f"{reason}"
@@ -199,7 +238,7 @@ class Putter:
                 continue
             reason = stored.reason if stored is not None else reason
             if spares:
-                self._begin(spares.popleft(), blob, pins, results)
+                self._begin(spares.popleft(), blob, pins, results, small)
                 waiting += 1
         return BlobInfo(blob, size, len(holders))
 
@@ -211,14 +250,17 @@ class Putter:
         except TimeoutError:
             return "", None
 
-    def _begin(self, node: NodeId, blob: str, pins: Pins, results: _Results) -> None:
-        """Send a copy in the background; whoever waits for it hears when the storage stops."""
+    def _begin(
+        self, node: NodeId, blob: str, pins: Pins, results: _Results, small: Keep | None
+    ) -> None:
+        """Send a copy in the background; the result also arrives when the storage stops."""
 
         def ended(task: asyncio.Task[None]) -> None:
             if task.cancelled() or task.exception():
                 results.put_nowait((node, Stored(Copy.FAILED, reason="the storage is stopping")))
 
-        self._site.background.start(self._send(node, blob, pins, results)).add_done_callback(ended)
+        sending = self._send(node, blob, pins, results, small)
+        self._site.background.start(sending).add_done_callback(ended)
 
     async def _send(
         self,
@@ -226,8 +268,22 @@ class Putter:
         blob: str,
         pins: Pins,
         results: _Results,
+        small: Keep | None,
     ) -> None:
-        stored = await self._sender.send(node, blob, pins)
-        if stored.copy in (Copy.FAILED, Copy.FULL):
-            self._repair(blob)
+        if small is None:
+            stored = await self._sender.send(node, blob, pins)
+        else:
+            stored = await self._sender.send_small(node, small)
         results.put_nowait((node, stored))
+        if stored.copy in (Copy.FAILED, Copy.FULL):
+            await self._blob_store.settle()  # repair copies from here
+            self._repair(blob)
+
+
+def _check_held(stored: Stored) -> None:
+    assert stored.copy is Copy.HELD, "a new pin cannot be released yet"
+
+
+def _check_size(path: str, size: int, expected: int) -> None:
+    if size != expected:
+        raise OSError(errno.EIO, f"{path} has {size} bytes instead of {expected}")

@@ -29,7 +29,7 @@ PASSES_MAX = 3
 """How often a source that failed is tried for one read."""
 
 FindHolders = Callable[[], Awaitable[tuple[list[NodeId], bool]]]
-"""Asks everybody alive who holds the blob; also says whether everybody answered."""
+"""Asks all living nodes which of them have the blob; also returns whether all responded."""
 
 
 class NotHeld(Exception):
@@ -57,7 +57,7 @@ class Reading:
 
     Args:
         blob: Its id.
-        blob store: Its copies.
+        blob_store: Its copies.
         sources: Whom to ask, best first.
         find_holders: Asked when all of them fail.
     """
@@ -239,7 +239,7 @@ class Reading:
 
 
 def _ended(pump: _Pump, ready: asyncio.Queue[_Pump]) -> None:
-    """Tell whoever waits for a pump if it was stopped, perhaps with the whole storage."""
+    """Notify the reader of a pump that was stopped, perhaps with the whole storage."""
     if pump.task is None or not pump.task.cancelled():
         return
     pump.error = ConnectionError("the storage is stopping")

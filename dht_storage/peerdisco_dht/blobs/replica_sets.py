@@ -1,11 +1,11 @@
-"""What a tag may want for its blobs, and which nodes shall therefore have copies of them.
+"""Replication factor and durability of tags, and the nodes that should therefore have copies.
 
-A tag's attribute `ddfs:replicas` says how many copies there shall be of what it names; of several
-tags the largest number counts, and a tag without the attribute means the layout's own number. Homes
-keep the number in the row of the blob. Of fewer copies the first homes have one each; of more, the
-next nodes in the blob's own order have the others. Depends on the layout and the number only.
+A tag's attribute `ddfs:replicas` is the number of copies of what it names. Of several tags the
+largest number counts, and a tag without the attribute means the layout's number. Replicas store the
+number in the row of the blob. Fewer copies are on the first nodes of the replica set; additional
+ones are on the next nodes in the blob's own order. Depends on the layout and the number only.
 
-An append may ask for a number, too: it becomes the attribute unless the tag has more already.
+An append may request a number, too: it becomes the attribute unless the tag has more already.
 
 The attribute `ddfs:durability` says what a put for the tag waits for.
 """
@@ -67,10 +67,9 @@ def replicas_of(attributes: Mapping[str, str]) -> int:
 
 
 def raised(attributes: Mapping[str, str] | None, replicas: int, usual: int) -> dict[str, str]:
-    """Attributes of a tag, None for a new one, after an append that asks for a number of copies.
+    """Attributes of a tag (None for a new one) after an append that requests a number of copies.
 
-    Nobody who asks takes copies away from what others have put there. `usual` is what a tag without
-    a number has.
+    A request never reduces the number. `usual` is that of a tag without the attribute.
     """
     standing = 0 if attributes is None else replicas_of(attributes) or usual
     changed = {ATTRIBUTE: str(replicas)} if replicas > standing else {}
@@ -84,26 +83,26 @@ class ReplicaSets:
         self._layouts = layouts
 
     def nodes(self, blob: str, replicas: int) -> tuple[NodeId, ...]:
-        """Who shall have a copy, first choice first; empty without a layout."""
-        home = self._layouts.home(partition_of_blob(blob))
-        if replicas == USUAL or not home:
-            return home
-        if replicas <= len(home):
-            return home[:replicas]
-        return (*home, *self.others(blob)[: replicas - len(home)])
+        """The nodes that should have a copy, first choice first; empty without a layout."""
+        replica_set = self._layouts.replica_set(partition_of_blob(blob))
+        if replicas == USUAL or not replica_set:
+            return replica_set
+        if replicas <= len(replica_set):
+            return replica_set[:replicas]
+        return (*replica_set, *self.others(blob)[: replicas - len(replica_set)])
 
     def others(self, blob: str) -> list[NodeId]:
-        """All nodes that hold data and are no homes of the blob, in its own order."""
-        home = self._layouts.home(partition_of_blob(blob))
+        """All nodes that store data outside the replica set of the blob, in its own order."""
+        replica_set = self._layouts.replica_set(partition_of_blob(blob))
         nodes = [node.id for node in self._layouts.layout.nodes if node.state is NodeState.UP]
         return sorted(
-            (node for node in nodes if node not in home), key=lambda node: rank(blob, node)
+            (node for node in nodes if node not in replica_set), key=lambda node: rank(blob, node)
         )
 
     def defers(self, node: NodeId, peer: NodeId, blob: str) -> bool:
-        """Whether a node takes over the number of a blob from a peer: only homes know it."""
-        home = self._layouts.home(partition_of_blob(blob))
-        return node not in home and peer in home
+        """Whether a node accepts the number of a blob from a peer: only replicas know it."""
+        replica_set = self._layouts.replica_set(partition_of_blob(blob))
+        return node not in replica_set and peer in replica_set
 
     def count(self, replicas: int) -> int:
         """How many copies a number means now."""

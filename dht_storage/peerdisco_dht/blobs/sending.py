@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 
 from peerdisco.codec import BadMessage, decode, encode
 from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore, CorruptCopy
 from peerdisco_dht.blobs.identity import ChunkList
-from peerdisco_dht.blobs.messages import Copy, Hold, Holds, Keep, Offer, Stored, StoredItems
+from peerdisco_dht.blobs.messages import Copy, Hold, Holds, Keep, Offer, Stored
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.blobs.service import HOLD, KEEP, PUSH
+from peerdisco_dht.calls import complete
 from peerdisco_dht.pacing import Throttle
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.site import Site
+
+UNASKED_BYTES_MAX = 4 << 20
+"""A blob of a client that is larger, or any that repair sends, is offered before it is sent: the
+peer may have it. A smaller one is rarely there, and asking costs as much as a part of it."""
 
 
 class Sender:
@@ -46,11 +51,13 @@ class Sender:
                 if throttle is not None:
                     await throttle.take(chunks.size, hurry=hurry)
                 data = b"".join([chunk async for chunk in self._chunks(blob, chunks)])
-                return await self.send_small(peer, Keep(blob, pins, data, row.lease, row.replicas))
-            held = (await self.hold(peer, [Hold(blob, pins, row.lease, row.replicas)]))[0]
-            if held.copy is not Copy.MISSING or (held.arriving and throttle is not None):
-                return held
+                keep = Keep(blob, pins, data, row.lease, row.replicas)
+                return await self.send_small(peer, keep)
             background = throttle is not None
+            if background or chunks.size > UNASKED_BYTES_MAX:
+                held = (await self.hold(peer, [Hold(blob, pins, row.lease, row.replicas)]))[0]
+                if held.copy is not Copy.MISSING or (held.arriving and background):
+                    return held
             offer = Offer(
                 blob, pins, chunks.size, chunks.hashes, row.lease, background, row.replicas
             )
@@ -63,23 +70,16 @@ class Sender:
             return Stored(Copy.FAILED, reason=f"{peer}: {error}")
 
     async def send_small(self, peer: NodeId, keep: Keep) -> Stored:
-        """Let a peer hold a small blob; raises OSError or BadMessage."""
-        timeout_s = self._site.config.call_timeout_s
-        return decode(
-            await self._site.rpc.call(peer, KEEP, encode(keep), timeout=timeout_s), Stored
-        )
+        """Send a small blob whole; failures come back as in `send`."""
+        try:
+            return await self._site.call(peer, KEEP, keep)
+        except (OSError, BadMessage) as error:
+            return Stored(Copy.FAILED, reason=f"{peer}: {error}")
 
-    async def hold(self, peer: NodeId, items: list[Hold]) -> tuple[Stored, ...]:
+    async def hold(self, peer: NodeId, items: list[Hold]) -> Sequence[Stored]:
         """Merge pins into copies that a peer has; raises OSError or BadMessage."""
-        body = encode(Holds(tuple(items)))
-        timeout_s = self._site.config.call_timeout_s
-        data = await self._site.rpc.call(peer, HOLD, body, timeout=timeout_s)
-        stored = decode(data, StoredItems).items
-        if len(stored) != len(items):
-            raise BadMessage(
-                f"incomplete response from {peer}: {len(stored)} of {len(items)} items"
-            )
-        return stored
+        stored = await self._site.call(peer, HOLD, Holds(tuple(items)))
+        return complete(peer, stored.items, items)
 
     async def _push(self, peer: NodeId, offer: Offer, source: AsyncIterator[bytes]) -> Stored:
         chunks = ChunkList(offer.size, offer.hashes)
@@ -93,8 +93,8 @@ class Sender:
         )
         stored = decode(data, Stored)
         if stored.copy is Copy.FAILED:
-            # The receiver verifies what it gets, so that this end need not; if it complains, our
-            # own copy may be to blame, and reading it to the end tells.
+            # The receiver verifies the bytes, so the sender need not; if the receiver complains,
+            # our own copy may be corrupt, and reading it to the end shows this.
             async for _ in self._chunks(offer.id, chunks):
                 pass
         return stored

@@ -1,8 +1,8 @@
 """The blob service that every node offers to its peers.
 
-Small blobs arrive whole (`keep`), large ones as a stream (`push`) behind an Offer whose chunk list
-is verified first, so that a wrong chunk is noticed as it arrives. An answer of HELD means: the
-hash was verified, and file, directory and index row are synced.
+Small blobs arrive whole (`keep`), large ones as a stream (`push`) after an Offer whose chunk list
+is verified first, so that a wrong chunk is noticed as it arrives. An answer of HELD means: the hash
+was verified, and file, directory and index row are synced.
 """
 
 from __future__ import annotations
@@ -43,17 +43,18 @@ from peerdisco_dht.blobs.messages import (
 )
 from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.blobs.verification import Verification
+from peerdisco_dht.calls import Method
 from peerdisco_dht.pacing import Throttle, Traffic
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.site import Site
 
-HAS = "dht/blob/has"
-SIZES = "dht/blob/sizes"
-HOLD = "dht/blob/hold"
-KEEP = "dht/blob/keep"
+HAS = Method("dht/blob/has", Ids, Held)
+SIZES = Method("dht/blob/sizes", Ids, Sizes)
+HOLD = Method("dht/blob/hold", Holds, StoredItems)
+KEEP = Method("dht/blob/keep", Keep, Stored)
 PUSH = "dht/blob/push"
 GET = "dht/blob/get"
-RELEASE = "dht/blob/release"
+RELEASE = Method("dht/blob/release", Release, Stored)
 
 LENGTH = struct.Struct(">I")
 """The length in front of a Header."""
@@ -63,12 +64,12 @@ class BlobService:
     """Answers peers for this node's blob store.
 
     Args:
-        blob store: The copies on this node.
-        verification: Tells which of them are good.
-        replica_sets: Who shall have copies, and who says how many there shall be.
-        refusal: Says why this node takes no new copies now; empty when it does.
-        traffic: Told of what somebody waits for.
-        throttle: How fast copies are received that nobody waits for.
+        blob_store: The copies on this node.
+        verification: Knows which of them are good.
+        replica_sets: Which nodes should have copies, and which know the requested number.
+        refusal: Why this node accepts no new copies now; empty when it does.
+        traffic: Records foreground work.
+        throttle: Limits how fast background copies are received.
     """
 
     def __init__(
@@ -88,44 +89,31 @@ class BlobService:
         self._refusal = refusal
         self._traffic = traffic
         self._throttle = throttle
-        # Streams that somebody waits for, and as many others; further senders wait.
+        # Foreground streams, and as many others; further senders wait.
         self._receiving = asyncio.Semaphore(site.config.transfers_max)
         self._rebuilding = asyncio.Semaphore(site.config.transfers_max)
         self._arriving: Counter[str] = Counter()
-        site.rpc.serve(HAS, self._has)
-        site.rpc.serve(SIZES, self._sizes)
-        site.rpc.serve(HOLD, self._hold)
-        site.rpc.serve(KEEP, self._keep)
-        site.rpc.serve(RELEASE, self._release)
+        site.serve(HAS, self._has)
+        site.serve(SIZES, self._sizes)
+        site.serve(HOLD, self._hold)
+        site.serve(KEEP, self._keep)
+        site.serve(RELEASE, self._release)
         site.rpc.serve_push(PUSH, self._push)
         site.rpc.serve_fetch(GET, self._get)
 
-    async def _has(self, peer: NodeId, body: bytes) -> bytes:
-        del peer
-        try:
-            ids = decode(body, Ids).ids[:BATCH_MAX]
-        except BadMessage:
-            ids = ()
-        return encode(Held(tuple(self._blob_store.holds(blob) for blob in ids)))
+    async def _has(self, _peer: NodeId, request: Ids) -> Held:
+        return Held(tuple(self._blob_store.holds(blob) for blob in request.ids[:BATCH_MAX]))
 
-    async def _sizes(self, peer: NodeId, body: bytes) -> bytes:
-        del peer
-        try:
-            ids = decode(body, Ids).ids[:BATCH_MAX]
-        except BadMessage:
-            ids = ()
-        rows = [self._blob_store.row(blob) for blob in ids]
-        return encode(Sizes(tuple(_size(row) for row in rows)))
+    async def _sizes(self, _peer: NodeId, request: Ids) -> Sizes:
+        rows = map(self._blob_store.row, request.ids[:BATCH_MAX])
+        return Sizes(tuple(_size(row) for row in rows))
 
-    async def _hold(self, peer: NodeId, body: bytes) -> bytes:
+    async def _hold(self, peer: NodeId, request: Holds) -> StoredItems:
         """All at once, so that the changed rows share one commit."""
-        try:
-            items = decode(body, Holds).items[:BATCH_MAX]
-        except BadMessage:
-            items = ()
         async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(self._hold_one(peer, item)) for item in items]
-        return encode(StoredItems(tuple(task.result() for task in tasks)))
+            holds = request.items[:BATCH_MAX]
+            tasks = [group.create_task(self._hold_one(peer, item)) for item in holds]
+        return StoredItems(tuple(task.result() for task in tasks))
 
     async def _hold_one(self, peer: NodeId, item: Hold) -> Stored:
         try:
@@ -146,7 +134,7 @@ class BlobService:
             return Stored(Copy.FAILED, reason=str(error))
 
     async def _full(self) -> Stored | None:
-        """The answer to whoever wants this node to take a new copy, if it must not."""
+        """The answer to a new copy while this node must not accept any."""
         reason = await self._refusal()
         return Stored(Copy.FULL, reason=reason) if reason else None
 
@@ -155,7 +143,7 @@ class BlobService:
 
     @contextmanager
     def _arrival(self, blob: str) -> Iterator[None]:
-        """Tell others within that they need not send this blob."""
+        """Report this blob as arriving meanwhile, so that others need not send it."""
         self._arriving[blob] += 1
         try:
             yield
@@ -164,14 +152,12 @@ class BlobService:
             if not self._arriving[blob]:
                 del self._arriving[blob]
 
-    async def _keep(self, peer: NodeId, body: bytes) -> bytes:
-        del peer
+    async def _keep(self, _peer: NodeId, request: Keep) -> Stored:
         try:
-            request = decode(body, Keep)
             _check(len(request.data) <= INLINE_BYTES_MAX, "blob too large for this call")
             _check(chunk_list_of(request.data).id == request.id, "hash mismatch")
             full = None if self._blob_store.holds(request.id) else await self._full()
-            stored = full or await self._blob_store.keep_inline(
+            return full or await self._blob_store.keep_inline(
                 request.id,
                 request.data,
                 request.pins,
@@ -180,27 +166,24 @@ class BlobService:
                 request.replicas,
             )
         except (BadMessage, OSError) as error:
-            stored = Stored(Copy.FAILED, reason=str(error))
-        return encode(stored)
+            return Stored(Copy.FAILED, reason=str(error))
 
-    async def _release(self, peer: NodeId, body: bytes) -> bytes:
-        del peer
+    async def _release(self, _peer: NodeId, request: Release) -> Stored:
         try:
-            request = decode(body, Release)
             await self._blob_store.release(request.id, request.owner)
-        except (BadMessage, OSError) as error:
-            return encode(Stored(Copy.FAILED, reason=str(error)))
-        return encode(Stored(Copy.RELEASED))
+        except OSError as error:
+            return Stored(Copy.FAILED, reason=str(error))
+        return Stored(Copy.RELEASED)
 
     async def _push(self, peer: NodeId, body: bytes, pieces: AsyncIterator[bytes]) -> bytes:
-        del peer
         try:
             offer = decode(body, Offer)
             chunks = ChunkList(offer.size, offer.hashes)
             _check(0 <= offer.size <= BLOB_BYTES_MAX, "invalid size")
             _check(chunks.matches(offer.id), "the chunk list does not match the blob")
-            if full := await self._full():
-                return encode(full)
+            known = Hold(offer.id, offer.pins, offer.lease, offer.replicas)
+            if (held := await self._hold_one(peer, known)).copy is not Copy.MISSING:
+                return encode(held)
             if offer.background and offer.id in self._arriving:
                 return encode(self._missing(offer.id))
             with self._arrival(offer.id):
@@ -212,7 +195,7 @@ class BlobService:
     async def _take_in(
         self, offer: Offer, chunks: ChunkList, pieces: AsyncIterator[bytes]
     ) -> Stored:
-        """Receive a stream when it is its turn."""
+        """Receive a stream once there is a free slot."""
         if offer.background:
             async with self._rebuilding:
                 return await self._receive(offer, chunks, pieces)
@@ -225,7 +208,7 @@ class BlobService:
     ) -> Stored:
         """Spool a stream, verifying each chunk as it arrives.
 
-        The sender has the blob in memory already; here that is for what somebody reads.
+        It need not stay in the page cache: the sender has it there already.
         """
         spool = await self._blob_store.spool(cached=False)
         kept = False
@@ -243,8 +226,9 @@ class BlobService:
             if last:
                 await spool.write(last)
             _check(chunker.chunk_list() == chunks, "the data does not match the blob's hash")
+            await spool.finish()
             stored = await self._blob_store.keep_file(
-                spool, chunks, offer.pins, Role.REPLICA, offer.lease, offer.replicas
+                spool.path, chunks, offer.pins, Role.REPLICA, offer.lease, offer.replicas
             )
             kept = True
             return stored
@@ -271,7 +255,7 @@ class BlobService:
 
 
 def frame(header: Header) -> bytes:
-    """A header behind its length."""
+    """A header after its length."""
     data = encode(header)
     return LENGTH.pack(len(data)) + data
 

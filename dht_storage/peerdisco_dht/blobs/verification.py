@@ -1,10 +1,11 @@
-"""Reading copies to their end before somebody relies on them who verifies nothing.
+"""Reading copies to their end before others rely on them without verifying them.
 
-That is a process that opens the file itself, and whoever names the blob, or lets go of another
-copy, because this one counts from now on: in the trash, or as a cache, it may be corrupt unseen.
+That is the case when a process opens the file itself, a tag names the blob, or another copy is
+deleted because this one counts from now on: in the trash, or as a cache, it may have become
+corrupt.
 
-What was good is trusted for a day. That is remembered in memory only: after a restart a copy is
-read once more than needed. The scrub reads everything too, but takes two weeks for it.
+A good copy is trusted for a day. That is remembered in memory only, so after a restart a copy is
+read once more than needed. The scrub reads everything too, but takes two weeks.
 """
 
 from __future__ import annotations
@@ -34,11 +35,11 @@ DEPARTURES_MAX = 4
 
 
 class Verification:
-    """Tells which copies on this node are good.
+    """Knows which copies on this node are good.
 
     Args:
-        blob store: The copies.
-        throttle: For what is read in the background.
+        blob_store: The copies.
+        throttle: For background reads.
     """
 
     def __init__(self, blob_store: BlobStore, throttle: Throttle) -> None:
@@ -49,13 +50,13 @@ class Verification:
         self._departures = asyncio.Semaphore(DEPARTURES_MAX)
         self._read_at: dict[str, float] = {}
         self._hurried: Counter[str] = Counter()
-        """Blobs that somebody in the foreground waits for, also while they are read for others."""
+        """Blobs that a foreground caller waits for, also while they are read in the background."""
 
     async def is_good(self, blob: str, *, within_s: float = TRUSTED_S) -> bool:
-        """Whether a copy is here and has the right bytes; one that has not is set aside.
+        """Whether there is a copy here with the right bytes; a corrupt one is set aside.
 
-        It is read, unless it was good within the last `within_s` seconds. Whoever asks while it is
-        read waits, and need not read it again.
+        It is read, unless it was good within the last `within_s` seconds. Concurrent callers share
+        one read.
         """
         since = asyncio.get_running_loop().time() - within_s
         self._hurried[blob] += 1
@@ -68,7 +69,7 @@ class Verification:
 
     async def _is_good_since(self, blob: str, since: float, *, throttle: Throttle | None) -> bool:
         async with self._locks.hold(blob):
-            if not self._blob_store.vouches(blob):
+            if not self._blob_store.has_good(blob):
                 return False
             if self._read_at.get(blob, -math.inf) > since:
                 return True
@@ -82,22 +83,22 @@ class Verification:
             return True
 
     async def may_count(self, blob: str, *, within_s: float = 0.0) -> bool:
-        """Whether a copy here may be relied on; what did not count so far is read first.
+        """Whether others may rely on a copy here; one that was not a replica so far is read first.
 
-        With `within_s` any copy is, unless it was within so many seconds.
+        With `within_s` any copy is, unless it was read within this time.
         """
         row = self._blob_store.row(blob)
-        counts = row is None or (row.role is Role.REPLICA and row.condemned is None)
+        counts = row is None or (row.role is Role.REPLICA and row.trashed is None)
         if counts and not within_s:
             return True
         async with self._promotions:
             return await self.is_good(blob, within_s=within_s or TRUSTED_S)
 
     async def may_replace(self, blob: str, *, within_s: float) -> bool:
-        """Whether another node may drop its copy, as the one here was read within those seconds.
+        """Whether another node may delete its copy, because the one here was read within this time.
 
-        They are counted from now, and not from when it is this copy's turn: whoever has lost his
-        patience asks again, and what was read for his first question answers all of them.
+        It counts from now, not from when the read begins: a caller that timed out asks again, and
+        one read answers all of its requests.
         """
         since = asyncio.get_running_loop().time() - within_s
         async with self._departures:
@@ -120,6 +121,6 @@ class Verification:
             return False
         except OSError:
             if self._blob_store.holds(blob):
-                self._blob_store.doubt(blob)
+                self._blob_store.suspect(blob)
             return False
         return True

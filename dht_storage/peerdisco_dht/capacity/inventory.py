@@ -1,7 +1,7 @@
-"""What every node holds: how much of each partition, and how much that is still to move away.
+"""What every node stores: how much of each partition, and how much is still to be moved away.
 
-A node counts its own rows when it is asked, in small steps; nothing is kept. The sum over the nodes
-tells what a change of the layout would move, and how far a drain has come.
+A node counts its rows on request, in small steps; nothing is cached. The sum over the nodes shows
+what a change of the layout would move, and how far a drain is.
 """
 
 from __future__ import annotations
@@ -10,34 +10,33 @@ import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from peerdisco.codec import Message, decode, encode
+from peerdisco.codec import Message
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import BlobRow, Role, Where
 from peerdisco_dht.blobs.replica_sets import ReplicaSets
+from peerdisco_dht.calls import NOTHING, Method, Nothing
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.layout.layout import NodeState, StorageNode
 from peerdisco_dht.layout.movement import Size
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.site import Site
 
-COUNT = "dht/census"
 PAGE_ROWS = 500
 
 
 class Holding(Message, frozen=True, array_like=True):
-    """What one node holds.
+    """What one node stores.
 
     Attributes:
-        replicas: Blobs and bytes that count as copies.
-        caches: Blobs and bytes that are here for speed only.
-        trash: Blobs and bytes that a garbage collection condemned; they are in `replicas` too.
-        leaving: Blobs and bytes that count as copies although this node is no home of theirs:
-            they have to move before the node may go.
-        partitions: Of the partitions that it is a home of, with anything in them: number, blobs
-            and bytes.
-        since: The epoch that began the placement by which it counted; None from a version that
-            does not tell.
+        replicas: Blobs and bytes that count for durability.
+        caches: Blobs and bytes that are cached.
+        trash: Blobs and bytes that are marked for deletion; they are in `replicas` too.
+        leaving: Blobs and bytes of replicas that belong on other nodes: they have to be moved
+            before this node may be removed.
+        partitions: Number, blobs and bytes of the non-empty partitions of which this node is a
+            replica.
+        since: The epoch that began the placement by which it counted; None from an older version.
     """
 
     replicas: tuple[int, int] = (0, 0)
@@ -46,6 +45,9 @@ class Holding(Message, frozen=True, array_like=True):
     leaving: tuple[int, int] = (0, 0)
     partitions: tuple[tuple[int, int, int], ...] = ()
     since: int | None = None
+
+
+COUNT = Method("dht/census", Nothing, Holding)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +81,7 @@ class Inventory:
         return ""
 
     def sizes(self) -> dict[int, Size]:
-        """What each partition holds, by whoever has most of it."""
+        """The size of each partition, from the node that has most of it."""
         sizes: dict[int, Size] = {}
         for holding in self.holdings.values():
             for partition, blobs, size in holding.partitions:
@@ -95,19 +97,18 @@ class Counter:
         self._site = site
         self._blob_store = blob_store
         self._replica_sets = replica_sets
-        site.rpc.serve(COUNT, self._answer)
+        site.serve(COUNT, self._answer)
 
     async def inventory(self) -> Inventory:
         """Ask all nodes that are in the layout or alive."""
         layout = [node.id for node in self._site.layouts.layout.nodes]
-        everybody = list(dict.fromkeys([*layout, *self._site.members.alive()]))
+        all_nodes = list(dict.fromkeys([*layout, *self._site.members.alive()]))
         timeout_s = self._site.config.mark_timeout_s
-
-        async def ask(node: NodeId) -> Holding:
-            return decode(await self._site.rpc.call(node, COUNT, b"", timeout=timeout_s), Holding)
-
         alive = dict.fromkeys(self._site.members.alive())
-        answers = await ask_all([node for node in everybody if node in alive], ask)
+        answers = await ask_all(
+            [node for node in all_nodes if node in alive],
+            lambda node: self._site.call(node, COUNT, NOTHING, timeout_s=timeout_s),
+        )
         holdings = {
             node: each
             for node, each in answers.items()
@@ -124,13 +125,12 @@ class Counter:
             for blob, row in rows:
                 partition = partition_of_blob(blob)
                 nodes = self._replica_sets.nodes(blob, row.replicas)
-                tally.add(partition, row, home=self._site.me in nodes)
+                tally.add(partition, row, is_replica=self._site.me in nodes)
             await asyncio.sleep(0)
         return tally.holding(since)
 
-    async def _answer(self, peer: NodeId, body: bytes) -> bytes:
-        del peer, body
-        return encode(await self.count())
+    async def _answer(self, _peer: NodeId, _request: Nothing) -> Holding:
+        return await self.count()
 
 
 class _Tally:
@@ -138,18 +138,18 @@ class _Tally:
         self._sums: dict[str, tuple[int, int]] = {}
         self._partitions: dict[int, tuple[int, int]] = {}
 
-    def add(self, partition: int, row: BlobRow, *, home: bool) -> None:
+    def add(self, partition: int, row: BlobRow, *, is_replica: bool) -> None:
         if row.where is Where.NOWHERE:
             return
         if row.role is Role.CACHE:
             self._add("caches", row.size)
             return
         self._add("replicas", row.size)
-        if row.condemned is not None:
+        if row.trashed is not None:
             self._add("trash", row.size)
-        elif not home:
+        elif not is_replica:
             self._add("leaving", row.size)
-        if home:
+        if is_replica:
             blobs, size = self._partitions.get(partition, (0, 0))
             self._partitions[partition] = blobs + 1, size + row.size
 

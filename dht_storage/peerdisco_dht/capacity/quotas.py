@@ -1,12 +1,12 @@
 """Quotas: how many bytes and tags an owner, or all tags of a prefix, may have.
 
-All quotas lie in one register; nodes look at it again every few seconds. Usage is counted by
-reading the tags (see `usage.py`), at most once a minute and only where somebody writes under a
+All quotas are in one register, which nodes read again every few seconds. Usage is counted by
+reading the tags (see `usage.py`), at most once a minute and only while there are writes under a
 quota. Between two counts a node adds what it admitted itself, but does not know what others did: a
-quota may be exceeded by what the other nodes admit within a minute or so. Blobs that are stored
-already are admitted when a tag is to name them, unless they were counted or admitted before.
-Deleting helps after the next count. Usage that cannot be counted refuses nobody, and is not counted
-again at once; only while tags cannot be reached, the last count holds.
+quota may be exceeded by what the other nodes admit within about a minute. Stored blobs are admitted
+when a tag is to name them, unless they were counted or admitted before. Deleting helps after the
+next count. While usage cannot be counted, nothing is refused, and the next attempt waits; only
+while tags are unreachable, the last count remains valid.
 """
 
 from __future__ import annotations
@@ -20,8 +20,10 @@ from itertools import islice
 
 from peerdisco.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.background import Background
-from peerdisco_dht.capacity.usage import Question, Usage, Used, in_steps
+from peerdisco_dht.blobs.identity import digest_of
+from peerdisco_dht.capacity.usage import Question, Usage, Used
 from peerdisco_dht.errors import Limit, OverQuota, StorageError, Unavailable
+from peerdisco_dht.pacing import in_steps
 from peerdisco_dht.registers.registers import Registers
 from peerdisco_dht.tags.head import check_name
 
@@ -33,9 +35,9 @@ TABLE_AGE_S = 5.0
 """A changed quota holds everywhere after this time."""
 COUNT_AGE_S = 60.0
 COUNT_SHARE = 10
-"""A count that took a second is good for at least so many."""
+"""A count is valid for at least this multiple of its duration."""
 FIRST_READ_S = 2.0
-"""Patience of a write with the first reading of the quotas."""
+"""How long a write waits for the first read of the quotas."""
 FIRST_COUNT_S = 10.0
 """How long a first count keeps writes waiting, from its beginning."""
 TRIES_MAX = 8
@@ -97,7 +99,7 @@ class _Count:
 
     def has(self, blob: str) -> bool:
         """Whether the bytes of a blob are in it."""
-        return blob in self.blobs_since or blob in self.used.names
+        return blob in self.blobs_since or digest_of(blob) in self.used.ids
 
 
 @dataclass(slots=True)
@@ -137,7 +139,7 @@ class Quotas:
         await self._change(quota.kind, quota.name, quota)
 
     async def remove(self, kind: QuotaKind, name: str) -> None:
-        """Let a quota hold no more; one that does not exist is no error."""
+        """Delete a quota; a missing one is no error."""
         await self._change(kind, name, None)
 
     async def usage(self) -> list[tuple[Quota, Used]]:
@@ -149,9 +151,9 @@ class Quotas:
         return list(zip(quotas, used, strict=True))
 
     async def covering(self, tag: str, owner: str) -> list[Quota]:
-        """The quotas that a tag of an owner is under, as they were a moment ago.
+        """The quotas that apply to a tag of an owner, as of a moment ago.
 
-        Only the first one to ask waits for them, and not for long: quotas hold nobody up.
+        Only the first caller waits for them, and only briefly.
         """
         now = asyncio.get_running_loop().time()
         if self._read_at is None or now - self._read_at >= TABLE_AGE_S:
@@ -164,9 +166,10 @@ class Quotas:
     async def admit(
         self, quotas: Sequence[Quota], *, size: int = 0, tags: int = 0, named: Sequence[str] = ()
     ) -> None:
-        """Let somebody store so many bytes and tags more under quotas, or raise OverQuota.
+        """Admit additional bytes and tags under quotas, or raise OverQuota.
 
-        `named` are blobs that a tag is to name; their bytes are more unless they are known here.
+        `named` are blobs that a tag is to name; their bytes are additional unless they are known
+        here.
         """
         if not quotas:
             return
@@ -192,7 +195,7 @@ class Quotas:
             count.blobs_since[blob] = None
 
     async def _sizes_of_new(self, quotas: Sequence[Quota], named: Sequence[str]) -> dict[str, int]:
-        """Sizes of the blobs that are not in all counts; asks nobody when there are none."""
+        """Sizes of the blobs that are missing in some count; no request when there are none."""
         counts = [count for quota, count in self._counted(quotas) if quota.bytes_max is not None]
         new: dict[str, None] = {}
         async for blob in in_steps(named if counts else ()):
@@ -277,7 +280,7 @@ class Quotas:
 
 
 def _good_for_s(took_s: float) -> float:
-    """How long nobody counts again after a count, or a try, that took so long."""
+    """How long a count, or a failed one, of this duration prevents the next."""
     return max(COUNT_AGE_S, COUNT_SHARE * took_s)
 
 

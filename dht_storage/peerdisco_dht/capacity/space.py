@@ -1,11 +1,11 @@
 """How full this node's disk is, and what it therefore refuses.
 
-Below the *low* mark a node takes no new copies: writers and repair go on to the next node of the
-blob's order, and what had to lie there moves home when there is room again. Caches go, the oldest
-first. Below the *read-only* mark nobody can put a blob through this node either. Reading, deleting,
-tags, jobs and garbage collection go on in any case: what they need is held back from blobs.
+Below the *low* mark a node accepts no new copies: writers and repair use the next node in the
+blob's order, and repair moves the copies back later. Caches are evicted, the oldest first. Below
+the *read-only* mark clients cannot put blobs through this node either. Reading, deleting, tags,
+jobs and garbage collection always continue: space is reserved for them.
 
-`state_of` is pure; `Room` asks the disk, at most once in a while.
+`state_of` is pure; `DiskSpace` asks the disk, at most once a second.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ AGE_S = 1.0
 """The disk is asked again when the last answer is older."""
 EVICTION_INTERVAL_S = 30.0
 EVICTION_REST = 4
-"""So many times as long as a look at all copies takes, nobody looks again: it may take minutes."""
-EVICTIONS_MAX = 50_000
+"""The pause between two scans, as a multiple of their duration: they may take minutes."""
+EVICTIONS_MAX = 20_000
 """Caches that are dropped after one look."""
 PAGE_ROWS = 500
 CACHE_REST_S = 600.0
-"""A cache that was made or used for a put so short ago is not evicted: somebody may read it."""
+"""A cache that was made or used for a put more recently is not evicted: it may be in use."""
 
 
 class SpaceState(enum.StrEnum):
@@ -69,7 +69,7 @@ def state_of(free: int, total: int, config: StorageConfig) -> SpaceState:
     return SpaceState.OK
 
 
-class Room:
+class DiskSpace:
     """The space of one node."""
 
     def __init__(self, disk: Disk, config: StorageConfig) -> None:
@@ -113,18 +113,18 @@ class Room:
         return f"low disk space: {space.free} of {space.total} bytes free"
 
 
-class MembersWithRoom:
+class WritableMembers:
     """The members, without this node while it takes no new copies: whom a writer may choose."""
 
-    def __init__(self, me: NodeId, members: Members, room: Room) -> None:
+    def __init__(self, me: NodeId, members: Members, disk_space: DiskSpace) -> None:
         self._me = me
         self._members = members
-        self._room = room
+        self._disk_space = disk_space
 
     def alive(self) -> list[NodeId]:
         """See Members."""
         alive = self._members.alive()
-        if self._room.space.state is SpaceState.OK:
+        if self._disk_space.space.state is SpaceState.OK:
             return alive
         return [node for node in alive if node != self._me]
 
@@ -134,26 +134,27 @@ class MembersWithRoom:
 
 
 class Evictor:
-    """Drops caches while space is low, and those whose lease is over where nobody else does.
+    """Evicts caches while space is low, and expired ones on nodes that garbage collections skip.
 
-    Garbage collections sweep only nodes that may be homes. On another one a cache would outlive the
-    copies at home, and repair would take it for the last that is left and send it there again.
+    Garbage collections sweep only nodes that may be replicas. Elsewhere a cache would outlive the
+    replicas, and repair would take it for the last copy and restore them.
 
-    A cache may be the last copy that can be read: it goes only when a home says that it has one.
+    A cache may be the last readable copy: it is evicted only when a replica confirms that it has
+    one.
     """
 
     def __init__(
         self,
-        room: Room,
+        disk_space: DiskSpace,
         blob_store: BlobStore,
-        held_at_home: Callable[[Sequence[str]], Awaitable[Collection[str]]],
+        replicated_elsewhere: Callable[[Sequence[str]], Awaitable[Collection[str]]],
         is_swept: Callable[[], bool],
         wall_time: Callable[[], float],
         lease_s: float,
     ) -> None:
-        self._room = room
+        self._disk_space = disk_space
         self._blob_store = blob_store
-        self._held_at_home = held_at_home
+        self._held_at_home = replicated_elsewhere
         self._is_swept = is_swept
         self._wall_time = wall_time
         self._lease_s = lease_s
@@ -164,7 +165,7 @@ class Evictor:
         while True:
             took_s = 0.0
             try:
-                is_low = (await self._room.look()).state is not SpaceState.OK
+                is_low = (await self._disk_space.look()).state is not SpaceState.OK
                 if is_low or not self._is_swept():
                     began = loop.time()
                     now = self._wall_time()
@@ -193,12 +194,12 @@ class Evictor:
         return [blob for _, blob in sorted(caches)[:EVICTIONS_MAX]]
 
     async def _evict(self, caches: Sequence[str], *, until_room: bool) -> None:
-        """Drop caches of which a home has a copy."""
+        """Evict caches of blobs that a replica has."""
         for start in range(0, len(caches), BATCH_MAX):
             some = caches[start : start + BATCH_MAX]
             held = await self._held_at_home(some)
             for blob in (blob for blob in some if blob in held):
-                if until_room and (await self._room.look()).state is SpaceState.OK:
+                if until_room and (await self._disk_space.look()).state is SpaceState.OK:
                     return
                 if await self._blob_store.evict(blob):
                     logger.info(f"event=cache_evicted blob={blob}")

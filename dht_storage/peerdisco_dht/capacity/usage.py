@@ -1,24 +1,24 @@
-"""How much the tags of a prefix or of an owner hold, counted by reading them.
+"""How much the tags of a prefix or of an owner use, counted by reading them.
 
-A blob counts once for each question, however many tags name it and however many copies it has;
-so do the segments in which long tags lie. Tags that a tag names are not followed: they count where
-their own names are. Memory is bounded by the number of distinct blobs.
+A blob counts once for each question, however many tags name it and however many copies it has; so
+do the segments of long tags. Tags that a tag names are not followed. Memory is limited by the
+number of distinct blobs.
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
 
-from peerdisco.codec import BadMessage, decode, encode
-from peerdisco_dht.blobs.identity import partition_of_blob
-from peerdisco_dht.blobs.messages import BATCH_MAX, Ids, Sizes
+from peerdisco_dht.blobs.bloom_filter import BloomFilter
+from peerdisco_dht.blobs.identity import digest_of, partition_of_blob
+from peerdisco_dht.blobs.messages import BATCH_MAX, Ids
 from peerdisco_dht.blobs.service import SIZES
-from peerdisco_dht.capacity.sketch import Sketch
+from peerdisco_dht.calls import complete
 from peerdisco_dht.errors import Limit, StorageError, Unavailable
 from peerdisco_dht.fanout import ask_all
+from peerdisco_dht.pacing import in_steps
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.site import Site
 from peerdisco_dht.tags.tags import Tags
@@ -26,7 +26,7 @@ from peerdisco_dht.tags.tags import Tags
 BLOBS_MAX = 2_000_000
 TAGS_AT_A_TIME = 32
 PAGE = 1000
-"""Names in a request, and blobs that are looked at before others have their turn."""
+"""Names in a request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,15 +54,15 @@ class Used:
         tags: How many there are.
         blobs: How many blobs they name.
         bytes: Their bytes, once each.
-        unknown: Blobs whose size nobody who answered knows.
-        names: Which blobs these are, more or less.
+        unknown: Blobs whose size is unknown, since too few nodes responded.
+        ids: Which blobs these are; false positives are possible.
     """
 
     tags: int = 0
     blobs: int = 0
     bytes: int = 0
     unknown: int = 0
-    names: Sketch = field(default_factory=Sketch, compare=False, repr=False)
+    ids: BloomFilter = field(default_factory=BloomFilter, compare=False, repr=False)
 
 
 @dataclass(slots=True)
@@ -72,9 +72,9 @@ class _Answer:
     blobs: dict[str, None] = field(default_factory=dict)
 
     async def used(self, sizes: Mapping[str, int]) -> Used:
-        used = Used(self.tags, len(self.blobs), names=Sketch(len(self.blobs)))
+        used = Used(self.tags, len(self.blobs), ids=BloomFilter(len(self.blobs)))
         async for blob in in_steps(self.blobs):
-            used.names.add(blob)
+            used.ids.add(digest_of(blob))
             used.bytes += sizes.get(blob, 0)
             used.unknown += blob not in sizes
         return used
@@ -86,7 +86,6 @@ class Usage:
     def __init__(self, site: Site, tags: Tags) -> None:
         self._site = site
         self._tags = tags
-        self._timeout_s = site.config.call_timeout_s
 
     async def count(self, questions: Sequence[Question]) -> list[Used]:
         """Answer all questions at once, in their order.
@@ -136,7 +135,7 @@ class Usage:
             raise Limit(f"too many blobs to count (more than {BLOBS_MAX}): use a narrower prefix")
 
     async def sizes(self, blobs: Sequence[str]) -> dict[str, int]:
-        """Sizes, as far as homes know them: each blob's first living home is asked, and so on."""
+        """Sizes, as far as known: asks the first living replica of each blob, then the next."""
         sizes: dict[str, int] = {}
         alive = dict.fromkeys(self._site.members.alive())
         for turn in range(self._site.layouts.layout.replicas):
@@ -144,9 +143,11 @@ class Usage:
             async for blob in in_steps(blobs):
                 if blob in sizes:
                     continue
-                home = [h for h in self._site.layouts.home(partition_of_blob(blob)) if h in alive]
-                if turn < len(home):
-                    asks.setdefault(home[turn], []).append(blob)
+                replica_set = [
+                    h for h in self._site.layouts.replica_set(partition_of_blob(blob)) if h in alive
+                ]
+                if turn < len(replica_set):
+                    asks.setdefault(replica_set[turn], []).append(blob)
             answers = await ask_all(list(asks), lambda node: self._ask(node, asks[node]))  # noqa: B023 - awaited in this turn
             for answer in answers.values():
                 if not isinstance(answer, Exception):
@@ -157,14 +158,9 @@ class Usage:
         sizes: dict[str, int] = {}
         for start in range(0, len(blobs), BATCH_MAX):
             some = blobs[start : start + BATCH_MAX]
-            body = encode(Ids(tuple(some)))
-            data = await self._site.rpc.call(node, SIZES, body, timeout=self._timeout_s)
-            told = decode(data, Sizes).sizes
-            if len(told) != len(some):
-                raise BadMessage(
-                    f"incomplete response from {node}: {len(told)} of {len(some)} sizes"
-                )
-            sizes |= {blob: size for blob, size in zip(some, told, strict=True) if size >= 0}
+            answer = await self._site.call(node, SIZES, Ids(tuple(some)))
+            found = zip(some, complete(node, answer.sizes, some), strict=True)
+            sizes |= {blob: size for blob, size in found if size >= 0}
         return sizes
 
 
@@ -172,11 +168,3 @@ def _common_prefix(texts: Sequence[str]) -> str:
     """What all of them begin with."""
     letters = zip(*texts, strict=False)
     return "".join(each[0] for each in takewhile(lambda each: min(each) == max(each), letters))
-
-
-async def in_steps(blobs: Iterable[str]) -> AsyncIterator[str]:
-    """The same, with turns for others in between: millions take seconds."""
-    for number, blob in enumerate(blobs, 1):
-        yield blob
-        if number % PAGE == 0:
-            await asyncio.sleep(0)

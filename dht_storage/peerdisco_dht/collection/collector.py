@@ -1,12 +1,12 @@
 """Running a garbage collection: one generation over the whole cluster, from any node.
 
-Its register gives each generation its number and remembers whether an operator holds collections.
-The collector lets every home begin, then lets all partitions be marked (by their homes, or by one
-node while registers are few), and last lets every home judge its own copies. Whatever fails on the
-way ends the generation: it condemned nothing, or less than it could. The first living node of the
-layout starts one when it is due.
+A register assigns the generation numbers and remembers whether an operator has put collections on
+hold. The collector opens the generation on every storage node, lets all partitions be marked (by
+their replicas, or by one node while there are few registers), and then lets every node sweep its
+own copies. Any failure ends the generation early: it marks nothing for deletion, or less than it
+could. The first living node of the layout starts one when it is due.
 
-The safety does not depend on the collector: see `participant.py` and `rules.py`.
+Safety does not depend on the collector: see `participant.py` and `rules.py`.
 """
 
 from __future__ import annotations
@@ -19,17 +19,16 @@ from collections.abc import Awaitable, Callable, Sequence
 import msgspec
 
 from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_dht.calls import NOTHING, A, Method, Nothing, Q
 from peerdisco_dht.collection.marker import MARK
 from peerdisco_dht.collection.messages import (
     Begin,
-    Marked,
     MarkPartitions,
     Progress,
     Result,
     State,
     Sweep,
     Swept,
-    Taken,
 )
 from peerdisco_dht.collection.participant import BEGIN, SAMPLE_MAX, SWEEP
 from peerdisco_dht.collection.rules import TRASH_S_LOW
@@ -46,13 +45,13 @@ from peerdisco_dht.site import Site
 logger = logging.getLogger(__name__)
 
 REGISTER = "ddfs/collection"
-STATUS = "dht/collection/status"
+STATUS = Method("dht/collection/status", Nothing, Progress)
 PARTITIONS_AT_A_TIME = 128
 """Partitions that a node reads in one step; while they hold few registers, twice as many next."""
 PARTITIONS_AT_A_TIME_MAX = 1024
 FEW_REGISTERS = 1000
 REGISTERS_OF_ONE = 100
-"""Up to so many registers are read by one node in one step."""
+"""Up to this number, one node reads all registers in one step."""
 CHANGES_MAX = 20
 """Lost races for the register before a change gives up."""
 DUE_CHECKS_PER_INTERVAL = 6
@@ -62,7 +61,7 @@ RETRY_S_MIN = 60.0
 
 
 class Stopped(Exception):
-    """The generation ended early. It condemned nothing that it should not have."""
+    """The generation ended early, without marking anything for deletion wrongly."""
 
 
 class Collector:
@@ -123,20 +122,18 @@ class Collector:
         return decode(versioned.value, State) if versioned is not None else State()
 
     async def progress(self) -> Progress:
-        """How far the newest collection is, wherever it runs; an empty one when nobody knows."""
+        """Progress of the newest collection, wherever it runs; empty when it is unknown."""
         collector = (await self.state()).collector
         if collector in ("", self._site.me):
             return self._progress
         try:
             timeout_s = self._site.config.call_timeout_s
-            data = await self._site.epochs.call(collector, STATUS, b"", timeout_s=timeout_s)
-            return decode(data, Progress)
+            return await self._site.epochs.call(collector, STATUS, NOTHING, timeout_s=timeout_s)
         except (OSError, StaleEpoch, BadMessage):
             return Progress(failed=f"its collector {collector} does not respond")
 
-    async def _answer_status(self, peer: NodeId, body: bytes) -> bytes:
-        del peer, body
-        return encode(self._progress)
+    async def _answer_status(self, _peer: NodeId, _request: Nothing) -> Progress:
+        return self._progress
 
     # -- when
 
@@ -182,7 +179,7 @@ class Collector:
         return abs(self._site.wall_time() - began) >= interval_s
 
     async def _claim(self, *, dry_run: bool) -> int:
-        """The number of a new generation, which nobody else gets."""
+        """A new generation number, which no other collector gets."""
         if self._running:
             raise Conflict("garbage collection is already running on this node")
         self._running = True
@@ -239,24 +236,17 @@ class Collector:
                 logger.info(f"event=collection_unrecorded {error=}")
 
     async def _begin(self, generation: int) -> tuple[NodeId, ...]:
-        """Let every home begin; who does takes part."""
+        """Open the generation on every storage node; those that respond take part."""
         if self._site.layouts.layout.previous:
             raise Stopped(
                 "the storage layout is changing; garbage collection starts when this is complete"
             )
         nodes = [candidate.id for candidate in self._site.layouts.layout.placement.candidates()]
-        body = encode(Begin(generation))
-        timeout_s = self._site.config.mark_timeout_s
         alive = dict.fromkeys(self._site.members.alive())
         asked = [node for node in nodes if node in alive]
-
-        async def ask(node: NodeId) -> Taken:
-            return decode(
-                await self._site.epochs.call(node, BEGIN, body, timeout_s=timeout_s), Taken
-            )
-
         began = []
-        for node, answer in (await ask_all(asked, ask)).items():
+        answers = await ask_all(asked, lambda node: self._call(node, BEGIN, Begin(generation)))
+        for node, answer in answers.items():
             if isinstance(answer, Exception):
                 logger.info(f"event=collection_without node={node} reason={answer!r}")
                 continue
@@ -271,11 +261,12 @@ class Collector:
     async def _mark(
         self, generation: int, participants: tuple[NodeId, ...], *, dry_run: bool
     ) -> None:
-        """Let all partitions of registers tell what these name."""
+        """Let all partitions report what their registers name."""
         work = self._divide(participants)
         first_size = PARTITIONS_AT_A_TIME
         if await self._is_little():
-            # Each node that reads asks all homes and tells all participants, so one does it best.
+            # Each node that reads asks all replicas and reports to all participants, so one does it
+            # best.
             marker = self._site.me if self._site.me in participants else participants[0]
             work, first_size = {marker: list(range(PARTITIONS))}, PARTITIONS
         await self._check(generation)
@@ -287,7 +278,7 @@ class Collector:
                     return reason
                 some, left = tuple(left[:size]), left[size:]
                 request = MarkPartitions(generation, some, participants, dry_run)
-                marked = await self._call_marker(marker, request)
+                marked = await self._call(marker, MARK, request)
                 if marked.failed:
                     return f"{marker}: {marked.failed}"
                 progress = self._progress
@@ -303,16 +294,16 @@ class Collector:
         _stop_on_failure(await ask_all(list(work), drive))
 
     def _divide(self, participants: Sequence[NodeId]) -> dict[NodeId, list[int]]:
-        """For each participant the partitions of which it is the first home that takes part."""
+        """For each participant the partitions of which it is the first participating replica."""
         alike: dict[tuple[NodeId, ...], list[int]] = {}
         for partition in range(PARTITIONS):
-            alike.setdefault(self._site.layouts.home(partition), []).append(partition)
+            alike.setdefault(self._site.layouts.replica_set(partition), []).append(partition)
         work: dict[NodeId, list[int]] = {}
-        for home in sorted(alike, key=sorted):  # partitions of equal homes are read together
-            marker = next((node for node in home if node in participants), None)
+        for replica_set in sorted(alike, key=sorted):  # partitions that are read together
+            marker = next((node for node in replica_set if node in participants), None)
             if marker is None:
-                raise Stopped(f"no replica of partition {alike[home][0]} takes part")
-            work.setdefault(marker, []).extend(alike[home])
+                raise Stopped(f"no replica of partition {alike[replica_set][0]} takes part")
+            work.setdefault(marker, []).extend(alike[replica_set])
         return work
 
     async def _is_little(self) -> bool:
@@ -321,10 +312,9 @@ class Collector:
         page = await list_names(self._site.epochs, self._site.layouts, self._site.config, request)
         return page.next is None
 
-    async def _call_marker(self, marker: NodeId, request: MarkPartitions) -> Marked:
+    async def _call(self, node: NodeId, method: Method[Q, A], request: Q) -> A:
         timeout_s = self._site.config.mark_timeout_s
-        data = await self._site.epochs.call(marker, MARK, encode(request), timeout_s=timeout_s)
-        return decode(data, Marked)
+        return await self._site.epochs.call(node, method, request, timeout_s=timeout_s)
 
     async def _sweep(
         self, generation: int, participants: Sequence[NodeId], *, dry_run: bool
@@ -338,10 +328,7 @@ class Collector:
             while True:
                 if after and (reason := await self._why_stop(generation)):
                     return reason
-                body = encode(Sweep(generation, after, dry_run))
-                timeout_s = self._site.config.mark_timeout_s
-                data = await self._site.epochs.call(node, SWEEP, body, timeout_s=timeout_s)
-                swept = decode(data, Swept)
+                swept = await self._call(node, SWEEP, Sweep(generation, after, dry_run))
                 self._add(swept)
                 if swept.refused:
                     return f"{node}: {swept.refused}"

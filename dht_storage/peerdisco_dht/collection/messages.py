@@ -17,7 +17,7 @@ class Begin(Message, frozen=True, array_like=True):
 
 
 class MarkPartitions(Message, frozen=True, array_like=True):
-    """Read all registers of these partitions, and tell the participants what they name.
+    """Read all registers of these partitions, and report to the participants what they name.
 
     In a dry run no register is changed.
     """
@@ -43,14 +43,14 @@ class Marked(Message, frozen=True, array_like=True):
 
 
 class Marks(Message, frozen=True, array_like=True):
-    """Blobs that are named, and owners that live.
+    """Blobs that are named, and living owners.
 
     Attributes:
         generation: Of the collection.
         ids: The 32 bytes of each blob's id.
         owners: Owners whose pins hold their blobs.
-        partitions: Partitions of registers that are told completely with this message.
-        requested: Blobs that are named by tags that want a number of copies of their own.
+        partitions: Partitions of registers that are complete with this message.
+        requested: Blobs that are named by tags with their own number of copies, and that number.
     """
 
     generation: int
@@ -81,13 +81,13 @@ class Sweep(Message, frozen=True, array_like=True):
 
 
 class Swept(Message, frozen=True, array_like=True):
-    """What became of a page.
+    """The result of a page.
 
     Attributes:
         counts: For each verdict, copies and bytes.
-        after: Go on behind this id; empty at the end.
+        after: Continue after this id; empty at the end.
         sample: Of a dry run: some (id, bytes, verdict, reason).
-        refused: Why nothing was judged.
+        refused: Why nothing was swept.
     """
 
     counts: dict[str, tuple[int, int]]
@@ -103,7 +103,7 @@ class Result(Message, frozen=True, array_like=True):
         generation: Its number.
         finished: Wall time.
         counts: For each verdict, copies and bytes, over all nodes.
-        failed: Why it condemned nothing, or not everywhere; empty when it was complete.
+        failed: Why it swept nothing, or not all nodes; empty when it was complete.
     """
 
     generation: int
@@ -116,10 +116,10 @@ class State(Message, frozen=True, array_like=True):
     """The register of the collection.
 
     Attributes:
-        generation: The newest that anybody began.
-        began: When the newest began that was no dry run, by the calendar; the next is due later.
+        generation: The newest one.
+        began: Wall time at which the newest one began that was no dry run; the next is due later.
         collector: The node that runs it.
-        held: Whether an operator forbade collections.
+        held: Whether an operator has put collections on hold.
         last: The last one that ended and was no dry run.
         dry_run: Whether the newest is a dry run.
     """

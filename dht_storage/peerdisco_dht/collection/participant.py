@@ -1,8 +1,8 @@
-"""A home's part in a garbage collection: remember marks, then judge its own copies.
+"""A storage node's part in a garbage collection: collect marks, then sweep its own copies.
 
 A generation is open on a node from Begin until the placement changes, a newer one begins or the
-node restarts; marks live in memory only. A node judges nothing unless all 4096 partitions have told
-it what they name, so whatever goes missing on the way means that garbage stays.
+node restarts; marks are in memory only. A node sweeps nothing unless all 4096 partitions have
+reported what they name, so a lost message only means that garbage stays.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from peerdisco.codec import decode, encode
 from peerdisco_dht.blobs.blob_store import BLOBS, BlobStore
-from peerdisco_dht.blobs.identity import partition_of_blob
+from peerdisco_dht.blobs.bloom_filter import BloomFilter
+from peerdisco_dht.blobs.identity import digest_of, partition_of_blob
 from peerdisco_dht.blobs.leases import Leases
 from peerdisco_dht.blobs.messages import BATCH_MAX, BlobRow, Role, Verdict, Where
 from peerdisco_dht.blobs.pins import SHARED, owner_of
 from peerdisco_dht.blobs.replica_sets import USUAL, ReplicaSets
-from peerdisco_dht.capacity.space import Room, SpaceState
+from peerdisco_dht.calls import Method
+from peerdisco_dht.capacity.space import DiskSpace, SpaceState
 from peerdisco_dht.collection import rules
-from peerdisco_dht.collection.filter import MarkFilter
 from peerdisco_dht.collection.messages import Begin, Marks, Sweep, Swept, Taken
 from peerdisco_dht.collection.rules import TRASH_S_LOW, Finding, Terms
 from peerdisco_dht.keys import PARTITIONS
@@ -33,9 +33,9 @@ from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
-BEGIN = "dht/collection/begin"
-MARKS = "dht/collection/marks"
-SWEEP = "dht/collection/sweep"
+BEGIN = Method("dht/collection/begin", Begin, Taken)
+MARKS = Method("dht/collection/marks", Marks, Taken)
+SWEEP = Method("dht/collection/sweep", Sweep, Swept)
 GENERATION_ROW = b"dht/collection/generation"
 PAGE_ROWS = BATCH_MAX
 COUNT_ROWS = 1000
@@ -49,18 +49,18 @@ class _Open:
 
     terms: Terms
     since: int
-    marks: MarkFilter
+    marks: BloomFilter
     owners: dict[str, Terms | None] = field(default_factory=dict)
     """Those that live, each with the last generation that did not find it alive, if one is known
     here."""
     requested: dict[bytes, int] = field(default_factory=dict)
     """Copies wanted by tags with a number of their own; these are not in `marks`."""
-    told: dict[int, None] = field(default_factory=dict)
-    """The partitions that have told everything."""
+    reported: dict[int, None] = field(default_factory=dict)
+    """The partitions that have reported everything."""
 
     @property
     def complete(self) -> bool:
-        return len(self.told) == PARTITIONS
+        return len(self.reported) == PARTITIONS
 
 
 class Participant:
@@ -73,74 +73,68 @@ class Participant:
         leases: Leases,
         replica_sets: ReplicaSets,
         repair: Repair,
-        room: Room,
+        disk_space: DiskSpace,
     ) -> None:
         self._site = site
         self._blob_store = blob_store
         self._leases = leases
         self._replica_sets = replica_sets
-        self._repair = repair.want
-        self._held_at_home = repair.missing.held_at_home
-        self._room = room
+        self._repair = repair.check_soon
+        self._replicated_elsewhere = repair.missing.replicated_elsewhere
+        self._disk_space = disk_space
         self._open: _Open | None = None
         self._last: tuple[Terms, dict[str, Terms | None]] | None = None
-        """The last one of which all partitions told what they name, and its owners."""
+        """The last generation with reports of all partitions, and its owners."""
         row = site.index.get(GENERATION_ROW)
         leases.generation = int(row) if row is not None else 0
         site.epochs.serve(BEGIN, self._begin)
         site.epochs.serve(MARKS, self._marks)
         site.epochs.serve(SWEEP, self._sweep)
 
-    async def _begin(self, peer: NodeId, body: bytes) -> bytes:
-        number = decode(body, Begin).generation
+    async def _begin(self, peer: NodeId, request: Begin) -> Taken:
+        number = request.generation
         newest = self._leases.generation
         if number <= newest:
-            return encode(Taken(f"generation {newest} has already started here"))
+            return Taken(f"generation {newest} has already started here")
         if self._site.layouts.layout.previous:
-            return encode(Taken("the storage layout is changing"))
-        # Raised before it is durable, and told only when it is: what is touched from here on
-        # bears the new number even if the node restarts.
+            return Taken("the storage layout is changing")
+        # Raised before it is durable, and acknowledged only when it is: what is touched from here
+        # on has the new number even if the node restarts.
         self._leases.generation = number
         self._open = None
         await self._site.index.commit([(GENERATION_ROW, b"%d" % number)])
         await self._blob_store.settle()
         expected = await self._count()
-        is_low = (await self._room.look()).state is not SpaceState.OK
+        is_low = (await self._disk_space.look()).state is not SpaceState.OK
         if number != self._leases.generation:
-            return encode(Taken("superseded by a newer generation"))
+            return Taken("superseded by a newer generation")
         trash_s = min(self._site.config.trash_s, TRASH_S_LOW if is_low else math.inf)
         terms = Terms(number, self._leases.wall_time(), trash_s)
         since = self._site.layouts.layout.since
-        self._open = _Open(terms, since, MarkFilter(expected, number))
+        self._open = _Open(terms, since, BloomFilter(expected, seed=number))
         logger.info(f"event=collection_begins generation={number} collector={peer} rows={expected}")
-        return encode(Taken())
+        return Taken()
 
-    async def _marks(self, peer: NodeId, body: bytes) -> bytes:
-        del peer
-        marks = decode(body, Marks)
+    async def _marks(self, _peer: NodeId, marks: Marks) -> Taken:
         now = self._current(marks.generation)
         if now is None:
-            return encode(Taken("this generation has not started here"))
+            return Taken("this generation has not started here")
         for digest in marks.ids:
             now.marks.add(digest)
         for digest, replicas in marks.requested:
             now.requested[digest] = max(replicas, now.requested.get(digest, 0))
         for owner in marks.owners:
             now.owners.setdefault(owner, None)
-        now.told.update(dict.fromkeys(marks.partitions))
-        return encode(Taken())
+        now.reported.update(dict.fromkeys(marks.partitions))
+        return Taken()
 
-    async def _sweep(self, peer: NodeId, body: bytes) -> bytes:
-        del peer
-        request = decode(body, Sweep)
+    async def _sweep(self, _peer: NodeId, request: Sweep) -> Swept:
         now = self._current(request.generation)
         if now is None:
-            return encode(Swept({}, refused="this generation has not started here"))
+            return Swept({}, refused="this generation has not started here")
         if not now.complete:
-            missing = PARTITIONS - len(now.told)
-            return encode(
-                Swept({}, refused=f"{missing} partitions have not reported their references")
-            )
+            missing = PARTITIONS - len(now.reported)
+            return Swept({}, refused=f"{missing} partitions have not reported their references")
         self._compare_owners(now)
         rows = self._blob_store.scan(request.after, PAGE_ROWS)
         # Only a cache needs a copy elsewhere to go, and only one that would go is asked about.
@@ -150,24 +144,24 @@ class Participant:
             if row.role is Role.CACHE
             and self._judge(blob, row, now, spare=True).verdict is Verdict.REMOVE
         ]
-        spare = await self._held_at_home(caches) if caches else ()
+        spare = await self._replicated_elsewhere(caches) if caches else ()
         counts: dict[str, tuple[int, int]] = {}
         sample: list[tuple[str, int, str, str]] = []
         for blob, row in rows:
             if self._current(request.generation) is None:
-                return encode(Swept(counts, refused="the storage layout has changed since"))
+                return Swept(counts, refused="the storage layout has changed since")
             finding = await self._apply(
                 blob, row, now, spare=blob in spare, dry_run=request.dry_run
             )
             bytes_here = row.size if row.where is not Where.NOWHERE else 0
             copies, size = counts.get(finding.verdict, (0, 0))
             counts[finding.verdict] = (copies + 1, size + bytes_here)
-            if request.dry_run and finding.verdict in (Verdict.CONDEMN, Verdict.REMOVE):
+            if request.dry_run and finding.verdict in (Verdict.TRASH, Verdict.REMOVE):
                 sample.append((blob, bytes_here, finding.verdict, finding.reason))
         after = rows[-1][0] if rows and self._blob_store.count(rows[-1][0], 1)[0] else ""
         if not after and not request.dry_run:
             await self._remove_orphans()
-        return encode(Swept(counts, after, tuple(sample[:SAMPLE_MAX])))
+        return Swept(counts, after, tuple(sample[:SAMPLE_MAX]))
 
     def _compare_owners(self, now: _Open) -> None:
         """Note which of the living owners are new since the last generation."""
@@ -186,7 +180,7 @@ class Participant:
         if not dry_run:
             row = await self._set_replicas(blob, row, now)
         finding = self._judge(blob, row, now, spare=spare)
-        is_settled = finding.verdict is Verdict.KEEP and finding.condemned == row.condemned
+        is_settled = finding.verdict is Verdict.KEEP and finding.trashed == row.trashed
         if dry_run or (is_settled and row.lease <= self._leases.fresh()):
             return finding
         latest = finding
@@ -195,12 +189,12 @@ class Participant:
             nonlocal latest
             latest = self._judge(blob, row, now, spare=spare)
             lease = min(row.lease, self._leases.fresh())
-            judged = msgspec.structs.replace(row, condemned=latest.condemned, lease=lease)
+            judged = msgspec.structs.replace(row, trashed=latest.trashed, lease=lease)
             return latest.verdict, judged
 
         await self._blob_store.judge(blob, judgement)
-        if latest.verdict is Verdict.CONDEMN:
-            # Else whoever has a copy beside the homes would bring it back when they drop theirs.
+        if latest.verdict is Verdict.TRASH:
+            # Otherwise a node with an extra copy would restore the replicas.
             await self._blob_store.set_replicas(blob, USUAL)
         if latest.verdict is not Verdict.KEEP:
             logger.info(
@@ -211,9 +205,9 @@ class Participant:
 
     async def _set_replicas(self, blob: str, row: BlobRow, now: _Open) -> BlobRow:
         """Note how many copies of a blob its tags want together, and let repair see to it."""
-        if self._site.me not in self._site.layouts.home(partition_of_blob(blob)):
+        if self._site.me not in self._site.layouts.replica_set(partition_of_blob(blob)):
             return row
-        digest = bytes.fromhex(blob[3:])
+        digest = digest_of(blob)
         usual = self._site.layouts.layout.replicas
         replicas = now.requested.get(digest)
         if digest in now.marks:
@@ -221,17 +215,19 @@ class Participant:
         if replicas is None:
             return row
         replicas = USUAL if replicas == usual else replicas
+        if row.replicas == replicas:
+            return row
         if await self._blob_store.set_replicas(blob, replicas):
             self._repair(blob)
         return self._blob_store.row(blob) or row
 
     def _judge(self, blob: str, row: BlobRow, now: _Open, *, spare: bool) -> Finding:
-        digest = bytes.fromhex(blob[3:])
-        is_home = self._site.me in self._site.layouts.home(partition_of_blob(blob))
+        digest = digest_of(blob)
+        is_in_set = self._site.me in self._site.layouts.replica_set(partition_of_blob(blob))
         return rules.judge(
             row,
             now.terms,
-            home=is_home and self._site.me in self._replica_sets.nodes(blob, row.replicas),
+            is_replica=is_in_set and self._site.me in self._replica_sets.nodes(blob, row.replicas),
             named=digest in now.marks or digest in now.requested,
             held=any(owner_of(each) in now.owners for each in row.pins.live)
             or (SHARED in row.pins.live and rules.may_be_held(row, now.owners.values())),
@@ -256,7 +252,7 @@ class Participant:
         return count
 
     async def _remove_orphans(self) -> None:
-        """Remove files without a row, which a crash between two steps leaves behind."""
+        """Remove files without a row, which a crash between two steps can leave."""
         for prefix in await self._site.disk.list(BLOBS):
             directory = f"{BLOBS}/{prefix}"
             for number, name in enumerate(await self._site.disk.list(directory), 1):

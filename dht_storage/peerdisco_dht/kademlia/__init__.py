@@ -1,1 +1,1 @@
-"""Kademlia lookups over sealed datagrams, for whoever does not hold the layout."""
+"""Kademlia lookups over encrypted datagrams, for nodes without the layout."""

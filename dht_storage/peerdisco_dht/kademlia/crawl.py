@@ -72,7 +72,7 @@ class Crawl:
         self._me = me
         self.target = target
         self._number = int.from_bytes(target, "big")
-        self._replica_sets = wanted
+        self._wanted = wanted
         self._candidates: dict[bytes, _Candidate] = {}
         self._add(seeds)
 
@@ -138,14 +138,14 @@ class Crawl:
     def _prompt(self) -> list[_Candidate]:
         """The nearest candidates without those that are slow: they are worth asking.
 
-        Whoever stands behind a slow candidate is asked at once, so that several dead ones near
-        the target cost one patience and not one each.
+        The candidate after a slow one is asked at once, so that several dead ones near the target
+        cost one timeout and not one each.
         """
         prompt = (State.KNOWN, State.ASKED, State.ANSWERED)
         return self._nearest([c for c in self._candidates.values() if c.state in prompt])
 
     def _nearest(self, candidates: list[_Candidate]) -> list[_Candidate]:
-        return sorted(candidates, key=lambda c: c.distance)[: self._replica_sets]
+        return sorted(candidates, key=lambda c: c.distance)[: self._wanted]
 
     def _ask(self, now: float) -> list[Ask]:
         in_flight = sum(c.state is State.ASKED for c in self._candidates.values())

@@ -46,22 +46,22 @@ class Nodes(Message, frozen=True, array_like=True, tag="nodes"):
     contacts: tuple[Contact, ...]
 
 
-class FindHome(Message, frozen=True, array_like=True, tag="find_home"):
+class FindReplicas(Message, frozen=True, array_like=True, tag="find_home"):
     """Where does the layout put this key?"""
 
     request: int
     target: bytes
 
 
-class Home(Message, frozen=True, array_like=True, tag="home"):
-    """The home set under my layout; epoch 0 when I know none."""
+class Replicas(Message, frozen=True, array_like=True, tag="home"):
+    """The replica set under my layout; epoch 0 when I know none."""
 
     request: int
     epoch: int
     nodes: tuple[str, ...]
 
 
-Datagram = Ping | Pong | FindNode | Nodes | FindHome | Home
+Datagram = Ping | Pong | FindNode | Nodes | FindReplicas | Replicas
 
 
 def encode_nodes(request: int, contacts: Sequence[Contact]) -> bytes:

@@ -1,8 +1,8 @@
 """Kademlia on a node: answers its peers, keeps its table fresh, and looks keys up.
 
-A node that holds the layout computes homes and needs none of this. Who knows a single address finds
-the way here: a lookup ends at the nearest responder that holds the layout, with `home(key)` as that
-node computes it. `peerdisco dht find` shows both.
+A node that has the layout computes replica sets and needs none of this. With a single known address
+a lookup ends at the nearest responder that has the layout, and returns the replica set as that node
+computes it. `peerdisco dht find` shows both.
 
 The thin driver of `table.py` and `crawl.py`.
 """
@@ -21,12 +21,12 @@ from peerdisco_dht.kademlia.crawl import Ask, Crawl
 from peerdisco_dht.kademlia.messages import (
     Contact,
     Datagram,
-    FindHome,
     FindNode,
-    Home,
+    FindReplicas,
     Nodes,
     Ping,
     Pong,
+    Replicas,
     check_key,
     encode_nodes,
 )
@@ -41,7 +41,7 @@ CHANNEL = 1
 REFRESH_FIRST_S = 1.0
 REFRESH_S = 600.0
 PING_PATIENCE_S = 1.0
-HOME_PATIENCE_S = 0.25
+REPLICAS_PATIENCE_S = 0.25
 LOOKUP_S_MAX = 5.0
 WAITING_MAX = 10_000
 """Questions in flight; the oldest is forgotten when there are more."""
@@ -53,17 +53,17 @@ _Answer = tuple[bytes, Datagram]
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """Where a key lives, as another node computes it.
+    """Where a key is stored, as another node computes it.
 
     Attributes:
         epoch: The layout epoch of that node.
-        home: The home set, first choice first.
-        told_by: Who said so.
+        replicas: The replica set, first choice first.
+        told_by: That node.
         nearest: The nodes nearest to the key that answered.
     """
 
     epoch: int
-    home: tuple[NodeId, ...]
+    replicas: tuple[NodeId, ...]
     told_by: NodeId
     nearest: tuple[NodeId, ...]
 
@@ -97,7 +97,7 @@ class Kademlia:
             group.create_task(self._keep_fresh())
 
     def introduce(self, address: Address) -> None:
-        """Make contact with whoever receives at an address."""
+        """Contact the node at an address."""
         self._send(address, encode(Ping(self._number())))
 
     async def lookup(self, key: bytes, count: int = BUCKET_SIZE) -> list[Contact]:
@@ -110,19 +110,19 @@ class Kademlia:
             async with asyncio.timeout(LOOKUP_S_MAX):
                 await self._drive(crawl, request, answers)
         except TimeoutError:
-            logger.debug("event=lookup_cut reason=too_long")
+            logger.debug("event=lookup_aborted reason=too_long")
         finally:
             self._waiting.pop(request, None)
         return crawl.result(count)
 
     async def find(self, key: bytes) -> Found:
-        """Where a key lives; raises Unavailable when nobody who answers holds a layout."""
+        """Where a key is stored; raises Unavailable when no node that answers has a layout."""
         nearest = await self.lookup(key)
         names = tuple(node_of_key(contact.key) for contact in nearest)
         for contact in nearest:
-            home = await self._ask_home(contact, key)
-            if home is not None and home.epoch:
-                return Found(home.epoch, home.nodes, node_of_key(contact.key), names)
+            replicas = await self._ask_replicas(contact, key)
+            if replicas is not None and replicas.epoch:
+                return Found(replicas.epoch, replicas.nodes, node_of_key(contact.key), names)
         raise Unavailable("no reachable node has a storage layout")
 
     async def _drive(self, crawl: Crawl, request: int, answers: asyncio.Queue[_Answer]) -> None:
@@ -151,19 +151,19 @@ class Kademlia:
         for ask in asks:
             self._send((ask.contact.host, ask.contact.port), data)
 
-    async def _ask_home(self, contact: Contact, key: bytes) -> Home | None:
+    async def _ask_replicas(self, contact: Contact, key: bytes) -> Replicas | None:
         answers: asyncio.Queue[_Answer] = asyncio.Queue()
         request = self._number()
         self._await_answer(request, answers)
         try:
             for _ in range(2):
-                self._send((contact.host, contact.port), encode(FindHome(request, key)))
+                self._send((contact.host, contact.port), encode(FindReplicas(request, key)))
                 try:
-                    async with asyncio.timeout(HOME_PATIENCE_S):
+                    async with asyncio.timeout(REPLICAS_PATIENCE_S):
                         _, answer = await answers.get()
                 except TimeoutError:
                     continue
-                return answer if isinstance(answer, Home) else None
+                return answer if isinstance(answer, Replicas) else None
             return None
         finally:
             self._waiting.pop(request, None)
@@ -190,8 +190,8 @@ class Kademlia:
             self.malformed += 1
 
     def _handle(self, sender: bytes, address: Address, message: Datagram) -> None:
-        # Datagrams prove who wrote them, not where they come from: anybody can send a recorded one
-        # again. Of a member it is known where it is, and only strangers are believed.
+        # Datagrams are authenticated, but a recorded one can be sent again from anywhere. So the
+        # address is taken from the membership, and from the datagram only for other nodes.
         where = self._members.address_of(node_of_key(sender)) or address
         oldest = self._table.seen(Contact(sender, *where))
         if oldest is not None and not self._pings.full():
@@ -202,14 +202,14 @@ class Kademlia:
             case FindNode(request, target):
                 nearest = self._table.nearest(check_key(target), BUCKET_SIZE, exclude=sender)
                 self._send(address, encode_nodes(request, nearest))
-            case FindHome(request, target):
-                home = self._layouts.home_of_key(check_key(target))
-                self._send(address, encode(Home(request, self._layouts.epoch, home)))
+            case FindReplicas(request, target):
+                replicas = self._layouts.replica_set_of_key(check_key(target))
+                self._send(address, encode(Replicas(request, self._layouts.epoch, replicas)))
             case Nodes(request, contacts):
                 for contact in contacts:
                     check_key(contact.key)
                 self._deliver(request, sender, message)
-            case Pong(request) | Home(request):
+            case Pong(request) | Replicas(request):
                 self._deliver(request, sender, message)
 
     def _deliver(self, request: int, sender: bytes, message: Datagram) -> None:
@@ -246,9 +246,10 @@ class Kademlia:
                 self._waiting.pop(request, None)
 
     async def _keep_fresh(self) -> None:
-        """Join by looking oneself up and refresh the buckets (section 2.3), ever more rarely.
+        """Join by looking up our own key, and refresh the buckets (section 2.3) ever more rarely.
 
-        Who knows fewer members than a bucket holds need not look for neighbours: they are all.
+        With fewer members than fit into a bucket no lookup is needed: the neighbours are all of
+        them.
         """
         pause = REFRESH_FIRST_S
         while True:
@@ -263,7 +264,7 @@ class Kademlia:
                 pause = min(2 * pause, REFRESH_S)
 
     async def _refresh(self) -> None:
-        """Look up oneself, and something in each bucket unless the neighbours are everybody."""
+        """Look up our own key, and one in each bucket unless the neighbours are all nodes."""
         neighbours = await self.lookup(self._me)
         is_small = len(neighbours) < BUCKET_SIZE
         for low, high in () if is_small else self._table.ranges()[:REFRESHED_BUCKETS_MAX]:

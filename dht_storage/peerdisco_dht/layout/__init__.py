@@ -1,1 +1,1 @@
-"""The layout: which nodes store data, agreed by a Raft group, and where each partition lies."""
+"""The layout: which nodes store data, agreed by a Raft group, and all replica sets."""

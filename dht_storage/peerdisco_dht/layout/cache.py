@@ -1,9 +1,9 @@
-"""The layout as one node knows it: adopted, remembered on disk, and turned into home sets.
+"""The layout as one node knows it: adopted, stored on disk, and turned into replica sets.
 
-The keeper adopts newer layouts only. Adoption takes effect in memory at once; whoever promises
-something under it commits `unsaved()` in the same batch or an earlier one, so that a restarted
-node never falls back behind an epoch under which it has answered. The tables of recent placements
-are kept, since blobs may still lie where an older placement put them.
+Only newer layouts are adopted. Adoption takes effect in memory at once; a promise under it is
+committed with `unsaved()` in the same batch or an earlier one, so that a restarted node never
+returns to an epoch before one in which it has answered. The tables of recent placements are kept,
+since blobs may still be where an older placement put them.
 """
 
 from __future__ import annotations
@@ -23,35 +23,38 @@ TABLES_MAX = 12
 """Placements whose tables are kept: all that may wait for a handover, and a few older ones."""
 
 QuorumSets = tuple[tuple[NodeId, ...], ...]
-"""Home sets of each of which a majority is needed; the current one comes first."""
+"""Replica sets of each of which a majority is needed; the current one comes first."""
 
-NOBODY = ""
-"""A member of a home set that never answers."""
+ABSENT = ""
+"""A member of a replica set that never answers."""
 
 SETS_MAX = 8192
-"""Combinations of home sets that are remembered: thousands of partitions share a few."""
+"""Combinations of replica sets that are cached: thousands of partitions share a few."""
 
 
 @functools.lru_cache(SETS_MAX)
-def distinct(homes: QuorumSets, lost: tuple[NodeId, ...] = ()) -> QuorumSets:
-    """The present home set and what is needed of older ones, without sets of equal members."""
-    needed = (homes[0], *(each for home in homes[1:] for each in left_of(home, lost)))
+def distinct(replica_sets: QuorumSets, lost: tuple[NodeId, ...] = ()) -> QuorumSets:
+    """The present replica set and what is needed of older ones, without sets of equal members."""
+    needed = (
+        replica_sets[0],
+        *(each for replica_set in replica_sets[1:] for each in remaining_of(replica_set, lost)),
+    )
     sets: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}
-    for home in needed:
-        sets.setdefault(tuple(sorted(home)), home)
+    for replica_set in needed:
+        sets.setdefault(tuple(sorted(replica_set)), replica_set)
     return tuple(sets.values())
 
 
-def left_of(home: tuple[NodeId, ...], lost: tuple[NodeId, ...]) -> QuorumSets:
-    """What is needed of an older home set of which some members were given up.
+def remaining_of(replica_set: tuple[NodeId, ...], lost: tuple[NodeId, ...]) -> QuorumSets:
+    """What is needed of an older replica set of which some members were given up.
 
-    While a majority is left, that. Else everybody who is left, each as a set of his own. Who was
-    given up is nobody: he may be back, and must not be asked.
+    A majority, while one is left. Otherwise all remaining members, each as a set of its own.
+    Members that were given up are replaced by ABSENT: they may be back, and must not be asked.
     """
-    left = [node for node in home if node not in lost]
-    if len(left) <= len(home) // 2:
+    left = [node for node in replica_set if node not in lost]
+    if len(left) <= len(replica_set) // 2:
         return tuple((node,) for node in left)
-    return (tuple(NOBODY if node in lost else node for node in home),)
+    return (tuple(ABSENT if node in lost else node for node in replica_set),)
 
 
 class LayoutCache:
@@ -99,35 +102,35 @@ class LayoutCache:
             listener(layout)
         return True
 
-    def home(self, partition: int) -> tuple[NodeId, ...]:
-        """The home set of a partition, first choice first; empty without a layout."""
+    def replica_set(self, partition: int) -> tuple[NodeId, ...]:
+        """The replica set of a partition, first choice first; empty without a layout."""
         return self._current[partition]
 
-    def home_of_key(self, key: bytes) -> tuple[NodeId, ...]:
-        """The home set of a 160-bit key."""
-        return self.home(partition_of_key(key))
+    def replica_set_of_key(self, key: bytes) -> tuple[NodeId, ...]:
+        """The replica set of a 160-bit key."""
+        return self.replica_set(partition_of_key(key))
 
     def quorum_sets(self, partition: int) -> QuorumSets:
         """The sets of which an operation on a partition needs majorities now.
 
         Sets of equal members count once, so a partition that did not move is never joint.
         """
-        homes = tuple([table[partition] for table in self._joint])
-        return distinct(homes, self.layout.lost)
+        replica_sets = tuple([table[partition] for table in self._joint])
+        return distinct(replica_sets, self.layout.lost)
 
-    def earlier_homes(self, partition: int) -> tuple[NodeId, ...]:
-        """Nodes that were home under recent placements and are not now, latest first."""
-        homes = [table[partition] for table in reversed(list(self._tables.values()))]
-        nodes = dict.fromkeys(node for home in homes for node in home)
-        return tuple(node for node in nodes if node not in self.home(partition))
+    def earlier_replicas(self, partition: int) -> tuple[NodeId, ...]:
+        """Nodes that were replicas under recent placements and are not now, latest first."""
+        replica_sets = [table[partition] for table in reversed(list(self._tables.values()))]
+        nodes = dict.fromkeys(node for replica_set in replica_sets for node in replica_set)
+        return tuple(node for node in nodes if node not in self.replica_set(partition))
 
     def moving_partitions(self) -> Sequence[int]:
         """Partitions whose registers must be handed over to the current placement."""
         if self._moving is None:
-            homes = zip(*self._joint, strict=True) if self.layout.previous else ()
+            replica_sets = zip(*self._joint, strict=True) if self.layout.previous else ()
             self._moving = [
                 partition
-                for partition, sets in enumerate(homes)
+                for partition, sets in enumerate(replica_sets)
                 if sets.count(sets[0]) < len(sets) and len(distinct(sets, self.layout.lost)) > 1
             ]
         return self._moving

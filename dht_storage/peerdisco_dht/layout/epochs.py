@@ -1,9 +1,9 @@
 """Calls that are valid in one layout epoch only.
 
-Every request carries its sender's epoch. A receiver that knows a newer layout refuses and sends it
-along, and the sender adopts it; a receiver that is behind asks for the sender's, adopts it and
-then answers. So nobody ever acts on a request that was routed by another layout than its own, and
-layouts spread with the traffic that needs them, beside gossip.
+Every request carries its sender's epoch. A receiver with a newer layout refuses and attaches it,
+and the sender adopts it; a receiver with an older one asks for the sender's, adopts it and then
+answers. So no node acts on a request that was routed by another layout than its own, and layouts
+spread with the traffic that needs them, besides gossip.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from peerdisco.codec import BadMessage, Message, decode, encode
+from peerdisco_dht.calls import A, Method, Q, pack, unpack
 from peerdisco_dht.layout.cache import LayoutCache
 from peerdisco_dht.layout.layout import Layout
 from peerdisco_dht.ports import NodeId, Rpc
@@ -64,21 +65,27 @@ class EpochRpc:
         return self._layouts.epoch
 
     async def call(
-        self, peer: NodeId, method: str, body: bytes, *, timeout_s: float, epoch: int | None = None
-    ) -> bytes:
-        """The peer's answer; raises StaleEpoch, or OSError like any call.
+        self,
+        peer: NodeId,
+        method: Method[Q, A],
+        request: Q,
+        *,
+        timeout_s: float,
+        epoch: int | None = None,
+    ) -> A:
+        """A peer's answer; raises StaleEpoch, OSError or BadMessage.
 
         With `epoch` the request is valid in that one even if the layout changes meanwhile.
         """
         layout = b""
         for _ in range(2):
             current = self._layouts.epoch if epoch is None else epoch
-            request = encode(Request(current, body, layout))
-            data = await self._rpc.call(peer, method, request, timeout=timeout_s)
+            framed = encode(Request(current, pack(request), layout))
+            data = await self._rpc.call(peer, method.name, framed, timeout=timeout_s)
             answer = _decode_answer(peer, data)
             match answer.status:
                 case Status.DONE:
-                    return answer.body
+                    return unpack(answer.body, method.answer)
                 case Status.STALE:
                     self._adopt(peer, answer.layout)
                     raise StaleEpoch
@@ -86,31 +93,33 @@ class EpochRpc:
                     layout = encode(self._layouts.layout)
                 case Status.MALFORMED:
                     break
-        raise ConnectionError(f"{peer} refused {method}")
+        raise ConnectionError(f"{peer} refused {method.name}")
 
-    def serve(self, method: str, handler: Callable[[NodeId, bytes], Awaitable[bytes]]) -> None:
+    def serve(self, method: Method[Q, A], handler: Callable[[NodeId, Q], Awaitable[A]]) -> None:
         """Answer a method; the handler runs only when both sides are in the same epoch."""
 
         async def guarded(peer: NodeId, data: bytes) -> bytes:
             try:
-                return encode(await self._answer(peer, data, handler))
+                request = decode(data, Request)
+                refusal = self._refusal(request)
+                if refusal is None:
+                    answer = await handler(peer, unpack(request.body, method.request))
+                return encode(refusal or Answer(Status.DONE, pack(answer)))
             except BadMessage as error:
-                logger.warning(f"event=bad_request peer={peer} method={method} error={error}")
+                logger.warning(f"event=bad_request {peer=} method={method.name} {error=}")
                 return encode(Answer(Status.MALFORMED))
 
-        self._rpc.serve(method, guarded)
+        self._rpc.serve(method.name, guarded)
 
-    async def _answer(
-        self, peer: NodeId, data: bytes, handler: Callable[[NodeId, bytes], Awaitable[bytes]]
-    ) -> Answer:
-        request = decode(data, Request)
+    def _refusal(self, request: Request) -> Answer | None:
+        """The answer to a request of another epoch; adopts a newer layout that comes with it."""
         if request.epoch > self._layouts.epoch and request.layout:
             self._layouts.adopt(decode(request.layout, Layout))
         if request.epoch > self._layouts.epoch:
             return Answer(Status.BEHIND)
         if request.epoch < self._layouts.epoch:
             return Answer(Status.STALE, layout=encode(self._layouts.layout))
-        return Answer(Status.DONE, await handler(peer, request.body))
+        return None
 
     def _adopt(self, peer: NodeId, data: bytes) -> None:
         try:

@@ -3,11 +3,11 @@
 `Layout` is small and changes a few times a day. `LayoutMachine` applies the commands of the group
 "layout" to it; it is deterministic and does no I/O. A change of the nodes does not replace the old
 placement at once: it is kept in `previous` until every register was handed over, and meanwhile a
-quorum needs majorities of the old homes *and* of the new ones (joint consensus, as in Ongaro's
-Raft dissertation, section 4.3). `FinishHandover` ends that.
+quorum needs majorities of the old replica sets *and* of the new ones (joint consensus, as in
+Ongaro's Raft dissertation, section 4.3). `FinishHandover` ends that.
 
-`planner.py` decides which commands are due, `placement.py` computes homes, `cache.py` holds the
-layout on a node.
+`planner.py` decides which commands are due, `placement.py` computes replica sets, `cache.py` stores
+the layout on a node.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from peerdisco.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.layout.placement import Candidate
 
 REPLICAS_MIN = 3
-"""Home sets never get smaller by setting, so that one lost node leaves a majority."""
+"""The smallest configurable replica set, so that one lost node leaves a majority."""
 REPLICAS_MAX = 7
 CAPACITY_MAX = 64
 PREVIOUS_MAX = 8
@@ -38,7 +38,7 @@ class NodeState(enum.StrEnum):
     DRAINING = "draining"
     """Gets nothing new; what it holds moves away."""
     GONE = "gone"
-    """Holds nothing, and is not added again unless somebody asks."""
+    """Holds nothing, and is added again only by an operator."""
 
 
 class StorageNode(Message, frozen=True, array_like=True):
@@ -58,12 +58,12 @@ class StorageNode(Message, frozen=True, array_like=True):
 
 
 class Placement(Message, frozen=True, array_like=True):
-    """All that the homes of partitions depend on.
+    """All that replica sets depend on.
 
     Attributes:
         since: The epoch in which it took effect.
         nodes: Sorted by id.
-        replicas: Size of a home set when there are enough nodes.
+        replicas: Size of a replica set when there are enough nodes.
     """
 
     since: int
@@ -80,16 +80,16 @@ class Placement(Message, frozen=True, array_like=True):
 
 
 class Layout(Message, frozen=True, array_like=True):
-    """The agreed state of the storage; epoch 0 is a node that has not heard of any.
+    """The agreed state of the storage; epoch 0 on a node that has not received any.
 
     Attributes:
         epoch: Grows by one with every change.
         nodes: Sorted by id.
-        voters: Members of the layout's own Raft group, for whoever wants to reach it.
-        replicas: Size of a home set when there are enough nodes.
+        voters: Members of the layout's own Raft group.
+        replicas: Size of a replica set when there are enough nodes.
         since: The epoch in which `nodes` and `replicas` took effect.
         previous: Older placements, oldest first, that are not handed over yet.
-        lost: Nodes that an operator gave up. They never hold data again: others went on without
+        lost: Nodes that an operator gave up. They never hold data again: others continued without
             what they remember, and their newer ballots would overrule it.
     """
 
@@ -131,8 +131,8 @@ class RemoveNodes(Message, frozen=True, array_like=True, tag="remove"):
 class GiveUp(Message, frozen=True, array_like=True, tag="give-up"):
     """Forget nodes that are gone for good, with what only they know.
 
-    Registers of which they were the majority go on from what the other homes have. A machine that
-    comes back after all begins anew, with an empty disk.
+    Registers of which they were the majority continue with what the other replicas have. Such a
+    machine can return only as a new node, with an empty disk.
     """
 
     ids: tuple[str, ...]
@@ -146,13 +146,13 @@ class SetState(Message, frozen=True, array_like=True, tag="state"):
 
 
 class SetVoters(Message, frozen=True, array_like=True, tag="voters"):
-    """Publish who votes in the layout's group."""
+    """Publish the voters of the layout's group."""
 
     voters: tuple[str, ...]
 
 
 class SetReplicas(Message, frozen=True, array_like=True, tag="replicas"):
-    """Change the size of the home sets."""
+    """Change the size of the replica sets."""
 
     replicas: int
 
@@ -258,7 +258,7 @@ def _placed(
 
 
 def _without(layout: Layout, ids: tuple[str, ...]) -> LayoutChange:
-    """A layout in which nobody waits for these nodes any more."""
+    """A layout that no longer waits for these nodes."""
     kept = tuple(node for node in layout.nodes if node.id not in ids)
     # However many handovers wait: most likely it is for these.
     result = _placed(layout, kept, layout.replicas, previous_max=sys.maxsize)

@@ -1,7 +1,7 @@
 """What a change of the layout moves: pure arithmetic over two placements and an inventory.
 
-A dry run of a change computes the placement that would follow, and for every partition the nodes
-that would become a home of it and are none now; each of them has to receive what lies there.
+A dry run of a change computes the resulting placement, and for every partition its new replicas;
+each of them has to receive the content of the partition.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from peerdisco_dht.keys import PARTITIONS
-from peerdisco_dht.layout.cache import left_of
+from peerdisco_dht.layout.cache import remaining_of
 from peerdisco_dht.layout.layout import Command, GiveUp, Layout, change
 from peerdisco_dht.layout.placement import Table, place
 from peerdisco_dht.ports import NodeId
@@ -25,7 +25,7 @@ class Share:
 
     Attributes:
         node: Its id.
-        partitions_before: Partitions that it is a home of.
+        partitions_before: Partitions that it stores.
         partitions_after: The same after the change.
         blobs_in: Blobs that it has to receive.
         bytes_in: Their bytes.
@@ -45,28 +45,28 @@ class Movement:
     Attributes:
         refused: Why the change is impossible; empty when it is not.
         shares: Of every node that is in the layout before or after, in order of ids.
-        partitions: Homes of partitions that change hands, of all there are.
-        homes: How many homes there are in all: partitions times replicas.
-        stale: Partitions whose registers may lack their last changes, since most of their homes
+        partitions: Replicas of partitions that move.
+        replicas: All replicas of partitions: partitions times replicas.
+        stale: Partitions whose registers may lack their last changes, since most of their replicas
             are given up.
-        lost: Partitions whose registers are lost, since all of their homes are.
+        lost: Partitions whose registers are lost, since all of their replicas are.
     """
 
     refused: str = ""
     shares: tuple[Share, ...] = ()
     partitions: int = 0
-    homes: int = 0
+    replicas: int = 0
     stale: int = 0
     lost: int = 0
 
     @property
     def bytes_moved(self) -> int:
-        """All bytes that have to be received by somebody."""
+        """All bytes that nodes have to receive."""
         return sum(share.bytes_in for share in self.shares)
 
     @property
     def blobs_moved(self) -> int:
-        """All blobs that have to be received by somebody."""
+        """All blobs that nodes have to receive."""
         return sum(share.blobs_in for share in self.shares)
 
 
@@ -106,13 +106,15 @@ def between(before: Table, after: Table, sizes: Mapping[int, Size]) -> Movement:
 
 
 def _given_up(layout: Layout) -> tuple[int, int]:
-    """Partitions of which most homes are gone for good, and those of which all are."""
+    """Partitions of which most replicas are gone for good, and those of which all are."""
     tables = [place(each.candidates(), each.replicas) for each in layout.previous]
     stale = lost = 0
-    for homes in zip(*tables, strict=True):
-        left = [left_of(home, layout.lost) for home in homes]
+    for replica_sets in zip(*tables, strict=True):
+        left = [remaining_of(replica_set, layout.lost) for replica_set in replica_sets]
         is_short = any(
-            len(sets[0]) < len(home) for home, sets in zip(homes, left, strict=True) if sets
+            len(sets[0]) < len(replica_set)
+            for replica_set, sets in zip(replica_sets, left, strict=True)
+            if sets
         )
         lost += not any(left)
         stale += any(left) and (is_short or not all(left))
@@ -120,10 +122,10 @@ def _given_up(layout: Layout) -> tuple[int, int]:
 
 
 def shares_of(table: Sequence[Sequence[NodeId]]) -> dict[NodeId, int]:
-    """How many partitions each node is a home of."""
+    """How many partitions each node stores."""
     counts: dict[NodeId, int] = {}
-    for home in table:
-        for node in home:
+    for replica_set in table:
+        for node in replica_set:
             counts[node] = counts.get(node, 0) + 1
     return counts
 

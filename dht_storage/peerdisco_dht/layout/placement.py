@@ -1,14 +1,14 @@
-"""Which nodes hold which partition: a pure function of the nodes in the layout.
+"""Which nodes store which partition: a pure function of the nodes in the layout.
 
 Every node owns 32 virtual ids for each unit of its capacity. A partition walks the virtual ids in
 XOR order (Kademlia's metric, Maymounkov & Mazieres 2002, section 2.1) and takes the first R
-distinct nodes that still have room: a node may hold at most 1.05 times its fair share, which
-plain XOR order would exceed two or three times over. The first two nodes always lie in two zones
-when there are two; a third zone is preferred as long as its nodes have room.
+distinct nodes with free capacity: a node may hold at most 1.05 times its fair share, which plain
+XOR order would exceed two or three times over. The first two nodes are always in two zones when
+there are two; a third zone is preferred as long as its nodes have free capacity.
 
-First all partitions choose their first node, then all their second, and so on, in an order fixed
-by hashing; so the result depends on the set of nodes only. No I/O and no state. The layout that
-feeds this is in `layout.py`; `cache.py` computes it once per placement.
+First all partitions choose their first node, then all their second, and so on, in an order fixed by
+hashing; so the result depends on the set of nodes only. No I/O and no state. The layout that feeds
+this is in `layout.py`; `cache.py` computes it once per placement.
 """
 
 from __future__ import annotations
@@ -27,11 +27,12 @@ LOAD_SLACK = 1.05
 ZONES_ALWAYS = 2
 POINT_BITS = 64
 IDS_PER_BLOCK = 6
-"""Virtual ids that a partition sorts first, at least on average: enough for most home sets."""
+"""Virtual ids that a partition sorts first, at least on average: enough for most replica sets."""
 NODES_REMEMBERED = 512
+TABLES_CACHED_MAX = 16
 
 Table = tuple[tuple[str, ...], ...]
-"""For each partition its home set, first choice first."""
+"""For each partition its replica set, first choice first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,8 +51,12 @@ class Candidate:
 
 
 def place(candidates: Sequence[Candidate], replicas: int) -> Table:
-    """The home set of each of the 4096 partitions: min(replicas, nodes) distinct nodes."""
-    nodes = sorted(candidates, key=lambda candidate: candidate.id)
+    """The replica set of each of the 4096 partitions: min(replicas, nodes) distinct nodes."""
+    return _table(tuple(sorted(candidates, key=lambda candidate: candidate.id)), replicas)
+
+
+@functools.lru_cache(TABLES_CACHED_MAX)
+def _table(nodes: tuple[Candidate, ...], replicas: int) -> Table:
     if len(nodes) < 2:
         return (tuple(node.id for node in nodes),) * PARTITIONS
     return _Placing(nodes, min(replicas, len(nodes))).run()
@@ -60,8 +65,8 @@ def place(candidates: Sequence[Candidate], replicas: int) -> Table:
 class _Placing:
     """One computation of a table.
 
-    A node is a power of two in here, so that a set of nodes is an integer and one operation tells
-    which nodes a partition may choose. Lists of partitions are in the order in which they choose.
+    A node is a power of two in here, so that a set of nodes is an integer and one operation finds
+    the eligible nodes of a partition. Lists of partitions are in the order in which they choose.
     """
 
     def __init__(self, nodes: Sequence[Candidate], replicas: int) -> None:
@@ -75,17 +80,17 @@ class _Placing:
         )
         self._share = dict(zip(self._names, shares, strict=True))
         self._load = dict.fromkeys(self._names, 0)
-        everybody = (1 << len(nodes)) - 1
+        all_nodes = (1 << len(nodes)) - 1
         members = dict.fromkeys(zones, 0)
         for node, zone in zip(self._names, zones, strict=True):
             members[zone] |= node
         self._elsewhere = {
-            node: everybody ^ members[zone] for node, zone in zip(self._names, zones, strict=True)
+            node: all_nodes ^ members[zone] for node, zone in zip(self._names, zones, strict=True)
         }
         """For each node all nodes of other zones."""
-        self._open = everybody
+        self._open = all_nodes
         """The nodes that have room."""
-        self._apart = [everybody] * PARTITIONS
+        self._apart = [all_nodes] * PARTITIONS
         """For each partition the nodes in zones of which it has none yet."""
         self._chosen: list[list[int]] = []
         """For each round the choices so far."""
@@ -102,8 +107,10 @@ class _Placing:
         for _ in range(self._replicas):
             self._choose_next(room)
         names = self._names
-        homes = list(zip(*[[names[n] for n in chosen] for chosen in self._chosen], strict=True))
-        return tuple([homes[turn] for turn in _TURNS])
+        replica_sets = list(
+            zip(*[[names[n] for n in chosen] for chosen in self._chosen], strict=True)
+        )
+        return tuple([replica_sets[turn] for turn in _TURNS])
 
     def _choose_next(self, room: Mapping[int, int]) -> None:
         """Let every partition choose one more node: the nearest with room, in a new zone."""
@@ -144,7 +151,7 @@ class _Placing:
         return self._least_loaded(others)
 
     def _least_loaded(self, eligible: int) -> int:
-        """Everybody eligible is full: overload whom it hurts least."""
+        """All eligible nodes are full: overload the one with the lowest relative load."""
         return min(
             [node for node in self._names if node & eligible],
             key=lambda node: (self._load[node] / self._share[node], node),
@@ -180,7 +187,7 @@ def fair_shares(capacities: Sequence[int], zones: Sequence[int], replicas: int) 
 
 
 def _divide(total: float, weights: Sequence[int], limits: Sequence[int]) -> list[float]:
-    """Divide by weight, but nobody gets more than its limit."""
+    """Divide by weight, up to the limit of each."""
     parts = [0.0] * len(weights)
     takers = list(range(len(weights)))
     while takers:
@@ -215,7 +222,7 @@ _TURNS = tuple(sorted(range(PARTITIONS), key=_PARTITION_ORDER.__getitem__))
 
 
 class _Ring:
-    """The virtual ids of all nodes in blocks of equal prefixes, and who is near a partition.
+    """The virtual ids of all nodes in blocks of equal prefixes, sorted by distance to a partition.
 
     In XOR order the block of a point comes first, then the one whose number differs by 1, by 2 and
     so on; so only the few ids of a block need sorting.

@@ -1,8 +1,8 @@
 """Which changes the layout is due for: pure decisions for the leader of the layout's group.
 
-`plan` says which command to propose now, `choose_voters` who should vote in the group. Neither
-looks at a clock or talks to anybody; the composition root calls them on the leader every second
-or so and proposes the result. Commands are safe to propose twice.
+`plan` returns the command to propose now, `choose_voters` the voters of the group. Neither reads a
+clock or communicates; the composition root calls them on the leader about every second and proposes
+the result. Commands are safe to propose twice.
 """
 
 from __future__ import annotations
@@ -24,10 +24,9 @@ from peerdisco_dht.layout.layout import (
 
 DEAD_AFTER_S = 600.0
 REMOVED_UNASKED_SHARE = 5
-"""At most one of so many nodes is away at a time because it was removed without being asked."""
+"""At most one in this many nodes is missing at a time because it was removed automatically."""
 REBUILD_PATIENCES = 6
-"""A node that was removed counts for that during so many times `dead_after_s`: by default an hour,
-in which the others rebuild what it held."""
+"""For this multiple of `dead_after_s` a removed node counts: the others rebuild its data."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +48,7 @@ class MemberView:
 
 @dataclass(frozen=True, slots=True)
 class PlannerConfig:
-    """Patience of the upkeep, in seconds.
+    """Timeouts of the planner, in seconds.
 
     Attributes:
         join_after_s: How long a node must live before it holds data.
@@ -103,10 +102,10 @@ def plan(
     """The next command that is due, or None.
 
     Args:
-        layout: The layout that stands.
-        members: Everybody whom membership remembers.
+        layout: The current layout.
+        members: All members that the membership remembers.
         now: The clock of the `since` of the members.
-        config: Patience.
+        config: Timeouts.
         lost: Nodes that were removed a short while ago, see `LostNodes`.
         handed_over: Whether `Storage.handed_over` said that the current placement is complete.
     """
@@ -122,10 +121,10 @@ def plan(
 def _joining(
     layout: Layout, members: Sequence[MemberView], now: float, config: PlannerConfig
 ) -> tuple[StorageNode, ...]:
-    """Everybody who waits, as soon as one has waited long enough: they share one epoch.
+    """All waiting nodes, as soon as one has waited long enough: they share one epoch.
 
-    An entry that its node changed (zone, capacity) is renewed the same way. Nodes that an
-    operator drained or sent away stay as they are.
+    An entry that its node changed (zone, capacity) is renewed the same way. Nodes that an operator
+    drained or removed stay as they are.
     """
     offers = [
         (member.since, _with_zone(layout, member.node))
@@ -163,8 +162,8 @@ def _silent(
 ) -> tuple[str, ...]:
     """Nodes that were silent for too long, the longest silent first, within limits.
 
-    A node is dropped only if its data can be rebuilt: with no more than `replicas` nodes there is
-    nobody to rebuild it on, and a smaller home set would tolerate less, not more.
+    A node is removed only if its data can be rebuilt: with no more than `replicas` nodes there is
+    no other node for it, and a smaller replica set would tolerate fewer failures.
     """
     up = {node.id: node for node in layout.nodes if node.state is NodeState.UP}
     silent = sorted(
@@ -172,35 +171,35 @@ def _silent(
         for member in members
         if member.node.id in up and not member.alive and now - member.since >= config.dead_after_s
     )
-    everybody = [*up.values(), *lost]
+    all_nodes = [*up.values(), *lost]
     chosen: list[str] = []
     for _, name in silent[: max(0, len(up) - layout.replicas)]:
-        if _is_bearable([*lost, *(up[each] for each in chosen), up[name]], everybody):
+        if _is_bearable([*lost, *(up[each] for each in chosen), up[name]], all_nodes):
             chosen.append(name)
     return tuple(sorted(chosen))
 
 
-def _is_bearable(lost: Sequence[StorageNode], everybody: Sequence[StorageNode]) -> bool:
-    """Whether so many may be away unasked: a fifth, or one zone where two others remain.
+def _is_bearable(lost: Sequence[StorageNode], all_nodes: Sequence[StorageNode]) -> bool:
+    """Whether these may be missing at once: a fifth, or one zone where two others remain.
 
-    When more are silent, it is rather the network that failed, and the rest could not hold it all.
+    More silent nodes rather suggest a network failure, and the rest could not store all their data.
     """
-    if len(lost) <= max(1, len(everybody) // REMOVED_UNASKED_SHARE):
+    if len(lost) <= max(1, len(all_nodes) // REMOVED_UNASKED_SHARE):
         return True
-    return len({*map(_zone, lost)}) == 1 and len({*map(_zone, everybody)}) > 2
+    return len({*map(_zone, lost)}) == 1 and len({*map(_zone, all_nodes)}) > 2
 
 
 def choose_voters(
     present: Sequence[str], members: Sequence[MemberView], now: float, config: PlannerConfig
 ) -> tuple[str, ...]:
-    """Who should vote in the layout's group: one below three living nodes, else three or five.
+    """The voters of the layout's group: one below three living nodes, else three or five.
 
-    Present voters that live are kept, so that the group changes only when it must; then come
-    nodes in zones that have no voter yet, then the longest alive. When nobody lives, the present
-    voters stay. The group does not shrink for a voter that was silent for less than
-    `dead_after_s`, since it may only be restarting; and it never shrinks to one for a silent voter
-    that is not forgotten, however long: the disk of the voter that remains would be all that the
-    cluster knows of its layout, although another one lives.
+    Present voters that live are kept, so that the group changes only when it must; then come nodes
+    in zones without a voter, then the longest alive. When no node lives, the present voters stay.
+    The group does not shrink for a voter that was silent for less than `dead_after_s`, since it may
+    only be restarting; and it never shrinks to one for a silent voter that is not forgotten,
+    however long: the disk of the remaining voter would be the only copy of the layout, although
+    another one lives.
     """
     living = {member.node.id: member for member in members if member.alive}
     size = _voters_wanted(len(living), config.voters)

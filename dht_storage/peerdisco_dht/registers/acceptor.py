@@ -1,13 +1,14 @@
 """The acceptor of CASPaxos: pure rules for one register's row.
 
 An acceptor promises never to accept a ballot below the highest that it has promised (Rystsov 2018,
-section 2.2; Lamport's P2b). No I/O: `rows.py` keeps the rows and commits them before an answer
+section 2.2; Lamport's P2b). No I/O: `rows.py` stores the rows and commits them before an answer
 leaves the node.
 
 Round 0 spares a new register its first phase (Lamport, Fast Paxos, 2006, with all acceptors as the
-fast quorum): whoever believes that nobody ever wrote may propose in it at once, and an acceptor
-takes such a proposal only when it has neither promised nor accepted anything. It is chosen when
-*all* acceptors took it, so of two that compete at most one is, and every majority knows it.
+fast quorum): a node that believes a register to be new may propose in it at once, and an acceptor
+accepts such a proposal only when it has neither promised nor accepted anything. It is chosen when
+*all* acceptors accepted it, so of two that compete at most one is chosen, and every majority knows
+it.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Asking the acceptors of a register, and stopping as soon as the answer is decided.
+"""Sending requests to the acceptors of a register until the result is decided.
 
-Requests that are still under way when a quorum has answered go on in the background, so that the
-third acceptor receives the value too. Requests to one acceptor about many registers share calls,
-and with them a sync (see `batching.py`). Homes follow from the layout, so a request is sent in the
-epoch in which its homes were looked up, or not at all.
+Requests that are in flight when a quorum has answered continue in the background, so that the third
+acceptor receives the value too. Requests to one acceptor for many registers share calls, and so a
+sync (see `batching.py`). The replica set follows from the layout, so a request is sent in the epoch
+in which its replica set was determined, or not at all.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from peerdisco.codec import decode, encode
+from peerdisco_dht.calls import Method
 from peerdisco_dht.layout.cache import QuorumSets
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
@@ -23,14 +23,14 @@ from peerdisco_dht.registers.messages import Accept, Ask, Asks, Held, HeldItems
 from peerdisco_dht.registers.rows import AcceptorRows
 from peerdisco_dht.site import Site
 
-ACCEPT = "dht/register/accept"
+ACCEPT = Method("dht/register/accept", Asks, HeldItems)
 CALLS_MAX = 2
 """Calls to one acceptor at the same time: one that syncs there and one on its way."""
 UNANIMITY_S = 1.0
-"""How long the last acceptor may let all others wait in a round that needs everybody."""
+"""How long the last acceptor may delay a round that needs all of them."""
 REFUSED_S = 0.25
-"""How long a round goes on after somebody refused it: the next one, with a higher ballot, needs no
-acceptor that is silent, and the caller's patience is shorter than a call to one."""
+"""How long a round continues after a refusal: the next one, with a higher ballot, does not need a
+silent acceptor, and the caller's timeout is shorter than a call to one."""
 
 _Question = tuple[int, Ask]
 """An epoch, and what is asked in it."""
@@ -54,10 +54,10 @@ class Acceptors:
         )
 
     async def ask(self, sets: QuorumSets, ask: Ask) -> dict[NodeId, Held]:
-        """Answers until a quorum granted the request or none can any more.
+        """Answers until a quorum granted the request or none is possible any more.
 
-        Once somebody refused it, for REFUSED_S at most. Raises StaleEpoch when an acceptor knew a
-        newer layout.
+        After a refusal, for REFUSED_S at most. Raises StaleEpoch when an acceptor knew a newer
+        layout.
         """
         held: dict[NodeId, Held] = {}
         granted: list[NodeId] = []
@@ -87,8 +87,8 @@ class Acceptors:
             return answer is None or not answer.granted
 
         done = self._poll(sets, ask, note)
-        # Whoever is missing in the answers has not granted it. Each new register needs this limit,
-        # and a bare timer costs a third of a timeout.
+        # An acceptor without an answer has not granted it. Each new register needs this timeout,
+        # and a bare timer costs a third of `asyncio.timeout`.
         timer = asyncio.get_running_loop().call_later(UNANIMITY_S, _end, done)
         try:
             await done
@@ -97,7 +97,7 @@ class Acceptors:
         return held
 
     async def peek(self, sets: QuorumSets, ask: Ask) -> dict[NodeId, Held]:
-        """Answers until they show a settled value, or everybody answered or failed."""
+        """Answers until they show a settled value, or all acceptors answered or failed."""
         held: dict[NodeId, Held] = {}
 
         def note(node: NodeId, answer: Held | None) -> bool:
@@ -109,10 +109,10 @@ class Acceptors:
         return held
 
     def _poll(self, sets: QuorumSets, ask: Ask, note: _Note) -> asyncio.Future[None]:
-        """Ask all acceptors; done when `note` has enough or everybody answered or failed."""
+        """Ask all acceptors; done when `note` has enough, or all of them answered or failed."""
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        everybody = quorum.acceptors(sets)
-        missing = len(everybody)
+        all_nodes = quorum.acceptors(sets)
+        missing = len(all_nodes)
 
         def answered(node: NodeId, future: asyncio.Future[Held]) -> None:
             nonlocal missing
@@ -125,7 +125,7 @@ class Acceptors:
             elif note(node, None if failure else future.result()) or not missing:
                 done.set_result(None)
 
-        for node in everybody:
+        for node in all_nodes:
             question = (self._site.epochs.epoch, ask)
             self._batcher.ask(node, question).add_done_callback(partial(answered, node))
         return done
@@ -138,10 +138,10 @@ class Acceptors:
         if node == self._site.me:
             async with asyncio.timeout(self._timeout_s):
                 return await self._rows.answer(asks)
-        data = await self._site.epochs.call(
-            node, ACCEPT, encode(Asks(asks)), timeout_s=self._timeout_s, epoch=epoch
+        held = await self._site.epochs.call(
+            node, ACCEPT, Asks(asks), timeout_s=self._timeout_s, epoch=epoch
         )
-        return decode(data, HeldItems).items
+        return held.items
 
 
 def _end(done: asyncio.Future[None]) -> None:

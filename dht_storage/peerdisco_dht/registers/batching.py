@@ -1,8 +1,8 @@
-"""Questions to the same peer that share calls.
+"""Batches requests to the same peer into shared calls.
 
-A call between machines costs far more than the question in it. What is asked while a peer's calls
-are under way waits and goes together in the next one, as commits share a sync; an idle line asks at
-once, so nobody waits for company. The answers come back one by one, in the form of futures.
+A call between machines costs far more than one request in it. Requests that arrive while a peer's
+calls are in flight wait and share the next one, as commits share a sync; an idle peer is called at
+once, so batching adds no delay. Each request has its own future.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Generic, TypeVar
 
 from peerdisco.codec import BadMessage
 from peerdisco_dht.background import Background
+from peerdisco_dht.calls import complete
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
@@ -85,14 +86,14 @@ class Batcher(Generic[Q, A]):
     async def _work(
         self, peer: NodeId, number: int, waiting: deque[tuple[Q, asyncio.Future[A]]]
     ) -> None:
-        """Call until nobody waits."""
+        """Call until no request is waiting."""
         try:
             await self._call_all(peer, number, waiting)
         except asyncio.CancelledError:
             self._stop()
             raise
         finally:
-            # At once: whoever asks before the task counts as done needs a worker of its own.
+            # At once: a request that arrives before the task counts as done needs a new worker.
             self._ended(peer, number)
 
     async def _call_all(
@@ -102,14 +103,9 @@ class Batcher(Generic[Q, A]):
             self._workers[peer][number] = batch = self._next_batch(waiting)
             try:
                 answers = await self._send(peer, [question for question, _ in batch])
+                complete(peer, answers, batch)
             except (OSError, StaleEpoch, BadMessage) as error:
                 _fail(batch, error)
-                continue
-            if len(answers) != len(batch):
-                _fail(
-                    batch,
-                    BadMessage(f"incomplete response from {peer}: {len(answers)} of {len(batch)}"),
-                )
                 continue
             for (_, future), answer in zip(batch, answers, strict=True):
                 if not future.done():
@@ -128,7 +124,7 @@ class Batcher(Generic[Q, A]):
         return batch
 
     def _ended(self, peer: NodeId, number: int) -> None:
-        """A worker has ended, perhaps before its first step; the last one leaves nobody waiting."""
+        """A worker has ended, perhaps before its first step; the last one fails what waits."""
         workers = self._workers.get(peer, {})
         if number not in workers:
             return
@@ -138,7 +134,7 @@ class Batcher(Generic[Q, A]):
             del self._workers[peer]
 
     def _stop(self) -> None:
-        """Everybody is told at once that the service stops: workers end in no certain order."""
+        """Fail all requests at once when the service stops: workers end in no certain order."""
         for peer, workers in self._workers.items():
             for batch in (*workers.values(), self._waiting[peer]):
                 _fail(batch, ConnectionError("the storage is stopping"))
@@ -148,4 +144,4 @@ def _fail(batch: Iterable[tuple[object, asyncio.Future[A]]], error: Exception) -
     for _, future in batch:
         if not future.done():
             future.set_exception(error)
-            future.exception()  # whoever asked may be gone already
+            future.exception()  # the caller may be gone already

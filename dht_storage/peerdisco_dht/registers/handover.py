@@ -1,13 +1,13 @@
-"""Handing registers over to their new homes after the layout changed.
+"""Moving registers to their new replica sets after the layout changed.
 
-While the layout is joint, every operation needs majorities of old and new homes. The first living
-new home of each partition that moved asks a majority of every old home set which registers there
-are (their acceptors refuse older epochs from then on), and runs one round on each register: now a
-majority of the new homes holds its newest value *and* a promise above all older ballots. When all
-partitions are through, the leader of the layout proposes FinishHandover.
+While the layout is joint, every operation needs majorities of the old and new replica sets. The
+first living new replica of each moved partition asks a majority of every old replica set for its
+registers (their acceptors refuse older epochs from then on), and runs one round on each register:
+after this a majority of the new replica set has its newest value *and* a promise above all older
+ballots. When all partitions are complete, the leader of the layout proposes FinishHandover.
 
-A name with promises but no value is handed over too: without that, a late minority acceptance
-under the old homes could outrank what the new homes choose.
+A name with promises but no value is moved too: otherwise a late minority acceptance in the old
+replica set could outrank what the new one chooses.
 """
 
 from __future__ import annotations
@@ -17,16 +17,17 @@ import functools
 import logging
 from collections.abc import Container, Mapping, Sequence
 
-from peerdisco.codec import BadMessage, Message, decode, encode
+from peerdisco.codec import BadMessage, Message
+from peerdisco_dht.calls import NOTHING, Method, Nothing
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.keys import PARTITIONS, partition_of_name
-from peerdisco_dht.layout.cache import NOBODY, QuorumSets
+from peerdisco_dht.layout.cache import ABSENT, QuorumSets
 from peerdisco_dht.layout.epochs import EpochRpc, StaleEpoch
 from peerdisco_dht.layout.layout import Layout
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers import quorum
-from peerdisco_dht.registers.messages import Operation, PartitionsPage, PartitionsRequest
+from peerdisco_dht.registers.messages import Operation, PartitionsRequest
 from peerdisco_dht.registers.proposer import Proposer
 from peerdisco_dht.registers.service import PARTITIONS as LIST_PARTITIONS
 from peerdisco_dht.registers.value import READ
@@ -34,7 +35,6 @@ from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
-DONE = "dht/handover/done"
 ROUNDS_AT_A_TIME = 16
 PARTITIONS_AT_A_TIME = 1024
 
@@ -44,6 +44,9 @@ class HandedOver(Message, frozen=True, array_like=True):
 
     since: int
     bits: bytes
+
+
+DONE = Method("dht/handover/done", Nothing, HandedOver)
 
 
 class Handover:
@@ -79,14 +82,11 @@ class Handover:
         layout = self._site.layouts.layout
         if not layout.previous:
             return True
-
-        async def ask(node: NodeId) -> HandedOver:
-            timeout_s = self._site.config.call_timeout_s
-            return decode(
-                await self._site.epochs.call(node, DONE, b"", timeout_s=timeout_s), HandedOver
-            )
-
-        answers = await ask_all(self._site.members.alive(), ask)
+        timeout_s = self._site.config.call_timeout_s
+        answers = await ask_all(
+            self._site.members.alive(),
+            lambda node: self._site.epochs.call(node, DONE, NOTHING, timeout_s=timeout_s),
+        )
         union = 0
         for answer in answers.values():
             if isinstance(answer, HandedOver) and answer.since == layout.since:
@@ -106,21 +106,24 @@ class Handover:
         """Silent nodes without which some registers can be neither handed over nor used."""
         moving = self._site.layouts.moving_partitions()
         alive = self._site.members.alive()
-        homes = dict.fromkeys(
-            home for each in moving for home in self._site.layouts.quorum_sets(each)
+        replica_sets = dict.fromkeys(
+            replica_set for each in moving for replica_set in self._site.layouts.quorum_sets(each)
         )
-        short = [home for home in homes if not quorum.reached(alive, (home,))]
-        absent = dict.fromkeys(node for home in short for node in home if node not in alive)
-        return tuple(node for node in absent if node != NOBODY)
+        short = [
+            replica_set for replica_set in replica_sets if not quorum.reached(alive, (replica_set,))
+        ]
+        absent = dict.fromkeys(
+            node for replica_set in short for node in replica_set if node not in alive
+        )
+        return tuple(node for node in absent if node != ABSENT)
 
     def _on_layout(self, layout: Layout) -> None:
         del layout
         self._changed.set()
 
-    async def _answer_done(self, peer: NodeId, body: bytes) -> bytes:
-        del peer, body
+    async def _answer_done(self, _peer: NodeId, _request: Nothing) -> HandedOver:
         bits = sum(1 << partition for partition in self._done)
-        return encode(HandedOver(self._since, bits.to_bytes(PARTITIONS // 8, "big")))
+        return HandedOver(self._since, bits.to_bytes(PARTITIONS // 8, "big"))
 
     async def _work(self) -> bool:
         """One pass over my duties; True when something is left to try again."""
@@ -132,9 +135,11 @@ class Handover:
         if living == self._settled_with:
             return bool(moving)
         alive = dict.fromkeys(living)
-        # Thousands of partitions share a few homes: each is judged once.
-        is_mine = functools.cache(lambda home: self._is_mine(home, alive))
-        mine = [p for p in moving if p not in self._done and is_mine(self._site.layouts.home(p))]
+        # Thousands of partitions share a few replica sets: each is evaluated once.
+        is_mine = functools.cache(lambda replica_set: self._is_mine(replica_set, alive))
+        mine = [
+            p for p in moving if p not in self._done and is_mine(self._site.layouts.replica_set(p))
+        ]
         self._left = len(mine)
         for start in range(0, len(mine), PARTITIONS_AT_A_TIME):
             done = await self._hand_over(mine[start : start + PARTITIONS_AT_A_TIME])
@@ -145,16 +150,16 @@ class Handover:
             self._settled_with = living
         return bool(moving)
 
-    def _is_mine(self, home: tuple[NodeId, ...], alive: Container[NodeId]) -> bool:
-        """Whether this node is the first new home that lives; at worst two believe it."""
-        return self._site.me == next((node for node in home if node in alive), None)
+    def _is_mine(self, replica_set: tuple[NodeId, ...], alive: Container[NodeId]) -> bool:
+        """Whether this node is the first living new replica; at worst two nodes believe so."""
+        return self._site.me == next((node for node in replica_set if node in alive), None)
 
     async def _hand_over(self, partitions: Sequence[int]) -> list[int]:
         """Hand over partitions; returns those that are through, the others must be repeated."""
         since = self._site.layouts.layout.since
         old = {partition: self._site.layouts.quorum_sets(partition)[1:] for partition in partitions}
         ask = functools.cache(self._whom_to_ask)
-        answers = await names_at_homes(
+        answers = await names_at_replicas(
             self._site.epochs,
             {partition: ask(sets) for partition, sets in old.items()},
             self._site.config.call_timeout_s,
@@ -176,16 +181,16 @@ class Handover:
         return [partition for partition, sets in old.items() if through.get(sets)]
 
     def _whom_to_ask(self, old: QuorumSets) -> tuple[NodeId, ...]:
-        """The old homes; only the living ones when they suffice.
+        """The old replicas; only the living ones when they suffice.
 
-        Whoever is gone would be waited for as long as a call may take.
+        A call to a dead one takes until its timeout.
         """
         asked, alive = quorum.acceptors(old), dict.fromkeys(self._site.members.alive())
         living = tuple(node for node in asked if node in alive)
         return living if quorum.reached(living, old) else asked
 
     async def _rounds(self, names: Sequence[str]) -> bool:
-        """Move registers that share their old homes; False when one of them failed."""
+        """Move registers that share their old replica sets; False when one of them failed."""
         for start in range(0, len(names), ROUNDS_AT_A_TIME):
             done = await ask_all(names[start : start + ROUNDS_AT_A_TIME], self._round)
             if not all(ok is True for ok in done.values()):
@@ -195,7 +200,7 @@ class Handover:
         return True
 
     async def _round(self, name: str) -> bool:
-        """Move one register: a round that changes nothing, under old and new homes together."""
+        """Move one register by a round without a change, under old and new replica sets."""
         try:
             await self._proposer.submit(name, [Operation(READ)])
         except (Unavailable, StaleEpoch, BadMessage) as error:
@@ -204,16 +209,17 @@ class Handover:
         return True
 
 
-async def names_at_homes(
-    epochs: EpochRpc, homes: Mapping[int, Sequence[NodeId]], timeout_s: float
+async def names_at_replicas(
+    epochs: EpochRpc, replica_sets: Mapping[int, Sequence[NodeId]], timeout_s: float
 ) -> dict[NodeId, list[str] | Exception]:
-    """The registers that each home knows in its partitions, or what went wrong there.
+    """The registers that each replica knows in its partitions, or its error.
 
-    Partitions share their homes in many combinations; each node is asked once for all of them.
+    Partitions share their replica sets in many combinations; each node is asked once for all of
+    them.
     """
     asks: dict[NodeId, list[int]] = {}
-    for partition in sorted(homes):
-        for node in homes[partition]:
+    for partition in sorted(replica_sets):
+        for node in replica_sets[partition]:
             asks.setdefault(node, []).append(partition)
     return await ask_all(
         list(asks), lambda node: _names_of(epochs, node, tuple(asks[node]), timeout_s)
@@ -223,13 +229,12 @@ async def names_at_homes(
 async def _names_of(
     epochs: EpochRpc, node: NodeId, partitions: tuple[int, ...], timeout_s: float
 ) -> list[str]:
-    """All registers that a home knows in partitions, complete as of the present epoch."""
+    """All registers that a replica knows in partitions, complete as of the present epoch."""
     names: list[str] = []
     after = b""
     while True:
-        body = encode(PartitionsRequest(partitions, after))
-        data = await epochs.call(node, LIST_PARTITIONS, body, timeout_s=timeout_s)
-        page = decode(data, PartitionsPage)
+        request = PartitionsRequest(partitions, after)
+        page = await epochs.call(node, LIST_PARTITIONS, request, timeout_s=timeout_s)
         names += page.names
         if not page.after:
             return names

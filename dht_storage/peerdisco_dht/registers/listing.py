@@ -1,9 +1,9 @@
-"""Listing registers by prefix, from all partitions, saying which of them did not answer.
+"""Listing registers by prefix, from all partitions, with the partitions that did not respond.
 
-A name lives on the homes of its partition, so every storage node is asked for its page and the
-pages are merged; where nodes differ the higher ballot knows better. A partition counts as answered
-when a majority of its homes did, since any change is on a majority. The listing is not one
-snapshot: names that come and go while it runs may or may not be in it.
+A name is stored on the replicas of its partition, so every storage node is asked for its page and
+the pages are merged; where nodes differ, the higher ballot wins. A partition counts as complete
+when a majority of its replicas responded, since any change is on a majority. The listing is not a
+snapshot: names that are created or deleted while it runs may or may not be in it.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from operator import attrgetter
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco.codec import BadMessage, decode
+from peerdisco_dht.calls import complete
 from peerdisco_dht.config import StorageConfig
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.fanout import ask_all
@@ -24,8 +25,8 @@ from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.messages import Ballot, NameEntry, NamesPage, NamesRequest
 from peerdisco_dht.registers.service import NAMES
 
-ROTTEN = NameEntry(Ballot(-1), listed=False)
-"""An entry that cannot be read: whoever has another one knows better."""
+CORRUPT = NameEntry(Ballot(-1), listed=False)
+"""An entry that cannot be read: one from any other node outranks it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,8 +35,8 @@ class Page:
 
     Attributes:
         names: In order.
-        next: Go on behind this name; None at the end.
-        missing: Partitions that did not answer: names in them may be lacking.
+        next: Continue after this name; None at the end.
+        missing: Partitions that did not respond: names in them may be missing.
     """
 
     names: tuple[str, ...]
@@ -61,15 +62,10 @@ async def list_names(
         for node in placement.nodes
         if node.id not in layouts.layout.lost
     )
-    body = encode(request)
 
     async def ask(node: NodeId) -> NamesPage:
-        data = await epochs.call(node, NAMES, body, timeout_s=config.call_timeout_s)
-        page = decode(data, NamesPage)
-        if len(page.names) != len(page.entries):
-            raise BadMessage(
-                f"incomplete response from {node}: {len(page.entries)} of {len(page.names)} entries"
-            )
+        page = await epochs.call(node, NAMES, request, timeout_s=config.call_timeout_s)
+        complete(node, page.entries, page.names)
         return page
 
     answers = await ask_all(list(nodes), ask)
@@ -94,7 +90,7 @@ def merge(
             try:
                 read[data] = decode(data, NameEntry)
             except BadMessage:
-                read[data] = ROTTEN
+                read[data] = CORRUPT
         return read[data]
 
     for page in pages.values():

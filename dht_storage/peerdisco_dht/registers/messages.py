@@ -25,7 +25,7 @@ class Ballot(Message, frozen=True, array_like=True, order=True):
 
 
 ZERO = Ballot()
-ROTTEN = b"\xff"
+CORRUPT = b"\xff"
 """Stands for a value that is corrupt: no value is encoded like that."""
 
 
@@ -118,14 +118,14 @@ class Refusal(Message, frozen=True, array_like=True):
 
 
 class Session(Message, frozen=True, array_like=True):
-    """Which operations of one client session a register has seen.
+    """The operations of one client session that a register remembers.
 
     Attributes:
         name: The session.
-        floor: Sequence numbers up to this one are too old to tell.
+        floor: Operations up to this sequence number are too old to be recognised.
         sequences: The operations that succeeded and are remembered, ascending.
         versions: The version that each of them made, or found.
-        refusals: Those that were refused, oldest first. Nodes that do not know them judge anew.
+        refusals: Those that were refused, oldest first. Older nodes judge them anew.
         used: When its last operation was sent, as in Operation.
     """
 
@@ -188,7 +188,7 @@ class Result(enum.StrEnum):
     REFUSED = "refused"
     """Its condition did not hold, or it asked for too much; see `answer` for the reason."""
     FORGOTTEN = "forgotten"
-    """A retry too late to tell whether its first try was applied. It was not applied now."""
+    """The retry came too late to be recognised. It was not applied now."""
 
 
 class Reply(Message, frozen=True, array_like=True):
@@ -229,7 +229,7 @@ class NamesRequest(Message, frozen=True, array_like=True):
 
     Attributes:
         prefix: What names begin with.
-        after: Only names behind this one.
+        after: Only names after this one.
         limit: Rows at most.
     """
 
@@ -249,8 +249,8 @@ class NameEntry(Message, frozen=True, array_like=True):
 class NamesPage(Message, frozen=True, array_like=True):
     """Names in order, with an encoded NameEntry each; `more` when the limit cut them.
 
-    The entries stay encoded, since those of different nodes are mostly equal: only where they
-    differ has anybody to look inside.
+    The entries stay encoded, since those of different nodes are mostly equal: only different ones
+    have to be decoded.
     """
 
     names: tuple[str, ...]
@@ -263,7 +263,7 @@ class PartitionsRequest(Message, frozen=True, array_like=True):
 
     Attributes:
         partitions: Ascending.
-        after: Only rows behind this storage key; empty to begin.
+        after: Only rows after this storage key; empty to begin.
     """
 
     partitions: tuple[int, ...]

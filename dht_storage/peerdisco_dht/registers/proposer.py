@@ -1,13 +1,13 @@
 """The proposer of CASPaxos for many registers, with batching.
 
-Any node may coordinate any register at any time; safety never depends on who does. For speed all
-nodes send a register's operations to the same one, the first home that is reachable. It applies
-what arrived while a round was under way as one batch, and since its acceptors have promised it the
-next ballot already (Rystsov 2018, section 2.2.1), a batch costs one round trip and one sync. So
-does the first batch of a register that is new: see round 0 in `acceptor.py`.
+Any node may propose for any register at any time without affecting safety. For speed all nodes send
+a register's operations to the same one, the first reachable replica. It applies all that arrived
+during a round as one batch, and since its acceptors have promised it the next ballot already
+(Rystsov 2018, section 2.2.1), a batch costs one round trip and one sync. So does the first batch of
+a new register: see round 0 in `acceptor.py`.
 
 The pure parts are `quorum.py` and `value.py`; this module runs the rounds. `service.py` receives
-submissions, `router.py` sends them.
+operations, `router.py` sends them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ from peerdisco_dht.layout.cache import QuorumSets
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.acceptors import Acceptors
-from peerdisco_dht.registers.leads import Lead, Leads
 from peerdisco_dht.registers.messages import (
     Accept,
     Ballot,
@@ -35,6 +34,7 @@ from peerdisco_dht.registers.messages import (
     Reply,
     Submit,
 )
+from peerdisco_dht.registers.promises import Promise, Promises
 from peerdisco_dht.registers.rows import AcceptorRows, row_key
 from peerdisco_dht.registers.value import Kind, Opened, close_value, open_value, perform
 from peerdisco_dht.site import Site
@@ -48,28 +48,28 @@ ROUNDS_MAX = 12
 BACKOFF_S = 0.004
 """Unit of the random pause after a lost round: about a round trip."""
 SILENCE_BACKOFF_S = 0.1
-"""Unit of the pause after a round that too few acceptors answered: nobody else won it, and asking
-again at once would only cost a sync here and refused connections there."""
+"""Unit of the pause after a round that too few acceptors answered: no other proposer won it, and an
+immediate retry would only cost a sync here and refused connections there."""
 SILENCE_BACKOFF_S_MAX = 0.5
 NO_UNANIMITY_S = 5.0
 """How long nothing is proposed in round 0 after an acceptor failed to answer there."""
 PATIENCE_SHARE = 0.75
-"""The part of a caller's patience after which an undecided operation is answered as such."""
+"""The part of a caller's timeout after which an undecided operation is reported as such."""
 NEVER_WRITTEN = Opened(0, None, ())
 
 KindOf = Callable[[str], Kind]
 """The kind of a register, by its name; raises BadMessage when there is none."""
 Observe = Callable[[str, object | None], None]
-"""Is told the content of a register after each batch that was chosen."""
+"""Called with the content of a register after each chosen batch."""
 
 
 class _NobodyRefused(Exception):
-    """A round failed although nobody refused it: too few acceptors can be reached."""
+    """A round failed without a refusal: too few acceptors can be reached."""
 
 
 _Outcome = asyncio.Future[tuple[Reply, ...]]
 _Waiting = tuple[tuple[Operation, ...], _Outcome]
-"""Operations and who waits for their replies."""
+"""Operations and the future of their replies."""
 
 
 @dataclass(slots=True)
@@ -82,10 +82,10 @@ class Proposer:
     """Runs rounds for the registers whose operations were submitted to this node.
 
     Args:
-        acceptors: They, on all homes.
-        rows: This node's own, for guessing which registers are new.
+        acceptors: Those of all replicas.
+        rows: This node's own, to guess which registers are new.
         kind_of: What the content of a register means.
-        observe: Told what was chosen.
+        observe: Called with what was chosen.
     """
 
     def __init__(
@@ -103,7 +103,7 @@ class Proposer:
         self._kind_of = kind_of
         self._observe = observe
         self._queues: dict[str, _Queue] = {}
-        self._leads = Leads()
+        self._promises = Promises()
         self._firsts = 0
         self._no_unanimity_until = 0.0
 
@@ -176,7 +176,7 @@ class Proposer:
             self._abandon(name, queue, batch)
 
     def _abandon(self, name: str, queue: _Queue, batch: Sequence[_Waiting]) -> None:
-        """Forget a queue; whoever still waits learns that the service stops."""
+        """Forget a queue, and fail what still waits in it."""
         if self._queues.get(name) is not queue:
             return
         del self._queues[name]
@@ -192,19 +192,21 @@ class Proposer:
         for attempt in range(ROUNDS_MAX):
             sets = self._site.layouts.quorum_sets(partition)
             try:
-                lead = self._leads.take(name)
-                if lead is None and attempt == 0 and self._seems_new(name, sets):
-                    lead = self._first_lead(sets)
-                elif lead is None or lead.sets != sets:
-                    floor, lead = await self._prepare(name, kind, sets, floor)
-                if lead is not None and lead.sets == self._site.layouts.quorum_sets(partition):
-                    opened, replies = _perform_all(lead.opened, operations, kind)
+                promise = self._promises.take(name)
+                if promise is None and attempt == 0 and self._seems_new(name, sets):
+                    promise = self._first_promise(sets)
+                elif promise is None or promise.sets != sets:
+                    floor, promise = await self._prepare(name, kind, sets, floor)
+                if promise is not None and promise.sets == self._site.layouts.quorum_sets(
+                    partition
+                ):
+                    opened, replies = _perform_all(promise.opened, operations, kind)
                     proposed = True
-                    floor = lead.ballot.round + 1
-                    if await self._accept(name, kind, lead, opened):
+                    floor = promise.ballot.round + 1
+                    if await self._accept(name, kind, promise, opened):
                         self._observe(name, opened.content)
                         return replies
-                    if lead.ballot.round == 0:
+                    if promise.ballot.round == 0:
                         continue
             except StaleEpoch:
                 continue
@@ -224,21 +226,21 @@ class Proposer:
             and self._rows.is_blank(name)
         )
 
-    def _first_lead(self, sets: QuorumSets) -> Lead:
-        """A ballot of round 0; nobody ever had it, so equal ballots mean equal values.
+    def _first_promise(self, sets: QuorumSets) -> Promise:
+        """A ballot of round 0; it is unique, so equal ballots mean equal values.
 
-        Which homes must all take it depends on the epoch, so that comes first: what was chosen
-        outranks the leftovers of earlier homes. It is proposed before anything else can happen,
-        hence in this epoch. The tilde sorts behind ballots that were made without an epoch.
+        The replica set that must accept it depends on the epoch, so that comes first: what was
+        chosen outranks leftovers of earlier replica sets. It is proposed before anything else can
+        happen, hence in this epoch. The tilde sorts after ballots that were made without an epoch.
         """
         self._firsts += 1
         proposer = f"~{self._site.layouts.epoch:016d}/{self._session}/{self._firsts}"
-        return Lead(sets, Ballot(0, proposer), NEVER_WRITTEN)
+        return Promise(sets, Ballot(0, proposer), NEVER_WRITTEN)
 
     async def _prepare(
         self, name: str, kind: Kind, sets: QuorumSets, floor: int
-    ) -> tuple[int, Lead | None]:
-        """Phase one with a ballot above `floor`; returns the highest round seen, and the lead."""
+    ) -> tuple[int, Promise | None]:
+        """Phase one with a ballot above `floor`; returns the highest round seen and the promise."""
         ballot = Ballot(floor + 1, self._site.me)
         answers = await self._acceptors.ask(sets, Prepare(name, ballot))
         highest = max([floor + 1, *(held.promised.round for held in answers.values())])
@@ -255,22 +257,22 @@ class Proposer:
             opened = open_value(quorum.newest(granted).value, kind)
         except BadMessage as error:
             raise Unavailable(f"cannot decode the value of {name}: {error}") from error
-        return highest, Lead(sets, ballot, opened)
+        return highest, Promise(sets, ballot, opened)
 
-    async def _accept(self, name: str, kind: Kind, lead: Lead, opened: Opened) -> bool:
+    async def _accept(self, name: str, kind: Kind, promise: Promise, opened: Opened) -> bool:
         """Phase two; on success the next ballot is ours already."""
-        upcoming = Ballot(lead.ballot.round + 1, self._site.me)
+        upcoming = Ballot(promise.ballot.round + 1, self._site.me)
         value = close_value(opened, kind)
         hidden = opened.content is not None and kind.is_hidden(opened.content)
         listed = opened.content is not None and not hidden
-        request = Accept(name, lead.ballot, value, upcoming, listed, hidden)
-        if lead.ballot.round == 0:
-            chosen = await self._accept_first(lead.sets, request)
+        request = Accept(name, promise.ballot, value, upcoming, listed, hidden)
+        if promise.ballot.round == 0:
+            chosen = await self._accept_first(promise.sets, request)
         else:
-            chosen = await self._accept_later(lead.sets, request)
+            chosen = await self._accept_later(promise.sets, request)
         if not chosen:
             return False
-        self._leads.keep(name, Lead(lead.sets, upcoming, opened, len(value)))
+        self._promises.keep(name, Promise(promise.sets, upcoming, opened, len(value)))
         return True
 
     async def _accept_first(self, sets: QuorumSets, request: Accept) -> bool:
@@ -316,7 +318,7 @@ def _perform_all(
 def _fail(future: _Outcome, reason: str, *, unknown: bool) -> None:
     if not future.done():
         future.set_exception(Unavailable(reason, unknown=unknown))
-        future.exception()  # whoever asked may be gone already
+        future.exception()  # the caller may be gone already
 
 
 def _replies(outcome: _Outcome | Replies) -> Replies:

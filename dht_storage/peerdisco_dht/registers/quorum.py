@@ -1,6 +1,6 @@
 """Quorum arithmetic of a proposer: pure functions over sets of acceptors.
 
-While the layout moves, a register has several home sets and needs a majority of each (joint
+While the layout changes, a register has several replica sets and needs a majority of each (joint
 consensus). Quorums of consecutive epochs therefore always intersect.
 """
 
@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from peerdisco.codec import BadMessage, decode
-from peerdisco_dht.layout.cache import NOBODY, QuorumSets
-from peerdisco_dht.registers.messages import ROTTEN, ZERO, Held, RegisterValue
+from peerdisco_dht.layout.cache import ABSENT, QuorumSets
+from peerdisco_dht.registers.messages import CORRUPT, ZERO, Held, RegisterValue
 
 
 def acceptors(sets: QuorumSets) -> tuple[str, ...]:
-    """Everybody to ask, current homes first."""
-    return tuple(dict.fromkeys(node for members in sets for node in members if node != NOBODY))
+    """All acceptors, current replicas first."""
+    return tuple(dict.fromkeys(node for members in sets for node in members if node != ABSENT))
 
 
 def reached(granted: Collection[str], sets: QuorumSets) -> bool:
@@ -41,14 +41,14 @@ def newest(answers: Mapping[str, Held]) -> Held:
     latest = _latest(answers)
     if not is_disputed(answers):
         return latest[0]
-    values = [held.value for held in latest if held.value != ROTTEN]
+    values = [held.value for held in latest if held.value != CORRUPT]
     return max(latest, key=lambda held: (values.count(held.value), _is_readable(held.value)))
 
 
 def is_disputed(answers: Mapping[str, Held]) -> bool:
     """Whether an acceptor's value of the newest ballot is corrupt, or differs from another's."""
     first, *others = _latest(answers)
-    return first.value == ROTTEN or any(held.value != first.value for held in others)
+    return first.value == CORRUPT or any(held.value != first.value for held in others)
 
 
 def _latest(answers: Mapping[str, Held]) -> list[Held]:
@@ -69,7 +69,7 @@ def settled(answers: Mapping[str, Held], sets: QuorumSets) -> Held | None:
 
     A majority of every set reports the same accepted ballot and value, so it is chosen; no later
     one was chosen before the first of them was asked (a later one would intersect them). A ballot
-    of round 0 is chosen only when everybody reports it.
+    of round 0 is chosen only when all acceptors report it.
     """
     best = newest(answers) if answers else Held(granted=True)
     same = [
@@ -78,7 +78,7 @@ def settled(answers: Mapping[str, Held], sets: QuorumSets) -> Held | None:
         if held.accepted == best.accepted and held.value == best.value
     ]
     first = best.accepted.round == 0 and not is_absent(best)
-    is_good = best.granted and best.value != ROTTEN
+    is_good = best.granted and best.value != CORRUPT
     return best if is_good and (unanimous if first else reached)(same, sets) else None
 
 

@@ -1,4 +1,4 @@
-"""Plain registers by key: what job pointers and other small agreed facts are kept in.
+"""Plain registers by key: what job records and other small agreed facts are kept in.
 
 This is the public face; the protocol is in `proposer.py` and `acceptor.py`. Each register is
 linearizable by itself; nothing is promised about the order between two of them.
@@ -57,7 +57,7 @@ class Registers:
         return reply.result is Result.APPLIED
 
     async def delete(self, key: str) -> None:
-        """Let the register exist no more; one that does not exist is no error."""
+        """Delete the register; a missing one is no error."""
         action = encode(Delete())
         reply = await self._router.submit(PREFIX + key, self._router.numbered(action))
         if reply.result is Result.FORGOTTEN:

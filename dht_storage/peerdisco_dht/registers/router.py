@@ -1,8 +1,8 @@
 """Sending operations to the proposer of a register, and reading by quorum.
 
-Every node of the cluster may call. Operations go to the first home that is reachable, so that one
-proposer batches them; when it fails they go to the next. Repeating an operation is safe, since
-the register recognises its session and sequence number.
+Works on every node of the cluster. Operations go to the first reachable replica, so that one
+proposer batches them; when it fails they go to the next. Repeating an operation is safe, since the
+register recognises its session and sequence number.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco.codec import BadMessage, decode
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.cache import QuorumSets
@@ -24,7 +24,6 @@ from peerdisco_dht.registers.messages import (
     Peek,
     RegisterValue,
     Replies,
-    RepliesItems,
     Reply,
     Submit,
     Submits,
@@ -37,7 +36,7 @@ from peerdisco_dht.site import Site
 CALLS_MAX = 4
 """Calls to one proposer at the same time; further operations share the next ones."""
 PAUSE_S = 0.05
-"""Longest pause before all homes are tried again."""
+"""Longest pause before all replicas are tried again."""
 
 
 class Router:
@@ -58,32 +57,25 @@ class Router:
         self._session = site.unique()
         self._sequence = 0
 
-    def numbered(self, action: bytes, at: int = 0, *, delayed: bool = False) -> Operation:
-        """An operation of this node's own session, which is applied at most once.
-
-        What waits before it is sent has a session of its own: overtaken by many others of the
-        same one, it would be taken for an old one that was forgotten.
-        """
+    def numbered(self, action: bytes, at: int = 0) -> Operation:
+        """An operation of this node's own session, which is applied at most once."""
         self._sequence += 1
-        session = f"{self._session}/delayed" if delayed else self._session
-        return Operation(action, session, self._sequence, at)
+        return Operation(action, self._session, self._sequence, at)
 
-    async def submit(self, name: str, operation: Operation) -> Reply:
+    async def submit(
+        self, name: str, operation: Operation, timeout_s: float | None = None
+    ) -> Reply:
         """Perform an operation; raises Unavailable when no proposer could in time."""
-        return (await self.submit_all(name, (operation,)))[0]
-
-    async def submit_all(self, name: str, operations: Sequence[Operation]) -> tuple[Reply, ...]:
-        """Perform operations on one register, in order."""
-        request = Submit(name, tuple(operations))
+        request = Submit(name, (operation,))
         failures: list[str] = []
         try:
-            async with asyncio.timeout(self._site.config.operation_timeout_s):
+            async with asyncio.timeout(timeout_s or self._site.config.operation_timeout_s):
                 while True:
                     epoch = self._site.layouts.epoch
                     for node in self._order(name):
                         replies = await self._try(node, request, failures)
                         if replies is not None:
-                            return replies
+                            return replies[0]
                         if self._site.layouts.epoch != epoch:
                             break
                     await asyncio.sleep(self._site.rng.uniform(0, PAUSE_S))
@@ -96,11 +88,16 @@ class Router:
     ) -> tuple[Reply, ...] | None:
         """The proposer's replies, or None with the reason noted."""
         try:
+            if node == self._site.me:  # spares a fifth of the CPU time that batched calls take
+                async with asyncio.timeout(PATIENCE_SHARE * self._site.config.call_timeout_s):
+                    return await self._proposer.submit(request.name, request.operations)
             replies = await self._batcher.ask(node, request)
         except StaleEpoch:
             return None
-        except (OSError, BadMessage) as error:
-            failures.append(f"{node}: {error}")
+        except (OSError, BadMessage, Unavailable) as error:
+            if not self._site.background.is_running:
+                raise Unavailable("the storage is not running", unknown=True) from error
+            failures.append(f"{node}: {str(error) or 'timed out'}")
         else:
             if not replies.unavailable:
                 return replies.items
@@ -109,41 +106,42 @@ class Router:
         return None
 
     async def _send(self, node: NodeId, requests: Sequence[Submit]) -> Sequence[Replies]:
-        timeout_s = self._site.config.call_timeout_s
-        if node == self._site.me:
-            return await self._proposer.answer(requests, PATIENCE_SHARE * timeout_s)
-        body = encode(Submits(tuple(requests)))
-        data = await self._site.epochs.call(node, SUBMIT, body, timeout_s=timeout_s)
-        return decode(data, RepliesItems).items
+        submits, timeout_s = Submits(tuple(requests)), self._site.config.call_timeout_s
+        return (await self._site.epochs.call(node, SUBMIT, submits, timeout_s=timeout_s)).items
 
     def _order(self, name: str) -> list[NodeId]:
-        """Homes to try: those that seem alive, and only if there is none the others."""
-        home = self._site.layouts.home(partition_of_name(name))
-        if not home:
+        """Replicas to try: those that seem alive, or all when none does."""
+        replica_set = self._site.layouts.replica_set(partition_of_name(name))
+        if not replica_set:
             raise Unavailable("this node has not received the storage layout yet")
         alive = self._site.members.alive()
-        return [node for node in home if node in alive] or list(home)
+        return [node for node in replica_set if node in alive] or list(replica_set)
 
     async def read(self, name: str) -> RegisterValue:
         """The newest value, linearizable; version 0 when nothing was ever written.
 
-        One round trip when a majority agrees already, else a round of the proposer.
+        One round trip when a majority agrees already, else a round of the proposer. Without an
+        answer of a majority that is tried for a short time only: a reader can come back, and
+        another replica, which may reach the others, would have answered by then.
         """
-        sets = self._sets(name)
+        sets, timeout_s = self._sets(name), None
         try:
-            held = quorum.settled(await self._acceptors.peek(sets, Peek(name)), sets)
+            held = await self._acceptors.peek(sets, Peek(name))
         except StaleEpoch:
-            held = None
-        if held is not None:
-            return _value(name, held.value)
-        reply = await self.submit(name, Operation(READ))
+            pass
+        else:
+            if (chosen := quorum.settled(held, sets)) is not None:
+                return _value(name, chosen.value)
+            if not quorum.reached(held, sets):
+                timeout_s = self._site.config.call_timeout_s
+        reply = await self.submit(name, Operation(READ), timeout_s)
         return _value(name, reply.answer)
 
     async def read_stale(self, name: str) -> RegisterValue:
-        """The newest value among the homes that answer.
+        """The newest value among the replicas that respond.
 
-        It may be old, or hold a write that was never acknowledged and may still be undone.
-        Raises Unavailable when no home answers at all.
+        It may be old, or contain a write that was never acknowledged and may still be undone.
+        Raises Unavailable when no replica responds.
         """
         sets = self._sets(name)
         try:
@@ -155,7 +153,7 @@ class Router:
         return _value(name, quorum.newest(held).value)
 
     def _sets(self, name: str) -> QuorumSets:
-        """Whom to ask; raises Unavailable when that is nobody, whose answer would never come."""
+        """The acceptors; raises Unavailable when there are none, as without a layout."""
         sets = self._site.layouts.quorum_sets(partition_of_name(name))
         if not sets[0]:
             raise Unavailable("this node has not received the storage layout yet")

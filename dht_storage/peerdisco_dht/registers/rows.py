@@ -1,7 +1,7 @@
 """The acceptor rows of one node: read, changed and made durable before an answer leaves.
 
-Rows live in the node's `log` store under their partition, and a second row for each name serves
-listings. There is no await between reading a row and handing its successor to the store, so the
+Rows are in the node's `log` store under their partition, and a second row for each name serves
+listings. There is no await between reading a row and submitting its successor to the store, so the
 order of commits is the order of promises.
 """
 
@@ -21,8 +21,8 @@ from peerdisco_dht.layout.cache import LayoutCache
 from peerdisco_dht.ports import Store, Write
 from peerdisco_dht.registers import acceptor
 from peerdisco_dht.registers.messages import (
+    CORRUPT,
     NAME_BYTES_MAX,
-    ROTTEN,
     ZERO,
     Accept,
     AcceptorRow,
@@ -37,7 +37,6 @@ from peerdisco_dht.registers.messages import (
     Peek,
     Prepare,
 )
-from peerdisco_dht.registers.pending_writes import PendingWrites
 
 logger = logging.getLogger(__name__)
 
@@ -49,8 +48,7 @@ SCAN_ROWS = 50
 """Rows that are read before others have their turn: they come with their values, some of which are
 large."""
 UNREADABLE = Held(granted=False, accepted=Ballot(0, "?"))
-"""The answer for a row that is corrupt. By its ballot, which nobody proposes, nobody takes it for a
-register that was never written."""
+"""The answer for a corrupt row. No proposer uses its ballot, so it passes for no new register."""
 _HEAD = struct.Struct(">IIH")
 REMEMBERED_MAX = 4096
 """Rows that need not be read again, the missing ones included; then all are forgotten."""
@@ -74,7 +72,7 @@ class AcceptorRows:
     def __init__(self, store: Store, layouts: LayoutCache) -> None:
         self._store = store
         self._layouts = layouts
-        self._rows = PendingWrites(store)
+        self._rows = _PendingWrites(store)
         self._remembered: dict[bytes, AcceptorRow] = {}
 
     def is_blank(self, name: str) -> bool:
@@ -86,10 +84,10 @@ class AcceptorRows:
             return False
 
     async def answer(self, asks: Sequence[Ask]) -> tuple[Held, ...]:
-        """Answer requests; what the answers promise and tell is durable when this returns.
+        """Answer requests; what the answers promise and contain is durable when this returns.
 
-        A peek tells the committed row, as if it had come before what is still on its way to the
-        disk: that may fail to arrive there, and a crash would forget what was told.
+        A peek returns the committed row, as if it had come before writes that are still being
+        synced: these may fail, and a crash would lose what was returned.
         """
         changed: dict[bytes, AcceptorRow] = {}
         writes: list[Write] = []
@@ -98,10 +96,10 @@ class AcceptorRows:
             key = row_key(ask.name)
             try:
                 if isinstance(ask, Peek):
-                    held.append(acceptor.peek(open_row(key, self._store.get(key))))
+                    held.append(acceptor.peek(decode_row(key, self._store.get(key))))
                     continue
                 row = changed.get(key) or self._row(key)
-            except BadMessage as error:  # nobody knows any more what it has promised
+            except BadMessage as error:  # its promises are unknown
                 logger.warning(f"event=corrupt_register name={ask.name} {error=}")
                 held.append(UNREADABLE)
                 continue
@@ -109,9 +107,10 @@ class AcceptorRows:
             held.append(answer)
             if after is not row:
                 changed[key] = after
-                writes.append((key, seal_row(key, after)))
+                writes.append((key, encode_row(key, after)))
                 if isinstance(ask, Accept):
-                    # In round 0 whoever lists differently lists what was not chosen.
+                    # In round 0 entries of different proposals differ, and only the chosen one
+                    # matters.
                     ballot = ask.ballot if ask.ballot.round else ZERO
                     entry = _encoded(NameEntry(ballot, ask.listed, ask.hidden))
                     writes.append((NAMES + ask.name.encode(), entry))
@@ -121,7 +120,7 @@ class AcceptorRows:
         return tuple(held)
 
     async def _commit(self, writes: list[Write]) -> None:
-        """Commit rows behind the layout under which they were made; a peek needs no commit."""
+        """Commit rows after the layout under which they were made; a peek needs no commit."""
         epoch = self._layouts.epoch
         batch = [*self._layouts.unsaved(), *writes]
         if batch:
@@ -162,7 +161,7 @@ class AcceptorRows:
         known = self._remembered.get(key)
         if known is not None:
             return known
-        row = open_row(key, self._rows.get(key))
+        row = decode_row(key, self._rows.get(key))
         self._remember(key, row)
         return row
 
@@ -176,24 +175,52 @@ class AcceptorRows:
             self._remembered.pop(key, None)
 
 
+class _PendingWrites:
+    """The store as it will be when all submitted batches are durable.
+
+    A row must be read with the changes that are still being synced. A value leaves this buffer when
+    its batch is durable, unless a newer one replaced it; that of a cancelled caller stays until
+    then, since cancelling does not withdraw a batch.
+    """
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._ahead: dict[bytes, tuple[int, bytes | None]] = {}
+        self._batches = 0
+
+    def get(self, key: bytes) -> bytes | None:
+        """The newest value that was submitted, durable or not yet."""
+        ahead = self._ahead.get(key)
+        return ahead[1] if ahead is not None else self._store.get(key)
+
+    async def commit(self, writes: Sequence[Write]) -> None:
+        """Submit a batch to the store; visible here at once, durable when this returns."""
+        self._batches = batch = self._batches + 1
+        for key, value in writes:
+            self._ahead[key] = batch, value
+        await self._store.commit(writes)
+        for key, _ in writes:
+            if self._ahead.get(key, (0,))[0] == batch:
+                del self._ahead[key]
+
+
 @lru_cache(ENTRIES_REMEMBERED_MAX)
 def _encoded(entry: NameEntry) -> bytes:
     return encode(entry)
 
 
-def seal_row(key: bytes, row: AcceptorRow) -> bytes:
+def encode_row(key: bytes, row: AcceptorRow) -> bytes:
     """A row as it is stored: CRC-32 of its ballots and of its value, then these."""
     ballots = encode((row.promised, row.accepted))
     head = _HEAD.pack(crc32(ballots, crc32(key)), crc32(row.value), len(ballots))
     return b"".join((head, ballots, row.value))
 
 
-def open_row(key: bytes, data: bytes | None) -> AcceptorRow:
+def decode_row(key: bytes, data: bytes | None) -> AcceptorRow:
     """The row that was stored under a key.
 
-    Raises BadMessage when the ballots are corrupt: with one wrong bit they would break promises to
-    others. A value that is corrupt is replaced by one that nobody can read, so that the next one
-    that is agreed takes its place.
+    Raises BadMessage when the ballots are corrupt: one wrong bit could break a promise. A corrupt
+    value is replaced by one that cannot be decoded, so that the next agreed value replaces it.
     """
     if data is None:
         return acceptor.BLANK
@@ -204,7 +231,7 @@ def open_row(key: bytes, data: bytes | None) -> AcceptorRow:
     if crc32(ballots, crc32(key)) != ballots_check:
         raise BadMessage("wrong checksum of the ballots")
     promised, accepted = decode(ballots, tuple[Ballot, Ballot])
-    return AcceptorRow(promised, accepted, value if crc32(value) == value_check else ROTTEN)
+    return AcceptorRow(promised, accepted, value if crc32(value) == value_check else CORRUPT)
 
 
 def _apply(row: AcceptorRow, ask: Prepare | Accept) -> tuple[AcceptorRow, Held]:
@@ -238,9 +265,9 @@ def _text(name: bytes) -> str:
 
 
 def _next_start(partitions: Sequence[int], after: bytes) -> bytes:
-    """Where the rows of partitions go on behind a storage key; empty when nowhere.
+    """Where the rows of partitions continue after a storage key; empty at the end.
 
-    What lies between them is passed over, but for the rest of a page.
+    Other partitions in between are skipped, except for the rest of a page.
     """
     place = bisect.bisect_left(partitions, _number(after))
     return max(start_of(partitions[place]), after + b"\0") if place < len(partitions) else b""
@@ -248,7 +275,7 @@ def _next_start(partitions: Sequence[int], after: bytes) -> bytes:
 
 @lru_cache(KEYS_REMEMBERED_MAX)
 def row_key(name: str) -> bytes:
-    """The storage key of a register; raises BadMessage for a name that nobody may use."""
+    """The storage key of a register; raises BadMessage for an invalid name."""
     encoded = name.encode()
     if not 0 < len(encoded) <= NAME_BYTES_MAX:
         raise BadMessage(f"invalid register name: expected 1 to {NAME_BYTES_MAX} bytes")

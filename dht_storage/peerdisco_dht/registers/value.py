@@ -70,7 +70,7 @@ class Refuse:
 
     Attributes:
         reason: Why.
-        for_good: True when it can never hold again, so that nobody need remember this answer.
+        for_good: True when it can never hold again, so that this answer need not be remembered.
     """
 
     reason: str
@@ -165,7 +165,7 @@ def _judge(opened: Opened, operation: Operation, kind: Kind) -> Verdict:
         return Refuse(str(error))
     if operation.session and not isinstance(verdict, Refuse) and verdict.answer:
         # Such answers may be long, and are not kept for a retry.
-        return Refuse("what answers something is asked without a session", for_good=True)
+        return Refuse("an operation with an answer must not have a session", for_good=True)
     return verdict
 
 
@@ -207,19 +207,19 @@ def _remember(
 
 
 def _lasting(sessions: Sequence[Session], now: int) -> Sequence[Session]:
-    """Those that stay beside one more; who has only been refused goes first.
+    """The sessions to keep when another is added; those with refusals only are dropped first.
 
-    A crowd that loses a race must not make the register forget whom it let win.
+    Many clients that lose a race must not displace the session that won it.
     """
     excess = len(sessions) - SESSIONS_KEPT + 1
     if excess <= 0:
         return sessions
     places = sorted(range(len(sessions)), key=lambda place: bool(sessions[place].sequences))
-    surplus = len(sessions) - SESSIONS_MAX + 1
+    over_limit = len(sessions) - SESSIONS_MAX + 1
     rested = [
         place
         for rank, place in enumerate(places)
-        if rank < surplus or not now or now - sessions[place].used >= REST_S
+        if rank < over_limit or not now or now - sessions[place].used >= REST_S
     ]
     gone = set(rested[:excess])
     return [session for place, session in enumerate(sessions) if place not in gone]

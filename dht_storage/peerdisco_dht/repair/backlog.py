@@ -1,8 +1,8 @@
-"""The copies that a node has yet to send for repair, and how far it has come: pure.
+"""The copies that a node has yet to send for repair, and its progress: pure.
 
-Blobs with the fewest copies left go first, then small ones: they are safe soonest. When too many
-wait, the least urgent are dropped. A copy is sent by one errand at a time. Who was found lacking it
-before it arrived is not sent it again; whom it could not be given is not offered it again at once.
+Blobs with the fewest copies go first, then small ones. When too many wait, the least urgent are
+dropped. No node is sent a copy that arrived after it was found missing, and a failed transfer is
+repeated only after a pause.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ _Copy = tuple[str, NodeId]
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Errand:
-    """One copy of one blob for one node. Errands sort by urgency.
+class Transfer:
+    """One copy of one blob for one node. Transfers sort by urgency.
 
     Attributes:
         copies: Nodes that are known to have it.
         size: Its bytes.
         blob: Its id.
-        node: Who lacks it.
-        stand_in: It is no home of the blob, but a home has no room.
+        node: The receiver.
+        stand_in: The receiver replaces a full node of the replica set.
         asked: When the node was asked whether it has the blob.
     """
 
@@ -48,21 +48,20 @@ class Errand:
 
 
 class RepairProgress(Message, frozen=True, array_like=True):
-    """How far the repair of one node is.
+    """The progress of one node's repair.
 
     Attributes:
-        walking: Whether it looks through its blobs now; what it has not seen is not counted yet.
-        checked: Blobs seen by the walk that runs or was the last.
+        walking: Whether it scans its blobs now; blobs that it has not reached are not counted yet.
+        checked: Blobs checked by the current or last scan.
         blobs_left: Copies that it knows it has to send.
         bytes_left: Their bytes.
-        blobs_sent: Copies sent since it last had nothing to do.
+        blobs_sent: Copies sent since it was last idle.
         bytes_sent: Their bytes.
-        bytes_per_s: How fast, on average since then.
-        since: The epoch of the newest placement for which it has looked through all its blobs; -1
-            when a node of an earlier version does not tell.
-        fewest: How many nodes are known to have the rarest of its blobs that have no majority of
-            their copies; 0 when all have one.
-        walk_s: How long looking through the rest takes; -1 while that is unknown.
+        bytes_per_s: The average speed since then.
+        since: The epoch of the newest placement for which it has scanned all its blobs; -1 from an
+            older version.
+        fewest: The copies of its rarest blob without a majority of them; 0 when all have one.
+        walk_s: How long the rest of the scan takes; -1 while that is unknown.
     """
 
     walking: bool = False
@@ -85,14 +84,14 @@ class RepairProgress(Message, frozen=True, array_like=True):
 
 
 class Backlog:
-    """All errands of one node, each at most once."""
+    """All transfers of one node, each at most once."""
 
     def __init__(self) -> None:
         self.dropped = False
         """Whether some were dropped for want of room."""
-        self._waiting: list[Errand] = []
+        self._waiting: list[Transfer] = []
         """The most urgent first."""
-        self._known: dict[_Copy, Errand] = {}
+        self._known: dict[_Copy, Transfer] = {}
         self._delivered: OrderedDict[_Copy, float] = OrderedDict()
         self._failed: OrderedDict[_Copy, tuple[float, float]] = OrderedDict()
         """How long each rests after its last failure, and until when."""
@@ -115,42 +114,42 @@ class Backlog:
         """Whether a copy of the blob waits for a node, is on its way, or was brought there."""
         return (blob, node) in self._known or (blob, node) in self._delivered
 
-    def add(self, errand: Errand, now: float) -> bool:
-        """Put an errand in its place, unless the copy has arrived since it was asked for.
+    def add(self, transfer: Transfer, now: float) -> bool:
+        """Put an transfer in its place, unless the copy has arrived since it was asked for.
 
         One that waits already becomes more urgent when fewer copies are left. False when the last
         one failed a moment ago: find out later whether there is still need.
         """
-        key = errand.blob, errand.node
+        key = transfer.blob, transfer.node
         known = self._known.get(key)
         if known is not None:
-            if errand < known and self._withdraw(known):
-                self._enter(errand)
+            if transfer < known and self._withdraw(known):
+                self._enter(transfer)
             return True
-        if self._delivered.get(key, errand.asked) > errand.asked:
+        if self._delivered.get(key, transfer.asked) > transfer.asked:
             return True
         if now < self._failed.get(key, (0.0, now))[1]:
             return False
         if not self._known:
             self._blobs_sent = self._bytes_sent = 0
             self._began = now
-        self._enter(errand)
+        self._enter(transfer)
         if len(self._waiting) > BACKLOG_MAX:
             self.dropped = True
             self._withdraw(self._waiting[-1])
         return True
 
-    def take(self) -> Errand | None:
-        """The most urgent errand; it is under way until `finish`."""
+    def take(self) -> Transfer | None:
+        """The most urgent transfer; it is under way until `finish`."""
         return self._waiting.pop(0) if self._waiting else None
 
-    def finish(self, errand: Errand, now: float, *, sent: bool, failed: bool = False) -> None:
-        """An errand that was taken is over; `sent`: the node has its copy now.
+    def finish(self, transfer: Transfer, now: float, *, sent: bool, failed: bool = False) -> None:
+        """An transfer that was taken is over; `sent`: the node has its copy now.
 
         `failed`: it could not be sent, and the next one shall wait a little.
         """
-        key = errand.blob, errand.node
-        self._forget(errand)
+        key = transfer.blob, transfer.node
+        self._forget(transfer)
         self._latest = now
         if failed:
             before_s, _ = self._failed.pop(key, (0.0, 0.0))
@@ -160,7 +159,7 @@ class Backlog:
             self._failed.pop(key, None)
             _remember(self._delivered, key, now)
             self._blobs_sent += 1
-            self._bytes_sent += errand.size
+            self._bytes_sent += transfer.size
 
     def progress(self, now: float) -> RepairProgress:
         """How far it is; `coverage.py` knows the rest."""
@@ -174,27 +173,27 @@ class Backlog:
             bytes_per_s=speed,
         )
 
-    def _enter(self, errand: Errand) -> None:
-        self._known[errand.blob, errand.node] = errand
-        self._nodes[errand.blob] = self._nodes.get(errand.blob, 0) + 1
-        self._bytes_left += errand.size
-        insort(self._waiting, errand)
+    def _enter(self, transfer: Transfer) -> None:
+        self._known[transfer.blob, transfer.node] = transfer
+        self._nodes[transfer.blob] = self._nodes.get(transfer.blob, 0) + 1
+        self._bytes_left += transfer.size
+        insort(self._waiting, transfer)
 
-    def _withdraw(self, errand: Errand) -> bool:
-        """Take an errand back that waits; False when it is under way."""
-        place = bisect_left(self._waiting, errand)
-        if self._waiting[place : place + 1] != [errand]:
+    def _withdraw(self, transfer: Transfer) -> bool:
+        """Take an transfer back that waits; False when it is under way."""
+        place = bisect_left(self._waiting, transfer)
+        if self._waiting[place : place + 1] != [transfer]:
             return False
         del self._waiting[place]
-        self._forget(errand)
+        self._forget(transfer)
         return True
 
-    def _forget(self, errand: Errand) -> None:
-        del self._known[errand.blob, errand.node]
-        self._nodes[errand.blob] -= 1
-        if not self._nodes[errand.blob]:
-            del self._nodes[errand.blob]
-        self._bytes_left -= errand.size
+    def _forget(self, transfer: Transfer) -> None:
+        del self._known[transfer.blob, transfer.node]
+        self._nodes[transfer.blob] -= 1
+        if not self._nodes[transfer.blob]:
+            del self._nodes[transfer.blob]
+        self._bytes_left -= transfer.size
 
 
 def _remember(memory: OrderedDict[_Copy, T], key: _Copy, value: T) -> None:

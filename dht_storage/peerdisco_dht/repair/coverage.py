@@ -1,7 +1,7 @@
-"""What a node knows of how well its blobs are covered: pure.
+"""How well a node's blobs are replicated, as far as it knows: pure.
 
-Repair notes here how many nodes have each blob that it looks at, and every copy that it sends. So
-a node can tell how many machines may be lost without taking anything along that it has.
+Repair records here how many nodes have each blob that it checks, and every copy that it sends. So a
+node knows how many machines can be lost without losing any of its blobs.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.repair.backlog import RepairProgress
 
+CHECKED_MAX = 1000
 SCARCE_MAX = 100_000
 """Blobs with few copies that are remembered."""
 
@@ -31,7 +32,7 @@ class Rarest:
         """Blobs by the number of their copies."""
 
     def note(self, blob: str, copies: int, wanted: int) -> bool:
-        """So many nodes have a blob that so many shall have; False when it cannot be noted."""
+        """Record how many nodes have a blob, of how many; False when it cannot be recorded."""
         self._forget(blob)
         if copies > wanted // 2:
             return True
@@ -46,12 +47,17 @@ class Rarest:
         return self._copies.get(blob)
 
     def fewest(self, matters: Callable[[str], bool]) -> int:
-        """How many the rarest has, 0 when there is none. What does not matter is forgotten."""
+        """How many copies the rarest has, 0 when there is none. What does not matter is forgotten.
+
+        At most CHECKED_MAX are checked at a time; until the next call the others seem to matter.
+        """
+        unchecked = CHECKED_MAX
         for copies in sorted(self._scarce):
             while blobs := self._scarce[copies]:
                 blob = next(iter(blobs))
-                if matters(blob):
+                if not unchecked or matters(blob):
                     return copies
+                unchecked -= 1
                 self._forget(blob)
         return 0
 
@@ -74,25 +80,25 @@ class Coverage:
         self._overflowed = False
         self._rarest = Rarest()
 
-    def walk_begins(self, now: float, since: int) -> None:
+    def scan_begins(self, now: float, since: int) -> None:
         """A look at all blobs begins, under the placement of this epoch."""
         self._walking, self._checked = True, 0
         self._began, self._passed, self._next_since = now, 0.0, since
         self._overflowed = False
 
-    def walk_passes(self, blob: str, count: int) -> None:
-        """So many more were looked at, this one last; ids are hashes, so it tells how far it is."""
+    def scan_passes(self, blob: str, count: int) -> None:
+        """More blobs were checked, this one last; ids are hashes, so it shows the progress."""
         self._checked += count
         self._passed = (partition_of_blob(blob) + 1) / PARTITIONS
 
-    def walk_ends(self) -> None:
+    def scan_ends(self) -> None:
         """All blobs were looked at; what does not fit in here is found by the next walk."""
         self._walking = False
         if not self._overflowed:
             self._since = self._next_since
 
     def note(self, blob: str, copies: int, wanted: int) -> None:
-        """So many nodes are known to have a blob that so many shall have."""
+        """Record how many nodes are known to have a blob, of how many."""
         if not self._rarest.note(blob, copies, wanted):
             self._overflowed = True
 

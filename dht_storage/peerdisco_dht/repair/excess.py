@@ -1,9 +1,10 @@
-"""Letting go of copies that this node need not have, once the homes have theirs.
+"""Removing excess copies, once the replicas are verified.
 
-Nobody knows of rot before the next scrub, so a copy here may be the last good one although every
-home says that it has its own. Therefore one of them reads its copy first, and none that it read
-long ago or before the homes changed counts. That may take longer than a call: the home goes on
-reading, and is asked again. `repair.py` finds out which copies can go, and why others still cannot.
+Corruption is unknown until the next scrub, so a copy here may be the last good one although every
+replica reports its own. Therefore one of the replicas reads its copy first; what it read long ago,
+or before the replica set changed, does not count. That may take longer than a call: the replica
+continues to read, and is asked again. `repair.py` finds the excess copies, and why others must
+stay.
 """
 
 from __future__ import annotations
@@ -25,22 +26,21 @@ from peerdisco_dht.site import Site
 logger = logging.getLogger(__name__)
 
 WAITING_MAX = 10_000
-"""Copies that may wait for one home; repair finds the rest again."""
+"""Copies that may wait for one replica; repair finds the rest again."""
 AT_A_TIME = 8
-"""Copies that a home is asked to read at a time: half a gigabyte at most, if they are chunks."""
+"""Copies that a replica is asked to read at a time: half a gigabyte at most, if they are chunks."""
 RECENT_S = 86400.0
-"""What a home read so long ago need not be read again: it may take longer than a call, and as long
-as this until the same copy is asked for once more."""
+"""A copy that the replica has read more recently is not read again, since that takes long."""
 
 
 class Excess:
-    """Drops copies while this node leaves; else they become caches, which go when space is short.
+    """Deletes excess copies while this node leaves, or else turns them into caches.
 
     Args:
-        blob store: Its copies.
-        sender: Asks the homes.
-        replica_sets: Tells who needs a copy.
-        again: Called with each copy that cannot go yet, so that repair looks at it again.
+        blob_store: Its copies.
+        sender: For requests to replicas.
+        replica_sets: Which nodes need a copy.
+        again: Called with each copy that must stay for now, so that repair checks it again.
     """
 
     def __init__(
@@ -68,11 +68,11 @@ class Excess:
         entry = self._site.layouts.layout.node(self._site.me)
         return entry is not None and entry.state is not NodeState.UP
 
-    def add(self, blob: str, row: BlobRow, home: NodeId) -> None:
-        """Let go of this copy when that home has read its own; a cache stays if this node does."""
+    def add(self, blob: str, row: BlobRow, replica: NodeId) -> None:
+        """Remove a copy when that replica has read its own; a cache only if this node leaves."""
         if row.role is Role.CACHE and not self.leaves:
             return
-        waiting = self._waiting.setdefault(home, {})
+        waiting = self._waiting.setdefault(replica, {})
         if len(waiting) < WAITING_MAX:
             waiting[blob] = row
             self._filled.set()
@@ -87,47 +87,47 @@ class Excess:
             self._filled.clear()
             waiting, self._waiting = self._waiting, {}
             async with asyncio.TaskGroup() as group:
-                for home, rows in waiting.items():
-                    group.create_task(self._let_go(home, list(rows.items())))
+                for replica, rows in waiting.items():
+                    group.create_task(self._remove_all(replica, list(rows.items())))
 
     def _on_layout(self, layout: Layout) -> None:
-        """What was read before the homes changed does not count."""
+        """What was read before the replica set changed does not count."""
         if layout.since != self._since:
             self._since = layout.since
             self._settled_at = asyncio.get_running_loop().time()
 
-    async def _let_go(self, home: NodeId, copies: Sequence[tuple[str, BlobRow]]) -> None:
+    async def _remove_all(self, replica: NodeId, copies: Sequence[tuple[str, BlobRow]]) -> None:
         for start in range(0, len(copies), AT_A_TIME):
             some = copies[start : start + AT_A_TIME]
-            read = await self._read(home, some)
+            read = await self._read(replica, some)
             for blob, row in some:
                 # Meanwhile it may have been pinned, or this node may need it after all.
                 needed = self._site.me in self._replica_sets.nodes(blob, row.replicas)
                 if blob in read and not needed and self._blob_store.row(blob) == row:
-                    await self._let_one_go(blob)
+                    await self._remove(blob)
                 else:
                     self._again(blob)
             if not read:
                 await asyncio.sleep(self._site.config.retry_s)
 
-    async def _read(self, home: NodeId, copies: Sequence[tuple[str, BlobRow]]) -> list[str]:
-        """Those of which the home has a copy that it has read lately."""
+    async def _read(self, replica: NodeId, copies: Sequence[tuple[str, BlobRow]]) -> list[str]:
+        """The copies that the replica has too, and has read recently."""
         within_s = min(RECENT_S, asyncio.get_running_loop().time() - self._settled_at)
         holds = [
             Hold(blob, row.pins, row.lease, row.replicas, read_within_s=within_s)
             for blob, row in copies
         ]
         try:
-            answers = await self._sender.hold(home, holds)
+            answers = await self._sender.hold(replica, holds)
         except (OSError, BadMessage):
             return []
         return [
             hold.id for hold, each in zip(holds, answers, strict=True) if each.copy is Copy.HELD
         ]
 
-    async def _let_one_go(self, blob: str) -> None:
+    async def _remove(self, blob: str) -> None:
         try:
             await (self._blob_store.drop(blob) if self.leaves else self._blob_store.demote(blob))
         except OSError as error:  # this node's own disk or index refuses
-            logger.warning(f"event=letting_go_failed {blob=} {error=}")
+            logger.warning(f"event=excess_not_removed {blob=} {error=}")
             self._again(blob)

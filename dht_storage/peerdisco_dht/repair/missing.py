@@ -1,11 +1,11 @@
-"""Asking for copies that turned out to be corrupt or unreadable on this node.
+"""Requesting copies that turned out to be corrupt or unreadable on this node.
 
-The other homes are asked first: one that has a copy sends it. Where none has, everybody else is
-asked, for a writer's cache or what a former home has left may be all that there is. Whoever has a
-copy looks after it from then on, see `repair.py`; so a loss is forgotten as soon as enough others
-have one, or all have answered that they have none. While few have one, this node knows better than
-they do how few: they counted this copy when they looked last. What is not remembered here (the node
-restarted, or lost too much at once) the walks of those who have copies find.
+The other replicas are asked first: one that has a copy sends it. If none has, all other nodes are
+asked, since a writer's cache or the copy of a former replica may be the last one. From then on the
+node that has a copy repairs the blob, see `repair.py`; so a missing copy is forgotten as soon as
+enough nodes have one, or all have responded that they have none. While few have one, this node
+knows their number better than they do: they counted this copy in their last scan. Scans of other
+nodes find what is not remembered here (after a restart, or when too many copies are missing).
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ import contextlib
 import logging
 from collections.abc import Mapping, Sequence
 
-from peerdisco.codec import decode, encode
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import BATCH_MAX, Held, Look
+from peerdisco_dht.calls import Method
 from peerdisco_dht.fanout import ask_all
-from peerdisco_dht.ports import NodeId, Rpc
+from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.coverage import Rarest
 from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
-LOOK = "dht/blob/look"
+LOOK = Method("dht/blob/look", Look, Held)
 LOST_MAX = 10_000
 """Missing copies that are remembered. One message names BATCH_MAX of them, and one batch goes out
 in each `retry_s`, so that a broken disk does not keep the cluster busy with questions."""
@@ -57,7 +57,7 @@ class Missing:
             now = loop.time()
             due = [blob for blob, (at, _) in self._lost.items() if at <= now][:BATCH_MAX]
             if due:
-                await self._see_to(due)
+                await self._find_copies(due)
                 await asyncio.sleep(self._site.config.retry_s)
                 continue
             first = min((at for at, _ in self._lost.values()), default=None)
@@ -68,13 +68,15 @@ class Missing:
     def fewest(self) -> int:
         """How many nodes have the rarest of what is lost here; 0 when all of it has enough."""
         return self._rarest.fewest(
-            lambda blob: blob in self._lost and not self._blob_store.vouches(blob)
+            lambda blob: blob in self._lost and not self._blob_store.has_good(blob)
         )
 
-    async def held_at_home(self, blobs: Sequence[str]) -> set[str]:
-        """Those of at most BATCH_MAX blobs of which a home besides this node has a replica."""
-        homes = {blob: self._site.layouts.home(partition_of_blob(blob)) for blob in blobs}
-        return set(await self.replicas_among(homes))
+    async def replicated_elsewhere(self, blobs: Sequence[str]) -> set[str]:
+        """The blobs, of at most BATCH_MAX, that a replica besides this node has."""
+        replica_sets = {
+            blob: self._site.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
+        }
+        return set(await self.replicas_among(replica_sets))
 
     async def replicas_among(self, whom: Mapping[str, Sequence[NodeId]]) -> dict[str, list[NodeId]]:
         """Which of some nodes besides this one have a replica of each blob."""
@@ -87,15 +89,21 @@ class Missing:
             self._note(blob, 1)
             self._due.set()
 
-    async def _see_to(self, blobs: Sequence[str]) -> None:
-        """Find somebody who has a copy of each; what is left open is asked again later."""
-        homes = {blob: self._site.layouts.home(partition_of_blob(blob)) for blob in blobs}
-        lost = [b for b in blobs if self._site.me in homes[b] and not self._blob_store.vouches(b)]
-        held, silent = await self._ask({blob: homes[blob] for blob in lost})
+    async def _find_copies(self, blobs: Sequence[str]) -> None:
+        """Find a node that has a copy of each; what is unresolved is tried again later."""
+        replica_sets = {
+            blob: self._site.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
+        }
+        lost = [
+            b
+            for b in blobs
+            if self._site.me in replica_sets[b] and not self._blob_store.has_good(b)
+        ]
+        held, silent = await self._ask({blob: replica_sets[blob] for blob in lost})
         rest = [blob for blob in lost if blob not in held]
         layout = [node.id for node in self._site.layouts.layout.nodes]
-        everybody = dict.fromkeys([*self._site.members.alive(), *layout])
-        others = {b: [node for node in everybody if node not in homes[b]] for b in rest}
+        all_nodes = dict.fromkeys([*self._site.members.alive(), *layout])
+        others = {b: [node for node in all_nodes if node not in replica_sets[b]] for b in rest}
         held_elsewhere, silent_elsewhere = await self._ask(others)
         nowhere = [blob for blob in rest if blob not in held_elsewhere]
         if nowhere and not (silent or silent_elsewhere):
@@ -111,26 +119,22 @@ class Missing:
         self.news.set()
 
     def _note(self, blob: str, copies: int) -> bool:
-        """So many others have a copy; False when that is enough."""
-        home = self._site.layouts.home(partition_of_blob(blob))
-        self._rarest.note(blob, copies, len(home))
+        """Record how many other nodes have a copy; False when that is enough."""
+        replica_set = self._site.layouts.replica_set(partition_of_blob(blob))
+        self._rarest.note(blob, copies, len(replica_set))
         return self._rarest.copies(blob) is not None
 
     async def _ask(
         self, whom: Mapping[str, Sequence[NodeId]], *, only_tell: bool = False
     ) -> tuple[dict[str, list[NodeId]], list[str]]:
-        """Who has a copy, for blobs of which somebody has; those about which one was silent."""
+        """The nodes that have each blob, if any; and the blobs for which a node was silent."""
         asks: dict[NodeId, list[str]] = {}
         for blob, nodes in whom.items():
             for node in nodes:
                 if node != self._site.me:
                     asks.setdefault(node, []).append(blob)
-        timeout_s = self._site.config.call_timeout_s
         answers = await ask_all(
-            list(asks),
-            lambda node: ask_to_look(
-                self._site.rpc, node, asks[node], timeout_s, only_tell=only_tell
-            ),
+            list(asks), lambda node: self._site.call(node, LOOK, Look(tuple(asks[node]), only_tell))
         )
         held: dict[str, list[NodeId]] = {}
         silent: list[str] = []
@@ -138,18 +142,7 @@ class Missing:
             if isinstance(answer, Exception):
                 silent += asks[node]
             else:
-                for blob, has in zip(asks[node], answer, strict=False):
+                for blob, has in zip(asks[node], answer.held, strict=False):
                     if has:
                         held.setdefault(blob, []).append(node)
         return held, silent
-
-
-async def ask_to_look(
-    rpc: Rpc, node: NodeId, blobs: Sequence[str], timeout_s: float, *, only_tell: bool = False
-) -> tuple[bool, ...]:
-    """Ask a node to see to its copies of blobs; says of which it has one, see `Look`.
-
-    Raises OSError or BadMessage.
-    """
-    body = encode(Look(tuple(blobs), only_tell))
-    return decode(await rpc.call(node, LOOK, body, timeout=timeout_s), Held).held

@@ -1,22 +1,23 @@
-"""Seeing to it that every blob has its copies at home.
+"""Repair: every blob gets its copies on its replica set.
 
-Each node walks the copies on its own store: at start, after every change of the layout, now and
-then. Single blobs that a put or a peer reported are looked at in between. It asks the homes of each
-whether they hold it (merging pins on the way) and lets the backlog know who lacks a copy. Of
-several holders one sends, chosen by hash, so a new home gets one copy and not two, and when a node
-is lost all that have copies of its blobs send their share. Who has sent his share takes over from
-those that have not, from the other end of their work.
+Each node scans the copies in its own store: at start, after every change of the layout, and
+periodically. Blobs that a put or a peer reported are checked in between. It asks the replicas of
+each blob whether they have it (merging pins on the way) and enqueues transfers for those that do
+not. Of several nodes with a copy one sends, chosen by hash, so a new replica gets one copy and not
+two, and when a node is lost all that have copies of its blobs share the work. A node that has
+finished takes over from the others, from the other end of their work.
 
-A cache is nobody's promise, but it may be all that knows of a home that was not reached, or all
-that is left when the homes have lost their copies (`missing.py`): so it is looked after as well.
+Caches do not count for durability, but one may be the only copy after an unreachable replica or the
+loss of all replicas (`missing.py`), so they are checked as well.
 
-Sending is the work of a few tasks that go through the backlog, most urgent first, at a pace that
-yields to the foreground; a blob that has one copy left yields to nobody. Several looks at one blob
-may overlap: the backlog sees to it that nobody is sent a copy twice. Nothing has to be saved:
-after a restart the walk asks again, and what has arrived needs no second sending.
+A few tasks send what the backlog contains, most urgent first, at a rate that yields to the
+foreground; only a blob with one copy left does not yield. Several checks of one blob may overlap:
+the backlog prevents duplicate transfers. Nothing has to be saved: after a restart the scan asks
+again, and what has arrived is not sent again.
 
-A node that is no home lets go of its copy once all homes have theirs (`excess.py`); one whose pins
-were all released elsewhere is dropped. What a garbage collection condemned is not repaired.
+A node outside the replica set removes its copy once all replicas have theirs (`excess.py`), and a
+copy whose pins were all released elsewhere is deleted. Blobs that a garbage collection marked for
+deletion are not repaired.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ import logging
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco.codec import BadMessage
 from peerdisco_dht.background import set_within
 from peerdisco_dht.blobs.acknowledgement import rank
 from peerdisco_dht.blobs.blob_store import BlobStore
@@ -49,20 +50,20 @@ from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.layout.layout import Layout
 from peerdisco_dht.pacing import Throttle
 from peerdisco_dht.ports import NodeId
-from peerdisco_dht.repair.backlog import Backlog, Errand, RepairProgress
+from peerdisco_dht.repair.backlog import Backlog, RepairProgress, Transfer
 from peerdisco_dht.repair.coverage import Coverage
 from peerdisco_dht.repair.excess import Excess
-from peerdisco_dht.repair.missing import LOOK, Missing, ask_to_look
+from peerdisco_dht.repair.missing import LOOK, Missing
 from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
 URGENT_MAX = 10_000
 """Single blobs that may wait; more of them make a full walk instead."""
-WALK_REST = 4
-"""A walk that nothing calls for waits so many times as long as the last one took: looking at ten
-million copies keeps this node and its peers busy for a quarter of an hour."""
-WALK_REST_S_MAX = 6 * 3600.0
+SCAN_PAUSE = 4
+"""The pause after a periodic scan, as a multiple of its duration: checking ten million copies keeps
+this node and its peers busy for a quarter of an hour."""
+SCAN_PAUSE_S_MAX = 6 * 3600.0
 TAKEN_OVER = 4
 """Blobs that an idle node takes over from others at a time."""
 
@@ -89,16 +90,16 @@ class Repair:
         self._left_to_others: dict[str, float] = {}
         self._news = asyncio.Event()
         self._unsettled = asyncio.Event()
-        self._walk_due = asyncio.Event()
+        self._scan_due = asyncio.Event()
         self._coverage = Coverage()
         self._overflowed = False
         self._since = site.layouts.layout.since
         self.missing = Missing(site, blob_store)
         self._excess = Excess(site, blob_store, sender, replica_sets, self._try_again)
         site.layouts.subscribe(self._on_layout)
-        site.rpc.serve(LOOK, self._look)
+        site.serve(LOOK, self._look)
 
-    def want(self, blob: str) -> None:
+    def check_soon(self, blob: str) -> None:
         """Look after a blob on this node soon."""
         self._try_again(blob)
         self._news.set()
@@ -111,65 +112,59 @@ class Repair:
 
     def _matters(self, blob: str) -> bool:
         row = self._blob_store.row(blob)
-        return row is not None and row.where is not Where.NOWHERE and row.condemned is None
+        return row is not None and row.where is not Where.NOWHERE and row.trashed is None
 
     async def run(self) -> None:
         """Repair until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._walk_now_and_then())
-            group.create_task(self._see_to_news())
+            group.create_task(self._scan_periodically())
+            group.create_task(self._check_reported())
             group.create_task(self.missing.run())
             group.create_task(self._excess.run())
             for _ in range(self._site.config.repair_concurrency):
-                group.create_task(self._work_off())
+                group.create_task(self._send_transfers())
 
     def _on_layout(self, layout: Layout) -> None:
-        """Other homes are a reason to walk; other voters and a finished handover are none."""
+        """Scan when replica sets change, not for other voters or a finished handover."""
         if layout.since != self._since:
             self._since = layout.since
-            self._walk_due.set()
+            self._scan_due.set()
 
-    async def _look(self, peer: NodeId, body: bytes) -> bytes:
-        """A peer asks to look after blobs that somebody lacks; tell of which there is a copy."""
-        del peer
-        try:
-            request = decode(body, Look)
-        except BadMessage as error:
-            logger.warning(f"event=bad_request method={LOOK} error={error}")
-            request = Look(())
+    async def _look(self, _peer: NodeId, request: Look) -> Held:
+        """A peer reports blobs that lack copies; check them, and answer which of them are here."""
         blobs = request.ids[:BATCH_MAX]
         if request.only_tell:
-            return encode(Held(tuple(self._blob_store.counts(blob) for blob in blobs)))
+            return Held(tuple(self._blob_store.counts(blob) for blob in blobs))
         for blob in blobs:
             if blob not in self._backlog:
-                self.want(blob)
-        return encode(Held(tuple(self._blob_store.vouches(blob) for blob in blobs)))
+                self.check_soon(blob)
+        return Held(tuple(self._blob_store.has_good(blob) for blob in blobs))
 
-    # -- finding out who lacks what
+    # -- finding missing copies
 
-    async def _walk_now_and_then(self) -> None:
-        """Walk at once, after a change of the layout, and when the last walk is long ago.
+    async def _scan_periodically(self) -> None:
+        """Scan at once, after a change of the layout, and periodically.
 
-        A change of the layout is no reason to look at caches: it takes no home's copy away.
+        After a change of the layout caches are skipped: it removes no replica's copy.
         """
         pause_s = 0.0
         while True:
-            moved = self._walk_due.is_set()
-            self._walk_due.clear()
+            moved = self._scan_due.is_set()
+            self._scan_due.clear()
             self._overflowed = False
             began = asyncio.get_running_loop().time()
-            await self._walk(caches=not moved)
+            await self._scan(caches=not moved)
             took_s = asyncio.get_running_loop().time() - began
-            rest_s = min(WALK_REST * took_s, WALK_REST_S_MAX)
+            rest_s = min(SCAN_PAUSE * took_s, SCAN_PAUSE_S_MAX)
             longest_s = max(self._site.config.repair_interval_s, rest_s)
             pause_s = min(longest_s, 2 * pause_s + self._site.config.retry_s)
             if not self._overflowed:
                 pause_s = longest_s
-            await set_within(self._walk_due, pause_s)
+            await set_within(self._scan_due, pause_s)
             await asyncio.sleep(self._site.config.retry_s)
 
-    async def _see_to_news(self) -> None:
-        """Look at single blobs; those whose homes do not answer ever more seldom."""
+    async def _check_reported(self) -> None:
+        """Check single blobs; those whose replicas do not respond less and less often."""
         retry_s = self._site.config.retry_s
         pause_s = retry_s
         while True:
@@ -187,11 +182,11 @@ class Repair:
                 await self._unsettled.wait()
             else:
                 pause_s = min(2 * pause_s, self._site.config.repair_interval_s)
-                if await self._somebody_moved(pause_s):
+                if await self._wait_for_news(pause_s):
                     pause_s = retry_s
             await asyncio.sleep(retry_s)
 
-    async def _somebody_moved(self, seconds: float) -> bool:
+    async def _wait_for_news(self, seconds: float) -> bool:
         """Wait so long, or for news; True when a node came or went, which may settle much."""
         loop, alive = asyncio.get_running_loop(), self._site.members.alive()
         until = loop.time() + seconds
@@ -201,21 +196,21 @@ class Repair:
                 return True
         return False
 
-    async def _walk(self, *, caches: bool) -> None:
-        """Look at every copy on this node, or at every replica.
+    async def _scan(self, *, caches: bool) -> None:
+        """Check every copy on this node, or every replica.
 
-        However much waits to be sent, this goes on: the last copy of a blob may lie further on.
+        This continues however many transfers wait: the last copy of a blob may be further on.
         """
         after = ""
-        self._coverage.walk_begins(
+        self._coverage.scan_begins(
             asyncio.get_running_loop().time(), self._site.layouts.layout.since
         )
         while rows := self._blob_store.scan(after, BATCH_MAX):
             after = rows[-1][0]
             chosen = [each for each in rows if caches or each[1].role is Role.REPLICA]
             await self._check(chosen, walking=True)
-            self._coverage.walk_passes(after, len(rows))
-        self._coverage.walk_ends()
+            self._coverage.scan_passes(after, len(rows))
+        self._coverage.scan_ends()
 
     async def _check(
         self,
@@ -224,42 +219,43 @@ class Repair:
         walking: bool = False,
         take_over: bool = False,
     ) -> None:
-        """See to a batch of blobs; those whose homes did not all answer are tried again.
+        """Check a batch of blobs; those whose replicas did not all respond are tried again.
 
-        A walk leaves caches alone of which a home has a copy: the homes see to each other. With
+        A scan skips caches of which a replica has a copy: the replicas repair each other. With
         `take_over` this node sends although it is another's turn.
         """
         mine = {
             blob: row
             for blob, row in rows
-            if row.where is not Where.NOWHERE and row.condemned is None and self._nodes(blob, row)
+            if row.where is not Where.NOWHERE and row.trashed is None and self._nodes(blob, row)
         }
         asked = asyncio.get_running_loop().time()
         answers = await self._ask_homes(mine)
         standing = await self._standing_in(mine, answers)
         others: dict[NodeId, list[str]] = {}
         for blob, row in mine.items():
-            # A home that came with a new layout meanwhile was not asked and counts as silent.
-            state = {home: answers.get(home, {}).get(blob) for home in self._others(blob, row)}
+            # A replica of a new layout was not asked and counts as silent.
+            state = {
+                replica: answers.get(replica, {}).get(blob) for replica in self._others(blob, row)
+            }
             holding = [h for h, s in state.items() if s and s.copy is Copy.HELD]
-            others_with = (*holding, *standing.get(blob, ()))
-            self._coverage.note(blob, 1 + len(others_with), len(self._nodes(blob, row)))
+            holders = (*holding, *standing.get(blob, ()))
+            self._coverage.note(blob, 1 + len(holders), len(self._nodes(blob, row)))
             if walking and holding and row.role is Role.CACHE:
                 continue
             sender = self._site.me if take_over else self._sender_of(blob, row, holding)
             try:
-                if await self._see_to(blob, row, state, others_with, sender, asked):
+                if await self._act(blob, row, state, holders, sender, asked):
                     others.setdefault(sender, []).append(blob)
             except OSError as error:  # this node's own disk or index refuses
                 logger.warning(f"event=repair_failed {blob=} {error=}")
                 self._try_again(blob)
         # Whose turn it is may not know: it can have got its own copy a moment ago.
-        timeout_s = self._site.config.call_timeout_s
         await ask_all(
-            list(others), lambda home: ask_to_look(self._site.rpc, home, others[home], timeout_s)
+            list(others), lambda node: self._site.call(node, LOOK, Look(tuple(others[node])))
         )
 
-    async def _see_to(
+    async def _act(
         self,
         blob: str,
         row: BlobRow,
@@ -268,7 +264,7 @@ class Repair:
         sender: NodeId,
         asked: float,
     ) -> bool:
-        """Do what the answers of a blob's homes ask for; True when it is another's turn to send.
+        """Act on the answers of a blob's replicas; True when another node should send.
 
         Raises OSError when this node cannot change its own copy.
         """
@@ -281,19 +277,19 @@ class Repair:
         if await self._adopted(blob, state) or await self._is_garbage(blob, row, state.values()):
             return False
         missing = {h: s.arriving for h, s in state.items() if s and s.copy is Copy.MISSING}
-        lacking = [home for home, arriving in missing.items() if not arriving]
+        lacking = [replica for replica, arriving in missing.items() if not arriving]
         full = [h for h, s in state.items() if s and s.copy is Copy.FULL]
         copies = 1 + len(holding)
         if lacking and sender == self._site.me:
-            self._add(Errand(copies, row.size, blob, home, asked=asked) for home in lacking)
+            self._add(Transfer(copies, row.size, blob, replica, asked=asked) for replica in lacking)
         elif lacking:
-            self._leave(blob)
+            self._leave_to_others(blob)
             return True
         elif missing and not lacking:
-            self._leave(blob)
+            self._leave_to_others(blob)
         elif (
             len(holding) >= len(state)
-            # Else all that stand in for full homes would rely on each other.
+            # Otherwise all that replace full nodes would rely on each other.
             and (not full or self._excess.leaves)
             and self._site.me not in self._nodes(blob, row)
         ):
@@ -308,7 +304,7 @@ class Repair:
     async def _standing_in(
         self, rows: Mapping[str, BlobRow], answers: Mapping[NodeId, Mapping[str, Stored]]
     ) -> Mapping[str, Sequence[NodeId]]:
-        """Who else keeps each blob for homes that are full."""
+        """Other nodes that store each blob in place of full replicas."""
         told = [each for answer in answers.values() for each in answer.items()]
         full = dict.fromkeys(blob for blob, stored in told if stored.copy is Copy.FULL)
         return await self.missing.replicas_among(
@@ -316,19 +312,19 @@ class Repair:
         )
 
     async def _adopted(self, blob: str, state: Mapping[NodeId, Stored | None]) -> bool:
-        """Take over from a home how many copies there shall be, where this node is none."""
-        home = self._site.layouts.home(partition_of_blob(blob))
-        if self._site.me in home:
+        """Adopt the requested number of copies from a replica, outside the replica set."""
+        replica_set = self._site.layouts.replica_set(partition_of_blob(blob))
+        if self._site.me in replica_set:
             return False
-        told = [s.replicas for h in home if (s := state.get(h)) and s.copy is Copy.HELD]
+        told = [s.replicas for h in replica_set if (s := state.get(h)) and s.copy is Copy.HELD]
         if not told or not await self._blob_store.set_replicas(blob, told[0]):
             return False
         self._try_again(blob)
         return True
 
     async def _is_garbage(self, blob: str, row: BlobRow, told: Iterable[Stored | None]) -> bool:
-        """Drop a copy beside the homes when theirs lie in the trash: it would outlive them."""
-        held = [s.condemned for s in told if s and s.copy is Copy.HELD]
+        """Delete an extra copy when those of the replicas are trashed: it would outlive them."""
+        held = [s.trashed for s in told if s and s.copy is Copy.HELD]
         if self._site.me in self._nodes(blob, row) or not held or not all(held):
             return False
 
@@ -340,13 +336,13 @@ class Repair:
     def _spill(
         self, blob: str, row: BlobRow, holding: Sequence[NodeId], full: int, asked: float
     ) -> None:
-        """Let others stand in for homes that have no room, as far as nobody does yet."""
+        """Let other nodes replace full replicas, as far as none does yet."""
         having = (self._site.me, *holding)
         stand_ins = self._stand_ins(blob, row)
         free = [node for node in stand_ins if node not in having]
         lacking = max(0, full - (len(stand_ins) - len(free)))
         self._add(
-            Errand(len(having), row.size, blob, node, stand_in=True, asked=asked)
+            Transfer(len(having), row.size, blob, node, stand_in=True, asked=asked)
             for node in free[:lacking]
         )
 
@@ -364,96 +360,96 @@ class Repair:
         else:
             self._overflowed = True
 
-    def _leave(self, blob: str) -> None:
+    def _leave_to_others(self, blob: str) -> None:
         """It is another's turn; when this node has nothing to do, it looks again."""
         if len(self._left_to_others) < URGENT_MAX:
             self._left_to_others[blob] = asyncio.get_running_loop().time()
-            self._filled.set()  # who is idle begins to watch the time
+            self._filled.set()  # wakes idle workers
         else:
             self._overflowed = True
 
     def _nodes(self, blob: str, row: BlobRow) -> tuple[NodeId, ...]:
-        """Who shall have a copy: the homes, fewer of them, or others besides."""
+        """The nodes that should have a copy: the replica set, a part of it, or additional nodes."""
         return self._replica_sets.nodes(blob, row.replicas)
 
     def _others(self, blob: str, row: BlobRow) -> list[NodeId]:
         return [node for node in self._nodes(blob, row) if node != self._site.me]
 
     def _sender_of(self, blob: str, row: BlobRow, holding: Sequence[NodeId]) -> NodeId:
-        """Whose turn it is to send: of the homes that have the blob, or of nobody but this node.
+        """The node that should send: one of the replicas that have the blob, or else this node.
 
-        By hash, so that the copies of one partition come from all its holders.
+        By hash, so that the copies of one partition come from all its replicas.
         """
         nodes = self._nodes(blob, row)
-        able = [home for home in nodes if home == self._site.me or home in holding]
-        return min(able, key=lambda home: rank(blob, home), default=self._site.me)
+        able = [replica for replica in nodes if replica == self._site.me or replica in holding]
+        return min(able, key=lambda replica: rank(blob, replica), default=self._site.me)
 
     async def _ask_homes(self, rows: dict[str, BlobRow]) -> dict[NodeId, dict[str, Stored]]:
-        """What each home answers about each of the blobs; nothing where it does not answer."""
+        """The answer of each replica for each blob; nothing where it does not respond."""
         asks: dict[NodeId, list[Hold]] = {}
         for blob, row in rows.items():
             hold = Hold(blob, row.pins, row.lease, row.replicas)
-            for home in self._others(blob, row):
-                asks.setdefault(home, []).append(hold)
+            for replica in self._others(blob, row):
+                asks.setdefault(replica, []).append(hold)
         alive = self._site.members.alive()
         answers = await ask_all(
-            [home for home in asks if home in alive],
-            lambda home: self._sender.hold(home, asks[home]),
+            [replica for replica in asks if replica in alive],
+            lambda replica: self._sender.hold(replica, asks[replica]),
         )
-        told: dict[NodeId, dict[str, Stored]] = {home: {} for home in asks}
-        for home, answer in answers.items():
+        told: dict[NodeId, dict[str, Stored]] = {replica: {} for replica in asks}
+        for replica, answer in answers.items():
             if not isinstance(answer, Exception):
-                items = zip(asks[home], answer, strict=True)
-                told[home] = {hold.id: s for hold, s in items if s.copy is not Copy.FAILED}
+                items = zip(asks[replica], answer, strict=True)
+                told[replica] = {hold.id: s for hold, s in items if s.copy is not Copy.FAILED}
         return told
 
     # -- sending what is lacking
 
-    def _add(self, errands: Iterable[Errand]) -> None:
+    def _add(self, transfers: Iterable[Transfer]) -> None:
         now = asyncio.get_running_loop().time()
-        for errand in errands:
-            if not self._backlog.add(errand, now):
-                self._try_again(errand.blob)
+        for transfer in transfers:
+            if not self._backlog.add(transfer, now):
+                self._try_again(transfer.blob)
         self._filled.set()
 
-    async def _work_off(self) -> None:
+    async def _send_transfers(self) -> None:
         """Send one copy after the other."""
         while True:
-            errand = self._backlog.take()
-            if errand is None:
+            transfer = self._backlog.take()
+            if transfer is None:
                 if self._backlog.dropped:  # a walk finds them again
                     self._backlog.dropped = False
-                    self._walk_due.set()
+                    self._scan_due.set()
                 self._filled.clear()
                 await self._idle()
                 continue
-            stored = await self._send(errand)
+            stored = await self._send(transfer)
             sent, failed = stored.copy is Copy.HELD, stored.copy is Copy.FAILED
             now = asyncio.get_running_loop().time()
-            self._backlog.finish(errand, now, sent=sent, failed=failed)
-            logger.debug(f"event=repaired blob={errand.blob} home={errand.node} {stored.copy=}")
+            self._backlog.finish(transfer, now, sent=sent, failed=failed)
+            logger.debug(f"event=repaired blob={transfer.blob} node={transfer.node} {stored.copy=}")
             if stored.copy is Copy.FULL:
-                self._send_on(errand)
+                self._send_on(transfer)
             elif not sent:
-                self._try_again(errand.blob)
-            elif row := self._blob_store.row(errand.blob):
-                nodes = self._nodes(errand.blob, row)
-                self._coverage.sent(errand.blob, len(nodes))
-                if not errand.stand_in and self._site.me not in nodes:
-                    # Once more, when all homes hold it, to see whether our copy is still needed.
-                    self.want(errand.blob)
+                self._try_again(transfer.blob)
+            elif row := self._blob_store.row(transfer.blob):
+                nodes = self._nodes(transfer.blob, row)
+                self._coverage.sent(transfer.blob, len(nodes))
+                if not transfer.stand_in and self._site.me not in nodes:
+                    # Check again when all replicas have it, whether our copy is still needed.
+                    self.check_soon(transfer.blob)
 
-    def _send_on(self, errand: Errand) -> None:
+    def _send_on(self, transfer: Transfer) -> None:
         """Try the next stand-in; when there is none, the next walk tries all of them again."""
-        row = self._blob_store.row(errand.blob)
+        row = self._blob_store.row(transfer.blob)
         if row is None:
             return
-        stand_ins = [node for node in self._stand_ins(errand.blob, row) if node != self._site.me]
-        if errand.node in stand_ins:
-            stand_ins = stand_ins[stand_ins.index(errand.node) + 1 :]
-        # Who stands in for another home already cannot do so for this one as well.
-        free = [node for node in stand_ins if not self._backlog.serves(errand.blob, node)]
-        self._add(replace(errand, node=node, stand_in=True) for node in free[:1])
+        stand_ins = [node for node in self._stand_ins(transfer.blob, row) if node != self._site.me]
+        if transfer.node in stand_ins:
+            stand_ins = stand_ins[stand_ins.index(transfer.node) + 1 :]
+        # A node that replaces another replica already cannot replace this one as well.
+        free = [node for node in stand_ins if not self._backlog.serves(transfer.blob, node)]
+        self._add(replace(transfer, node=node, stand_in=True) for node in free[:1])
 
     async def _idle(self) -> None:
         """Wait for work, or take over what others should have sent and have not.
@@ -476,19 +472,21 @@ class Repair:
         else:
             await self._filled.wait()
 
-    async def _send(self, errand: Errand) -> Stored:
-        row = self._blob_store.row(errand.blob)
-        if row is None or not (errand.stand_in or errand.node in self._nodes(errand.blob, row)):
-            return Stored(Copy.FAILED, reason="neither we nor they are what they were")
-        if errand.stand_in:
-            hold = Hold(errand.blob, row.pins, row.lease, row.replicas)
+    async def _send(self, transfer: Transfer) -> Stored:
+        row = self._blob_store.row(transfer.blob)
+        if row is None or not (
+            transfer.stand_in or transfer.node in self._nodes(transfer.blob, row)
+        ):
+            return Stored(Copy.FAILED, reason="the replicas of the blob have changed")
+        if transfer.stand_in:
+            hold = Hold(transfer.blob, row.pins, row.lease, row.replicas)
             try:
-                held = (await self._sender.hold(errand.node, [hold]))[0]
+                held = (await self._sender.hold(transfer.node, [hold]))[0]
             except (OSError, BadMessage) as error:
                 return Stored(Copy.FAILED, reason=str(error))
             if held.copy is not Copy.MISSING:
                 return held
-        hurry = errand.copies == 1
+        hurry = transfer.copies == 1
         return await self._sender.send(
-            errand.node, errand.blob, row.pins, throttle=self._throttle, hurry=hurry
+            transfer.node, transfer.blob, row.pins, throttle=self._throttle, hurry=hurry
         )

@@ -1,9 +1,9 @@
-"""Telling homes at once when a tag wants more copies of what it names.
+"""Requesting more copies at once when a tag's replication factor grows.
 
-The node that coordinates a tag sees every new head. When the tag has a number of copies of its own,
-it tells the homes of the blobs that the head names, and these let repair bring the missing copies.
-Only more copies are asked for this way: fewer are a matter of all tags together, which only a
-garbage collection knows. What is lost here, the next collection tells too.
+The proposer of a tag sees every new head. When the tag has its own number of copies, it notifies
+the replicas of the blobs that the head names, and these let repair send the missing copies. Only
+more copies are requested this way: reducing them depends on all tags together, which only a garbage
+collection knows. The next collection also repeats lost requests.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
-from peerdisco.codec import BadMessage, decode, encode
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import BATCH_MAX, ReplicaRequest
 from peerdisco_dht.blobs.replica_sets import USUAL, ReplicaSets, replicas_of
+from peerdisco_dht.calls import NOTHING, Method, Nothing
 from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.ports import NodeId
@@ -27,19 +27,19 @@ from peerdisco_dht.tags.head import Segment, TagHead, segments
 
 logger = logging.getLogger(__name__)
 
-WISH = "dht/blob/wish"
-TOLD_MAX = 50_000
-"""Blobs that need not be told again; forgetting one costs a message."""
+REQUEST = Method("dht/blob/wish", ReplicaRequest, Nothing)
+SENT_MAX = 50_000
+"""Blobs that were requested already; forgetting one costs a message."""
 
 
 class ReplicaRequests:
-    """Tells homes of wishes, and takes them for this node.
+    """Sends requests for more copies, and serves them on this node.
 
     Args:
-        blob store: This node's copies.
+        blob_store: This node's copies.
         replica_sets: What a number of copies means.
         named: Ids of all blobs that a head names; raises StorageError.
-        repair: Looks after a blob on this node soon.
+        repair: Checks a blob on this node soon.
     """
 
     def __init__(
@@ -55,9 +55,9 @@ class ReplicaRequests:
         self._replica_sets = replica_sets
         self._named = named
         self._repair = repair
-        self._told: OrderedDict[tuple[str, int], None] = OrderedDict()
+        self._sent: OrderedDict[tuple[str, int], None] = OrderedDict()
         self._newest: dict[str, TagHead] = {}
-        site.rpc.serve(WISH, self._answer)
+        site.serve(REQUEST, self._answer)
 
     def observe(self, register: str, head: TagHead) -> None:
         """Look at a head that was just chosen."""
@@ -68,67 +68,57 @@ class ReplicaRequests:
         if busy:
             return
         try:
-            self._site.background.start(self._tell(register))
+            self._site.background.start(self._notify(register))
         except Unavailable:
             del self._newest[register]
 
-    async def _tell(self, register: str) -> None:
-        """Tell the homes of what the newest head names, until there is no newer one."""
+    async def _notify(self, register: str) -> None:
+        """Notify the replicas of what the newest head names, until there is no newer one."""
         told = None
         try:
             while (head := self._newest[register]) is not told:
                 told = head
                 replicas = replicas_of(dict(head.attributes))
-                blobs = await self._named(self._untold(head, replicas))
-                fresh = [blob for blob in blobs if (blob, replicas) not in self._told]
-                await self._tell_homes(fresh, replicas)
+                blobs = await self._named(self._unsent(head, replicas))
+                fresh = [blob for blob in blobs if (blob, replicas) not in self._sent]
+                await self._notify_replicas(fresh, replicas)
         except StorageError as error:
-            logger.info(f"event=wish_untold register={register} error={error}")
+            logger.info(f"event=replica_request_failed register={register} error={error}")
         finally:
             del self._newest[register]
 
-    def _untold(self, head: TagHead, replicas: int) -> TagHead:
-        """The head without the segments that were told: so was all that they name."""
-        told = dict.fromkeys(blob for blob in segments(head) if (blob, replicas) in self._told)
+    def _unsent(self, head: TagHead, replicas: int) -> TagHead:
+        """The head without the segments that were sent: so was all that they name."""
+        told = dict.fromkeys(blob for blob in segments(head) if (blob, replicas) in self._sent)
         for blob in told:
-            self._told.move_to_end((blob, replicas))  # to forget one costs reading it again
+            self._sent.move_to_end((blob, replicas))  # to forget one costs reading it again
         items = [i for i in head.items if not (isinstance(i, Segment) and i.blob in told)]
         return msgspec.structs.replace(head, items=tuple(items))
 
-    async def _tell_homes(self, blobs: Sequence[str], replicas: int) -> None:
+    async def _notify_replicas(self, blobs: Sequence[str], replicas: int) -> None:
         asks: dict[NodeId, list[str]] = {}
         for blob in blobs:
-            for home in self._site.layouts.home(partition_of_blob(blob)):
-                asks.setdefault(home, []).append(blob)
+            for replica in self._site.layouts.replica_set(partition_of_blob(blob)):
+                asks.setdefault(replica, []).append(blob)
 
-        async def tell(home: NodeId) -> None:
-            for start in range(0, len(asks[home]), BATCH_MAX):
-                body = encode(
-                    ReplicaRequest(tuple(asks[home][start : start + BATCH_MAX]), replicas)
-                )
-                await self._site.rpc.call(
-                    home, WISH, body, timeout=self._site.config.call_timeout_s
-                )
+        async def notify(node: NodeId) -> None:
+            for start in range(0, len(asks[node]), BATCH_MAX):
+                some = tuple(asks[node][start : start + BATCH_MAX])
+                await self._site.call(node, REQUEST, ReplicaRequest(some, replicas))
 
-        answers = await ask_all(list(asks), tell)
+        answers = await ask_all(list(asks), notify)
         if any(isinstance(answer, Exception) for answer in answers.values()):
             return
-        self._told.update(dict.fromkeys((blob, replicas) for blob in blobs))
-        while len(self._told) > TOLD_MAX:
-            self._told.popitem(last=False)
+        self._sent.update(dict.fromkeys((blob, replicas) for blob in blobs))
+        while len(self._sent) > SENT_MAX:
+            self._sent.popitem(last=False)
 
-    async def _answer(self, peer: NodeId, body: bytes) -> bytes:
-        del peer
-        try:
-            wish = decode(body, ReplicaRequest)
-        except BadMessage as error:
-            logger.warning(f"event=bad_request method={WISH} error={error}")
-            return b""
-        for blob in wish.ids[:BATCH_MAX]:
+    async def _answer(self, _peer: NodeId, request: ReplicaRequest) -> Nothing:
+        for blob in request.ids[:BATCH_MAX]:
             row = self._blob_store.row(blob)
             count = self._replica_sets.count
-            if row is None or count(wish.replicas) <= count(row.replicas):
+            if row is None or count(request.replicas) <= count(row.replicas):
                 continue
-            if await self._blob_store.set_replicas(blob, wish.replicas):
+            if await self._blob_store.set_replicas(blob, request.replicas):
                 self._repair(blob)
-        return b""
+        return NOTHING

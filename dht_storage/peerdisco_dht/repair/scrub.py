@@ -1,12 +1,12 @@
-"""Reading every copy on this node again, slowly, before somebody needs it.
+"""The scrub: reads every copy on this node slowly, to find corruption before a client does.
 
-A pass goes through all copies in order of ids, reads each to its end and compares its hashes.
-What is corrupt is set aside, not deleted, and repair is told; what the disk refuses to read counts
-as missing until repair has brought it again. The place where a pass is, is saved now and then, so
-that a restart goes on there. The next pass begins one period after the last one began.
+A pass goes through all copies in order of ids, reads each to its end and compares its hashes. A
+corrupt copy is set aside, not deleted, and reported to repair; one that the disk cannot read counts
+as missing until repair has replaced it. The position of a pass is saved periodically, so that it
+continues after a restart. The next pass begins one period after the last one began.
 
-A file that was set aside is removed only when this node has a good copy again: until then its
-remains may be the best that there is.
+A file that was set aside is deleted only when this node has a good copy again: until then it may be
+the best one left.
 """
 
 from __future__ import annotations
@@ -49,19 +49,19 @@ class ScrubPass(Message, frozen=True, array_like=True):
     finished: float = 0.0
     blobs: int = 0
     bytes: int = 0
-    rotten: int = 0
+    corrupt: int = 0
     unreadable: int = 0
 
 
 class ScrubState(Message, frozen=True, array_like=True):
-    """Where the scrub of a node is; this is what it saves.
+    """The position of a node's scrub, as it is saved.
 
     Attributes:
         since: Wall time from which the period of the first pass counts.
-        after: The running pass goes on behind this id.
-        running: The pass that is under way; None between two.
+        after: The running pass continues after this id.
+        running: The current pass; None between two.
         last: The last one that was finished.
-        aside: Copies that lie aside because this node has no good one in their place.
+        aside: Copies that are set aside because this node has no good one in their place.
     """
 
     since: float
@@ -75,7 +75,7 @@ class Scrub:
     """Scrubs the copies of this node.
 
     Args:
-        blob store: The copies.
+        blob_store: The copies.
         throttle: The limit on reading.
     """
 
@@ -116,7 +116,7 @@ class Scrub:
         return self._asked.is_set() or not 0.0 <= self._site.wall_time() - since < self._period_s
 
     async def _pass(self) -> None:
-        """Read everything behind the place where the last life of the node had come."""
+        """Read everything after the saved position."""
         loop = asyncio.get_running_loop()
         if self.state.running is None:
             self._change(running=ScrubPass(self._site.wall_time()), after="")
@@ -137,7 +137,7 @@ class Scrub:
         self._change(running=None, last=done, after="")
         await self._save()
         logger.info(
-            f"event=scrubbed blobs={done.blobs} bytes={done.bytes} rotten={done.rotten} "
+            f"event=scrubbed blobs={done.blobs} bytes={done.bytes} corrupt={done.corrupt} "
             f"unreadable={done.unreadable} aside={self.state.aside}"
         )
 
@@ -151,13 +151,13 @@ class Scrub:
         except OSError as error:
             if self._blob_store.holds(blob):
                 logger.warning(f"event=unreadable_copy blob={blob} error={error}")
-                self._blob_store.doubt(blob)
+                self._blob_store.suspect(blob)
                 self._count(unreadable=1)
             return
         if corrupt is None:
             self._count(blobs=1, size=chunks.size)
         elif await self._blob_store.set_aside(blob, corrupt):
-            self._count(rotten=1)
+            self._count(corrupt=1)
 
     async def _find_corrupt(self, blob: str, chunks: ChunkList) -> int | None:
         """The first chunk that is not what it should be."""
@@ -170,7 +170,7 @@ class Scrub:
         return None
 
     async def _tidy(self) -> None:
-        """Remove what lies aside although a good copy is back in its place."""
+        """Delete copies that were set aside and have been replaced."""
         aside = 0
         for blob in await self._site.disk.list(SET_ASIDE):
             if not (is_id(blob) and self._blob_store.holds(blob)):
@@ -179,11 +179,11 @@ class Scrub:
             try:
                 await self._site.disk.remove(f"{SET_ASIDE}/{blob}")
             except OSError as error:  # the next pass tries again
-                logger.warning(f"event=garbage_stays blob={blob} {error=}")
+                logger.warning(f"event=remove_failed blob={blob} {error=}")
         self._change(aside=aside)
 
     def _count(
-        self, *, blobs: int = 0, size: int = 0, rotten: int = 0, unreadable: int = 0
+        self, *, blobs: int = 0, size: int = 0, corrupt: int = 0, unreadable: int = 0
     ) -> None:
         so_far = self.state.running
         assert so_far is not None
@@ -193,7 +193,7 @@ class Scrub:
                 0.0,
                 so_far.blobs + blobs,
                 so_far.bytes + size,
-                so_far.rotten + rotten,
+                so_far.corrupt + corrupt,
                 so_far.unreadable + unreadable,
             )
         )

@@ -10,12 +10,12 @@ from peerdisco_dht.tags.head import Event, Urls
 
 @dataclass(frozen=True, slots=True)
 class TagInfo:
-    """What a write left behind.
+    """The result of a write.
 
     Attributes:
         name: The tag.
-        version: That the write made, also if it is a repeated one; or that it found, when there was
-            nothing to change.
+        version: The version that the write made, also if it is a repeated one; or the existing
+            version when there was nothing to change.
     """
 
     name: str
@@ -29,11 +29,11 @@ class Tag:
     Attributes:
         name: The tag.
         version: Grows with every change.
-        urls: Newest entry first; an entry is the URLs of its replicas. None of a long tag for who
-            asked for it in brief.
-        attrs: What users attached, by name.
-        modified: Wall time of the last change, for people.
-        owner: Who created it, as the caller said.
+        urls: Newest entry first; an entry is the URLs of its replicas. Empty for a long tag that
+            was requested in brief.
+        attrs: Attributes by name.
+        modified: Wall time of the last change, for display.
+        owner: The creator, as given by the caller.
         read_protected: Whether it has a read token.
         write_protected: Whether it has a write token.
         entries: How many it has.
@@ -56,7 +56,7 @@ class TagHistory:
 
     Attributes:
         name: The tag.
-        owner: Who created it, as the caller said.
+        owner: The creator, as given by the caller.
         events: At most `head.HISTORY_MAX`.
     """
 

@@ -1,9 +1,9 @@
-"""Moving old entries of a tag from its head into segment blobs, and small segments into large ones.
+"""Compaction: old entries of a tag move from its head into segments, small segments into large.
 
-The node that coordinates a tag sees every new head; when one holds too many entries, it writes the
-oldest run of them as a blob and proposes `Seal`. A tag that grows by single entries gets thousands
-of small segments that way, so neighbours that fill one together are replaced by it. Nothing depends
-on when that happens: a seal that comes too late finds its items gone and changes nothing.
+The proposer of a tag sees every new head; when one has too many entries, it writes the oldest run
+of them as a blob and proposes `Compact`. A tag that grows by single entries gets thousands of small
+segments this way, so neighbours that fill one together are merged. The timing does not matter: a
+`Compact` that comes too late finds other items and changes nothing.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from peerdisco_dht.tags.head import (
     SEGMENT_CHARACTERS_MAX,
     SEGMENT_ENTRIES_MAX,
     TAIL_MAX,
+    Compact,
     Entry,
     Item,
-    Seal,
     Segment,
     SegmentContent,
     TagHead,
@@ -35,18 +35,18 @@ from peerdisco_dht.tags.tags import SEGMENT_BYTES_MAX, TAIL_CHARACTERS_MAX, Segm
 logger = logging.getLogger(__name__)
 
 READ_S = 10.0
-"""Patience of a merge with its segments: until it ends, no new entries of the tag are sealed."""
+"""Timeout for reading the segments of a merge, during which the tag is not compacted."""
 UNREADABLE_S = 3600.0
 """How long a segment that could not be read is left as it is."""
 UNREADABLE_MAX = 1000
 """Such segments that are remembered; those that failed first are forgotten first."""
 
 Run = tuple[int, tuple[Item, ...]]
-"""How many items are behind a run, that is older, and the run: entries only, or segments only."""
+"""How many items are older than a run, and the run: entries only, or segments only."""
 
 
 class Compactor:
-    """Seals tags in the background, one run of a tag at a time."""
+    """Compacts tags in the background, one run of a tag at a time."""
 
     def __init__(self, router: Router, background: Background, segments: SegmentStore) -> None:
         self._router = router
@@ -76,18 +76,18 @@ class Compactor:
         try:
             segments = [item for item in run if isinstance(item, Segment)]
             if segments:
-                seal = await self._merge(behind, segments)
+                action = await self._merge(behind, segments)
             else:
                 urls = tuple(item.urls for item in run if isinstance(item, Entry))
-                seal = Seal(behind, urls, await self._write(urls))
-            reply = await self._router.submit(register, Operation(encode(seal)))
-            logger.debug(f"event=sealed register={register} items={len(run)} {reply.result=}")
+                action = Compact(behind, urls, await self._write(urls))
+            reply = await self._router.submit(register, Operation(encode(action)))
+            logger.debug(f"event=compacted register={register} items={len(run)} {reply.result=}")
         except (StorageError, BadMessage) as error:
-            logger.info(f"event=not_sealed register={register} {error=}")
+            logger.info(f"event=compaction_failed register={register} {error=}")
         finally:
             del self._busy[register]
 
-    async def _merge(self, behind: int, run: Sequence[Segment]) -> Seal:
+    async def _merge(self, behind: int, run: Sequence[Segment]) -> Compact:
         """Put segments into one: the oldest of them only, when the URLs of all are too long."""
         contents: list[tuple[Urls, ...]] = []
         characters = 0
@@ -101,7 +101,7 @@ class Compactor:
         merged = tuple(run[len(run) - len(contents) :])
         urls = tuple(urls for entries in reversed(contents) for urls in entries)
         segment = await self._write(urls, full=len(merged) < len(run))
-        return Seal(behind, (), segment, merged)
+        return Compact(behind, (), segment, merged)
 
     async def _read(self, blob: str, deadline: float) -> tuple[Urls, ...]:
         """The entries of a segment; one that cannot be read shall not hold up the others again."""
@@ -122,9 +122,9 @@ class Compactor:
 
 
 def run_to_compact(head: TagHead) -> Run | None:
-    """The oldest run of entries that is due to be sealed.
+    """The oldest run of entries that is due for compaction.
 
-    A run is due when the head holds more than TAIL_MAX entries, or few with long URLs.
+    A run is due when the head has more than TAIL_MAX entries, or few with long URLs.
     """
     tail = [item.urls for item in head.items if isinstance(item, Entry)]
     if len(tail) <= TAIL_MAX and sum(map(len, chain.from_iterable(tail))) <= TAIL_CHARACTERS_MAX:

@@ -1,16 +1,16 @@
-"""The head of a tag and what its operations do to it: pure.
+"""The head of a tag and the effect of its operations: pure.
 
 A tag is a list of entries, newest first; an entry is the URLs of the replicas of one thing, as in
-Disco. The head holds the newest entries itself and names immutable segment blobs for the older
-ones, so that an append rewrites a little and never the whole tag. `Seal` replaces a run of entries,
-or of small segments, by a segment with the same content; users cannot see it.
+Disco. The head has the newest entries itself and names immutable segment blobs for the older ones,
+so that an append never rewrites the whole tag. `Compact` replaces a run of entries, or of small
+segments, by a segment with the same content; users cannot see it.
 
-A deleted tag keeps its head for a quarantine, in which `Undelete` brings everything back; to all
-other requests it does not exist. A new tag of its name takes its place. A clock says when the
-quarantine is over, but what ends it is a change of the head, `EndQuarantine`, for which two
-generations of the garbage collection must ask; until then the head names its blobs.
+A deleted tag keeps its head for a quarantine, in which `Undelete` restores it; for all other
+requests it does not exist. A new tag of its name replaces it. The quarantine ends by a change of
+the head, `EndQuarantine`, which two generations of the garbage collection must request when its
+time is over; until then the head names its blobs.
 
-Who sends these actions is in `tags.py`; when a tag is sealed, in `compaction.py`.
+`tags.py` sends these actions, and `compaction.py` decides when a tag is compacted.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ from peerdisco_dht.registers.value import Change, Keep, Refuse, Verdict, is_past
 from peerdisco_dht.tags.tokens import NO_CLAIM, Claim, Secret, TokenKind, may_write
 
 TAIL_MAX = 256
-"""Entries that a head holds before the oldest of them are sealed into a segment."""
+"""Entries in a head before the oldest of them are compacted into a segment."""
 SEGMENT_ENTRIES_MAX = 4096
 SEGMENT_CHARACTERS_MAX = 8 << 20
 """A segment ends with the entry that brings its URLs over this; readers take far more."""
 ITEMS_MAX = 8192
-"""Items (entries and segments) beyond which a head refuses to grow until it is sealed."""
+"""Items (entries and segments) beyond which a head refuses to grow until it is compacted."""
 ATTRIBUTES_MAX = 1000
 ATTRIBUTE_NAME_BYTES_MAX = 1024
 ATTRIBUTE_VALUE_BYTES_MAX = 4096
@@ -57,12 +57,12 @@ class Entry(Message, frozen=True, array_like=True, tag="e"):
 
 
 class Segment(Message, frozen=True, array_like=True, tag="s"):
-    """A run of entries that lies in a blob.
+    """A run of entries that is stored in a blob.
 
     Attributes:
-        blob: Id of the blob; it holds an encoded SegmentContent.
+        blob: Id of the blob; it contains an encoded SegmentContent.
         count: Number of entries.
-        full: Whether it is not to grow, since the URLs of its neighbour would be too much for it.
+        full: Whether it must not grow, since the URLs of its neighbour would be too much for it.
     """
 
     blob: str
@@ -84,8 +84,8 @@ class Event(Message, frozen=True, array_like=True):
 
     Attributes:
         version: The version that it made.
-        at: Wall time, for people.
-        by: Who made it, as the caller said.
+        at: Wall time, for display.
+        by: The author, as given by the caller.
         what: `append`, `replace`, `attribute`, `token`, `delete` or `undelete`.
         entries: How many entries were put in.
         detail: Which attribute or token was set, or removed: then it begins with a minus.
@@ -104,11 +104,11 @@ class TagHead(Message, frozen=True, array_like=True):
 
     Attributes:
         items: Newest first.
-        attributes: What users attached, by name.
-        modified: Wall time of the last visible change, for people.
-        owner: Who created the tag, as the caller said.
-        read_token: What a reader must know; None lets everybody read.
-        write_token: What a writer must know; None lets everybody write.
+        attributes: By name.
+        modified: Wall time of the last visible change, for display.
+        owner: The creator, as given by the caller.
+        read_token: Required of readers; None allows all.
+        write_token: Required of writers; None allows all.
         history: The last changes, newest first.
         deleted: Whether the tag is in quarantine, since `modified`.
         over_in: The latest generation that found the quarantine over; 0 for none.
@@ -130,13 +130,13 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
 
     Attributes:
         items: Newest first.
-        at: Wall time, for people.
+        at: Wall time, for display.
         if_version: Only if the tag has this version (0: does not exist).
-        claim: Who asks.
-        seen: Only if nothing at all has changed since the register had this version, which goes on
-            counting when the tag is deleted: a condition that fails once fails for good.
-        replicas: How many copies at least there shall be of what the tag names; USUAL for no wish.
-        usual: How many there are if nobody wishes.
+        claim: The caller.
+        seen: Only if nothing at all has changed since the register had this version, which
+            continues to grow when the tag is deleted: a condition that fails once fails for good.
+        replicas: Requested minimum number of copies of what the tag names; USUAL for none.
+        usual: The number without a request.
     """
 
     items: tuple[Item, ...]
@@ -158,10 +158,10 @@ class Replace(Message, frozen=True, array_like=True, tag="replace"):
 
 
 class DeleteTag(Message, frozen=True, array_like=True, tag="delete"):
-    """Let the tag exist no more; a later append starts a fresh one.
+    """Delete the tag; a later append starts a new one.
 
     Attributes:
-        claim: Who asks.
+        claim: The caller.
         if_version: Only if the tag has this version (0: does not exist).
         at: Wall time, from which the quarantine counts.
         now: Without a quarantine; ends that of a tag that was deleted before.
@@ -198,14 +198,14 @@ class SetToken(Message, frozen=True, array_like=True, tag="token"):
     claim: Claim = NO_CLAIM
 
 
-class Seal(Message, frozen=True, array_like=True, tag="seal"):
+class Compact(Message, frozen=True, array_like=True, tag="seal"):
     """Replace a run of items by a segment with the same content.
 
     Attributes:
-        behind: How many items are behind the run, that is older.
-        run: The entries; the head must still hold exactly these there.
+        behind: How many items are older than the run.
+        run: The entries; the head must still have exactly these there.
         segment: What replaces them.
-        merged: The run, when it is one of segments. Nodes that do not know it refuse.
+        merged: The run, when it is one of segments. Older nodes refuse it.
     """
 
     behind: int
@@ -228,7 +228,7 @@ class EndQuarantine(Message, frozen=True, array_like=True, tag="end"):
 
 Write = Append | Replace | DeleteTag | Undelete | SetAttribute | SetToken
 """What callers ask for."""
-Action = Write | Seal | EndQuarantine
+Action = Write | Compact | EndQuarantine
 
 
 class _Request(Message, frozen=True, array_like=True):
@@ -307,8 +307,8 @@ class TagKind:
                 return _set_attribute(head, version, request)
             case SetToken():
                 return _set_token(head, version, request)
-            case Seal():
-                return _seal(head, request)
+            case Compact():
+                return _compact(head, request)
             case EndQuarantine():
                 return _end_quarantine(head, version, request)
 
@@ -321,7 +321,7 @@ def _concerns(head: TagHead, request: Action) -> bool:
 
 
 def _allowed(head: TagHead, request: Action) -> bool:
-    return isinstance(request, Seal | EndQuarantine) or may_write(head, request.claim.token)
+    return isinstance(request, Compact | EndQuarantine) or may_write(head, request.claim.token)
 
 
 def _append(head: TagHead | None, version: int, request: Append) -> Verdict:
@@ -389,7 +389,7 @@ def is_over(head: TagHead, generation: int) -> bool:
 
 
 def _created(claim: Claim) -> TagHead:
-    """A new tag: the token of whoever creates it becomes both of its tokens."""
+    """A new tag: the token of its creator becomes both of its tokens."""
     return TagHead(owner=claim.name, read_token=claim.secret, write_token=claim.secret)
 
 
@@ -447,7 +447,7 @@ def _set_token(head: TagHead | None, version: int, request: SetToken) -> Verdict
     return _changed(head, event, **{f"{request.kind.value}_token": request.secret})
 
 
-def _seal(head: TagHead | None, request: Seal) -> Verdict:
+def _compact(head: TagHead | None, request: Compact) -> Verdict:
     if head is None:
         return Refuse(NO_SUCH_TAG)
     run: tuple[Item, ...] = request.merged or tuple(Entry(urls) for urls in request.run)
@@ -465,7 +465,7 @@ def count(items: Sequence[Item]) -> int:
 
 
 def segments(head: TagHead) -> list[str]:
-    """Ids of the blobs in which older entries lie."""
+    """Ids of the blobs that contain older entries."""
     return [item.blob for item in head.items if isinstance(item, Segment)]
 
 

@@ -1,10 +1,9 @@
-"""When the quarantine of a deleted tag ends: the garbage collection's side of it.
+"""The end of a deleted tag's quarantine, which the garbage collection triggers.
 
-Whoever reads a tag's register for a collection asks here what it has to keep. A quarantine whose
-time is over by this node's calendar is reported to the register, which gives the head up when a
-later generation reports the same (see `head.EndQuarantine`): a clock that jumped costs nothing,
-and an undelete comes either before that change, or too late and is told so. Until then all that
-the head names counts as named.
+The mark phase asks here what it has to keep of a tag's register. A quarantine that is over by this
+node's clock is reported to the register, which gives up the head when a later generation reports
+the same (see `head.EndQuarantine`): a clock that jumped does no harm, and an undelete comes either
+before that change, or is refused. Until then all that the head names counts as named.
 """
 
 from __future__ import annotations

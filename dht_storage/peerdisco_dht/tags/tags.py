@@ -1,17 +1,16 @@
-"""Tags as users see them: append, get, replace, delete, attributes, list.
+"""The interface to tags: append, get, replace, delete, attributes, list.
 
 Every operation on one tag is linearizable: no acknowledged append is lost and none is applied
-twice. Between two tags nothing is promised. The rules are in `head.py`, the agreement below in
-`registers/`. Blobs that a change names are pinned before it commits. Who may do what is in
-`tokens.py`; a write is judged by the tag's proposer together with its effect, a read by the
-node that is asked. Quotas are their callers' business.
+twice. There is no order between two tags. The rules are in `head.py`, the consensus in
+`registers/`. Blobs that a change names are pinned before it commits. Permissions are in
+`tokens.py`: the tag's proposer checks a write together with its effect, the node that serves a read
+checks that. Quotas are checked by the callers.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import chain
 from typing import Protocol
 
 import msgspec
@@ -29,6 +28,7 @@ from peerdisco_dht.errors import (
     Unavailable,
 )
 from peerdisco_dht.fanout import ask_all
+from peerdisco_dht.pacing import in_steps
 from peerdisco_dht.registers.listing import list_names
 from peerdisco_dht.registers.messages import (
     NamesRequest,
@@ -39,13 +39,11 @@ from peerdisco_dht.registers.messages import (
 from peerdisco_dht.registers.router import Router
 from peerdisco_dht.site import Site
 from peerdisco_dht.tags.answers import Tag, TagHistory, TagInfo, TagPage
-from peerdisco_dht.tags.delaying import Delayer
 from peerdisco_dht.tags.head import (
     CONFLICT,
     DENIED,
     LIMIT,
     NO_SUCH_TAG,
-    SEGMENT_ENTRIES_MAX,
     TAIL_MAX,
     Append,
     DeleteTag,
@@ -69,15 +67,17 @@ from peerdisco_dht.tags.head import (
     segments,
 )
 from peerdisco_dht.tags.tokens import (
-    ANYBODY,
+    ANONYMOUS,
     SALT_BYTES,
     Caller,
     Claim,
     Secret,
     TokenKind,
     check_caller,
+    keep,
     may_read,
-    seal,
+    may_write,
+    reveal,
 )
 
 BLOB = "blob:"
@@ -99,7 +99,7 @@ OpId = tuple[str, int]
 
 
 class SegmentStore(Protocol):
-    """Where segments lie."""
+    """Where segments are stored."""
 
     async def put_bytes(self, data: bytes) -> str:
         """Store a segment durably; its blob id."""
@@ -120,15 +120,14 @@ class Pinner(Protocol):
 class Tags:
     """The tags of the cluster, from any node.
 
-    Methods raise BadName for names that no tag can have, Denied when the caller's token does not
-    allow it, Unavailable when too few of a tag's homes can be reached, and Forgotten when a retry
-    came too late to be recognised.
+    Methods raise BadName for an invalid tag name, Denied when the caller's token does not allow it,
+    Unavailable when too few of a tag's replicas can be reached, and Forgotten when a retry came too
+    late to be recognised.
     """
 
     def __init__(self, site: Site, router: Router, segments: SegmentStore, pinner: Pinner) -> None:
         self._site = site
         self._router = router
-        self._delayer = Delayer(router.submit_all, site.background)
         self._segments = segments
         self._pinner = pinner
 
@@ -138,12 +137,11 @@ class Tags:
         urls: Sequence[Sequence[str]],
         *,
         unique: bool = False,
-        delayed: bool = False,
         if_version: int | None = None,
         op_id: OpId | None = None,
         replicas: int = USUAL,
         owner: str = TAG_OWNER,
-        caller: Caller = ANYBODY,
+        caller: Caller = ANONYMOUS,
     ) -> TagInfo:
         """Put entries before all others, in the given order; creates the tag.
 
@@ -152,9 +150,8 @@ class Tags:
 
         With `unique`, entries that the tag has already, or that repeat, are left out (see
         `head.entry_name`); the new ones are put on the front one by one, as Disco does, and so
-        end up reversed. With `delayed` the append may wait a second for others to share a round
-        with; one of unique entries never does. Raises Conflict when the tag does not have version
-        `if_version` (0: does not exist). Giving the same `op_id` again never appends twice.
+        end up reversed. Raises Conflict when the tag does not have version `if_version` (0: does
+        not exist). Giving the same `op_id` again never appends twice.
 
         With `replicas` the tag has at least that number of copies from now on.
         """
@@ -165,11 +162,11 @@ class Tags:
         entries = [tuple(entry) for entry in urls]
         await self._pinner.pin_urls(entries, owner)
         usual = self._site.layouts.layout.replicas
-        wish = Append((), self._site.wall_time(), if_version, claim, replicas=replicas, usual=usual)
+        base = Append((), self._site.wall_time(), if_version, claim, replicas=replicas, usual=usual)
         if unique:
-            return await self._append_unique(name, entries, wish, op_id)
-        action = msgspec.structs.replace(wish, items=await self._items(entries))
-        return await self._write(name, action, op_id, delayed=delayed)
+            return await self._append_unique(name, entries, base, op_id)
+        action = msgspec.structs.replace(base, items=await self._items(entries))
+        return await self._write(name, action, op_id)
 
     async def replace(
         self,
@@ -180,12 +177,12 @@ class Tags:
         op_id: OpId | None = None,
         owner: str = TAG_OWNER,
         missing_ok: bool = False,
-        caller: Caller = ANYBODY,
+        caller: Caller = ANONYMOUS,
     ) -> TagInfo:
         """Put entries in place of all others; creates the tag.
 
-        Blobs are pinned as by `append`; with `missing_ok` those that nobody has are named all the
-        same. Raises Conflict when the tag does not have version `if_version` (0: does not exist).
+        Blobs are pinned as by `append`; with `missing_ok` missing ones are accepted. Raises
+        Conflict when the tag does not have version `if_version` (0: does not exist).
         """
         check_name(name)
         claim = self._claim(caller)
@@ -196,7 +193,7 @@ class Tags:
         )
 
     async def record(self, name: str, urls: Sequence[Sequence[str]], *, owner: str) -> TagInfo:
-        """Replace a tag that belongs to an owner and tells what there was, even if it is gone."""
+        """Replace a tag that belongs to an owner and records its blobs, even if they are gone."""
         return await self.replace(
             name, urls, owner=owner, missing_ok=True, caller=Caller(name=owner)
         )
@@ -208,12 +205,12 @@ class Tags:
         now: bool = False,
         if_version: int | None = None,
         op_id: OpId | None = None,
-        caller: Caller = ANYBODY,
+        caller: Caller = ANONYMOUS,
     ) -> None:
-        """Let the tag exist no more; one that does not exist is no error.
+        """Delete the tag; a missing one is no error.
 
-        `undelete` brings it back while its quarantine lasts, or until somebody makes a new tag of
-        its name. With `now` there is none, and that of a tag that was deleted before ends. Raises
+        `undelete` restores it during its quarantine, until there is a new tag of its name. With
+        `now` there is no quarantine, and that of a tag that was deleted before ends. Raises
         Conflict when the tag does not have version `if_version`.
         """
         now = now or not self._site.config.quarantine_s
@@ -221,12 +218,12 @@ class Tags:
         await self._write(check_name(name), action, op_id)
 
     async def undelete(
-        self, name: str, *, op_id: OpId | None = None, caller: Caller = ANYBODY
+        self, name: str, *, op_id: OpId | None = None, caller: Caller = ANONYMOUS
     ) -> TagInfo:
-        """Bring a deleted tag back with all that it had, for whoever might write it.
+        """Restore a deleted tag with all that it had; requires permission to write it.
 
-        Raises NoSuchTag when it is not, or not any more, in quarantine, and Conflict when there is
-        a tag of that name.
+        Raises NoSuchTag when it is not, or no longer, in quarantine, and Conflict when there is a
+        tag of that name.
         """
         action = Undelete(self._site.wall_time(), self._claim(caller))
         return await self._write(check_name(name), action, op_id)
@@ -238,7 +235,7 @@ class Tags:
         value: str,
         *,
         op_id: OpId | None = None,
-        caller: Caller = ANYBODY,
+        caller: Caller = ANONYMOUS,
     ) -> TagInfo:
         """Attach a value to a tag; raises NoSuchTag, or Limit when there is too much of it."""
         check_name(name)
@@ -248,9 +245,9 @@ class Tags:
         return await self._write(name, action, op_id)
 
     async def delete_attribute(
-        self, name: str, key: str, *, op_id: OpId | None = None, caller: Caller = ANYBODY
+        self, name: str, key: str, *, op_id: OpId | None = None, caller: Caller = ANONYMOUS
     ) -> TagInfo:
-        """Remove an attribute; one that is not there is no error. Raises NoSuchTag."""
+        """Remove an attribute; a missing one is no error. Raises NoSuchTag."""
         check_name(name)
         action = SetAttribute(key, None, self._site.wall_time(), self._claim(caller))
         return await self._write(name, action, op_id)
@@ -262,22 +259,44 @@ class Tags:
         token: str | None,
         *,
         op_id: OpId | None = None,
-        caller: Caller = ANYBODY,
+        caller: Caller = ANONYMOUS,
     ) -> TagInfo:
         """Set one of the two tokens of a tag, or remove it with None. Raises NoSuchTag."""
         check_name(name)
         check_caller(Caller(token))
-        action = SetToken(kind, self._seal(token), self._site.wall_time(), self._claim(caller))
+        action = SetToken(kind, self._kept(token), self._site.wall_time(), self._claim(caller))
         return await self._write(name, action, op_id)
 
+    async def token(self, name: str, kind: TokenKind, *, caller: Caller = ANONYMOUS) -> str | None:
+        """One of the two tokens of a tag, or None if it is not set.
+
+        Raises Denied for a caller who may not read the tag, or not write it and asks for the write
+        token, and Conflict where only a hash of the token is left.
+        """
+        _, head = await self._readable(name, caller, stale_ok=False)
+        secret = head.read_token
+        if kind is TokenKind.WRITE:
+            secret = head.write_token
+            if not may_write(head, caller.token):
+                raise _may_not_write(name)
+        if secret is None:
+            return None
+        token = reveal(secret, caller.token, self._site.token_key)
+        if token is None:
+            raise Conflict(
+                f"the {kind.value} token of tag {name!r} cannot be read: it was set by an older "
+                "release, or before the cluster got a new secret; set it again"
+            )
+        return token
+
     async def get(
-        self, name: str, *, brief: bool = False, stale_ok: bool = False, caller: Caller = ANYBODY
+        self, name: str, *, brief: bool = False, stale_ok: bool = False, caller: Caller = ANONYMOUS
     ) -> Tag:
         """The whole tag; raises NoSuchTag.
 
-        With `brief` one that is so long that a part of it lies in segments comes without its URLs,
-        and costs no more than a short one. With `stale_ok` any reachable home will do; the answer
-        may be old, or hold a write that was never acknowledged.
+        With `brief` a tag with segments comes without its URLs, and costs no more than a short one.
+        With `stale_ok` any reachable replica will do; the answer may be old, or contain a write
+        that was never acknowledged.
         """
         version, head = await self._readable(name, caller, stale_ok=stale_ok)
         items = () if brief and segments(head) else head.items
@@ -293,7 +312,7 @@ class Tags:
             count(head.items),
         )
 
-    async def history(self, name: str, *, caller: Caller = ANYBODY) -> TagHistory:
+    async def history(self, name: str, *, caller: Caller = ANONYMOUS) -> TagHistory:
         """The last changes of a tag, also of one in quarantine; raises NoSuchTag."""
         head = open_content(name, await self._router.read(PREFIX + check_name(name)))
         head = _readable(name, head, caller)
@@ -307,9 +326,10 @@ class Tags:
     async def list(
         self, prefix: str = "", *, after: str = "", limit: int = 1000, deleted: bool = False
     ) -> TagPage:
-        """Names that begin with `prefix`, behind `after`, in order; or those of tags in quarantine.
+        """Names that begin with `prefix`, after `after`, in order; or those of tags in quarantine.
 
-        Raises Unavailable when no node answers; a part that did not is named in the page.
+        Raises Unavailable when no node responds; partitions that did not respond are named in the
+        page.
         """
         if prefix:
             check_name(prefix)
@@ -324,19 +344,17 @@ class Tags:
     async def named(self, head: TagHead) -> Sequence[str]:
         """Ids of all blobs that a head names: those of its entries, then its segments.
 
-        Raises StorageError when that cannot be told.
+        Raises StorageError when they cannot be determined.
         """
-        entries = await self._expand(head.items)
         blobs: list[str] = []
-        for start in range(0, len(entries), SEGMENT_ENTRIES_MAX):
-            if start:
-                await asyncio.sleep(0)  # a million entries take seconds, for which others wait
-            urls = chain.from_iterable(entries[start : start + SEGMENT_ENTRIES_MAX])
-            blobs += ids_in(urls)
+        for start in range(0, len(head.items), SEGMENTS_AT_A_TIME):
+            entries = await self._expand(head.items[start : start + SEGMENTS_AT_A_TIME])
+            async for entry in in_steps(entries):
+                blobs += ids_in(entry)
         return [*blobs, *segments(head)]
 
     async def attributes(self, name: str) -> Mapping[str, str]:
-        """Attributes of a tag as some home knows them; none without a tag that can be read."""
+        """Attributes of a tag as any replica knows them; none without a readable tag."""
         try:
             _, head = await self._head(check_name(name), stale_ok=True)
         except Unavailable:
@@ -344,17 +362,18 @@ class Tags:
         return dict(head.attributes) if head is not None else {}
 
     async def contents(self, name: str) -> tuple[str, Sequence[str]] | None:
-        """Owner of a tag and what it names, for who counts and not for users; None without one."""
+        """Owner of a tag and what it names, for internal use without tokens; None without one."""
         _, head = await self._head(name, stale_ok=False)
         return (head.owner, await self.named(head)) if head is not None else None
 
     async def _append_unique(
-        self, name: str, entries: Sequence[Urls], wish: Append, op_id: OpId | None
+        self, name: str, entries: Sequence[Urls], base: Append, op_id: OpId | None
     ) -> TagInfo:
-        """Read, leave out what is there, append on condition that nobody else did meanwhile.
+        """Read, leave out what is there, append on condition that there was no other change.
 
-        All tries are one operation. That is safe since the condition of a lost one, `seen`, never
-        holds again; and when nothing is left to append, the register has to remember that too.
+        All attempts are one operation. That is safe since the condition of a lost one, `seen`,
+        never holds again; and when nothing is left to append, the register has to remember that
+        too.
         """
         new: dict[object, Urls] = {}
         for entry in entries:
@@ -364,37 +383,33 @@ class Tags:
             standing = await self._expand(head.items) if head is not None else ()
             known = dict.fromkeys(map(entry_name, standing))
             fresh = [entry for key, entry in reversed(new.items()) if key not in known]
-            action = msgspec.structs.replace(wish, items=await self._items(fresh))
-            if wish.if_version is None:
+            action = msgspec.structs.replace(base, items=await self._items(fresh))
+            if base.if_version is None:
                 found = version if head is not None else 0
                 action = msgspec.structs.replace(action, if_version=found, seen=version)
             try:
                 return await self._write(name, action, op_id)
             except Conflict:
-                if wish.if_version is not None:
+                if base.if_version is not None:
                     raise
                 await asyncio.sleep(self._site.rng.uniform(0, RACE_PAUSE_S))
         raise Unavailable(f"too many concurrent changes of tag {name}; retry")
 
-    async def _write(
-        self, name: str, action: Write, op_id: OpId | None, *, delayed: bool = False
-    ) -> TagInfo:
+    async def _write(self, name: str, action: Write, op_id: OpId | None) -> TagInfo:
         encoded, at = encode(action), int(self._site.wall_time())
-        if op_id:
-            operation = Operation(encoded, *op_id, at)
-        else:
-            operation = self._router.numbered(encoded, at, delayed=delayed)
-        submit = self._delayer.submit if delayed else self._router.submit
-        reply = await submit(PREFIX + name, operation)
+        operation = Operation(encoded, *op_id, at) if op_id else self._router.numbered(encoded, at)
+        reply = await self._router.submit(PREFIX + name, operation)
         _raise_refusal(name, reply)
         return TagInfo(name, reply.version)
 
     def _claim(self, caller: Caller) -> Claim:
         check_caller(caller)
-        return Claim(caller.token, self._seal(caller.token), caller.name)
+        return Claim(caller.token, self._kept(caller.token), caller.name)
 
-    def _seal(self, token: str | None) -> Secret | None:
-        return seal(token, self._site.entropy(SALT_BYTES)) if token is not None else None
+    def _kept(self, token: str | None) -> Secret | None:
+        if token is None:
+            return None
+        return keep(token, self._site.entropy(SALT_BYTES), self._site.token_key)
 
     async def _readable(self, name: str, caller: Caller, *, stale_ok: bool) -> tuple[int, TagHead]:
         version, head = await self._head(check_name(name), stale_ok=stale_ok)
@@ -455,6 +470,10 @@ def _readable(name: str, head: TagHead | None, caller: Caller) -> TagHead:
     return head
 
 
+def _may_not_write(name: str) -> Denied:
+    return Denied(f"missing or wrong write token for tag {name!r}")
+
+
 def _raise_refusal(name: str, reply: Reply) -> None:
     match reply.result:
         case Result.APPLIED | Result.KEPT:
@@ -469,7 +488,7 @@ def _raise_refusal(name: str, reply: Reply) -> None:
             if reason.startswith(NO_SUCH_TAG):
                 raise NoSuchTag(name)
             if reason.startswith(DENIED):
-                raise Denied(f"missing or wrong write token for tag {name!r}")
+                raise _may_not_write(name)
             if reason.startswith(CONFLICT):
                 raise Conflict(f"tag {name}: {reason}")
             raise Limit(f"tag {name}: {reason.removeprefix(LIMIT)}")

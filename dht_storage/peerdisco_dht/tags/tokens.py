@@ -10,9 +10,10 @@ So a read token alone does not protect a tag from writers, not even from one who
 The empty token is a token, and another thing than none. The token that is given with the write
 that creates a tag becomes both of its tokens.
 
-A head holds salted hashes, so nobody who can read a register or a disk learns a token. The hash is
-a fast one: whoever can read a node's disk can read its blobs too, and a slow one would stop the
-loop of the tag's proposer. Choose tokens that cannot be guessed.
+A head holds a salted hash of each token, which checks callers, and the token encrypted with a key
+that is in no register, so that callers who may know it can read it back. The hash is a fast one:
+who can read a node's disk can read its blobs too, and a slow one would stop the loop of the tag's
+proposer. Choose tokens that cannot be guessed.
 """
 
 from __future__ import annotations
@@ -23,11 +24,15 @@ from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Protocol
 
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
 from peerdisco.codec import Message
 from peerdisco_dht.errors import Limit
 
 TOKEN_BYTES_MAX = 1024
 SALT_BYTES = 16
+NONCE_BYTES = 12
 DIGEST_BYTES = 32
 OWNER_CHARACTERS_MAX = 255
 
@@ -41,26 +46,33 @@ class TokenKind(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """Who asks for something of a tag.
+    """The caller of an operation on a tag.
 
     Attributes:
-        token: What the caller proves its rights with; None for nothing.
-        name: Who that is, for people: a new tag's owner, and the author in its history. It is
-            taken as it is given and proves nothing.
+        token: Proves the caller's rights; None for none.
+        name: The owner of a new tag, and the author in its history, for display. It is not
+            verified.
     """
 
     token: str | None = None
     name: str = ""
 
 
-ANYBODY = Caller()
+ANONYMOUS = Caller()
 
 
 class Secret(Message, frozen=True, array_like=True):
-    """A token as it is kept."""
+    """A token as it is kept.
+
+    Attributes:
+        salt: Random, and no other token's.
+        digest: Checks what callers give.
+        encrypted: The token itself; empty where an older release has set it.
+    """
 
     salt: bytes
     digest: bytes
+    encrypted: bytes = b""
 
 
 class Claim(Message, frozen=True, array_like=True):
@@ -92,9 +104,24 @@ class Protected(Protocol):
         """What a writer must know; it opens the tag to reading too."""
 
 
-def seal(token: str, salt: bytes) -> Secret:
-    """A token as it is kept."""
-    return Secret(salt, _digest(token, salt))
+def keep(token: str, salt: bytes, key: bytes) -> Secret:
+    """A token as it is kept; without a key it cannot be read back."""
+    encrypted = AESGCM(key).encrypt(salt[:NONCE_BYTES], _bytes(token), None) if key else b""
+    return Secret(salt, _digest(token, salt), encrypted)
+
+
+def reveal(secret: Secret, given: str | None, key: bytes) -> str | None:
+    """The token, which is often the one that the caller has given; None if only its hash is left.
+
+    A new cluster secret brings another key.
+    """
+    if _opens(secret, given):
+        return given
+    try:
+        data = AESGCM(key).decrypt(secret.salt[:NONCE_BYTES], secret.encrypted, None)
+    except (InvalidTag, ValueError):
+        return None
+    return data.decode("utf-8", "surrogatepass")
 
 
 def check_caller(caller: Caller) -> None:
@@ -122,8 +149,11 @@ def _opens(secret: Secret, token: str | None) -> bool:
 
 
 def _digest(token: str, salt: bytes) -> bytes:
-    # A token may hold half of a surrogate pair; it is a token like any other.
-    data = token.encode("utf-8", "surrogatepass")
     return blake2b(
-        data, digest_size=DIGEST_BYTES, salt=salt[:SALT_BYTES], person=b"tag token"
+        _bytes(token), digest_size=DIGEST_BYTES, salt=salt[:SALT_BYTES], person=b"tag token"
     ).digest()
+
+
+def _bytes(token: str) -> bytes:
+    """A token may hold half of a surrogate pair; it is a token like any other."""
+    return token.encode("utf-8", "surrogatepass")

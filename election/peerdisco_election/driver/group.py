@@ -1,4 +1,4 @@
-"""One group on this node: performs what its core asks for, and settles what callers wait for.
+"""One group on this node: performs the effects of its core, and settles the callers' futures.
 
 Every future that leaves here is settled: by the entry that is applied at its index, by a refusal,
 or by its caller's timeout. All work happens in the turns of `Groups` (`groups.py`), which also
@@ -78,7 +78,7 @@ class Group:
     ) -> None:
         self.name = name
         self.core = core
-        self.era = recovered.era
+        self.recoveries = recovered.recoveries
         self.recovery = recovered.recovery
         self.superseded = False
         self.formed: asyncio.Future[None] | None = None
@@ -88,7 +88,7 @@ class Group:
         self._applied = 0
         self._applied_bytes = 0
         self._durable = 0
-        self._era_is_news = False
+        self._recovered_elsewhere = False
         self._held: deque[Send] = deque()
         self._queued: list[tuple[bytes, asyncio.Future[object]]] = []
         self._offered: list[asyncio.Future[object]] = []
@@ -105,7 +105,7 @@ class Group:
 
     @property
     def leader(self) -> str | None:
-        """Who leads, as far as this node knows."""
+        """The leader, as far as this node knows."""
         return self.core.leader
 
     @property
@@ -125,12 +125,18 @@ class Group:
 
     @property
     def electorate(self) -> tuple[str, ...]:
-        """Everybody whose vote counts: while the configuration changes, old voters and new ones."""
+        """All voters: while the configuration changes, old and new ones."""
         return electorate(self.core.configuration)
 
     @property
+    def followers(self) -> tuple[str, ...]:
+        """While this node leads, the other members that have acknowledged its log."""
+        match = self.core.role.match() if isinstance(self.core.role, Leader) else {}
+        return tuple(node for node, index in match.items() if index and node != self.core.me)
+
+    @property
     def is_changing(self) -> bool:
-        """Whether this node leads, and somebody may be about to become a voter, or to be none."""
+        """Whether this node leads, and voters are being added or removed."""
         return isinstance(self.core.role, Leader) and self.core.role.is_changing
 
     @property
@@ -141,7 +147,7 @@ class Group:
     async def propose(self, command: bytes, *, timeout: float) -> object:
         """Replicate a command; returns what the state machine's `apply` returned here.
 
-        Raises NotLeader or Dropped when it will never be committed, and Unknown when nobody can
+        Raises NotLeader or Dropped when it will never be committed, and Unknown when it is unclear
         say, which includes that `timeout` seconds have passed.
         """
         self._require_leader()
@@ -188,7 +194,7 @@ class Group:
         await settled(outcome, timeout)
 
     async def transfer(self, to: str, *, timeout: float = 5.0) -> None:
-        """Hand the leadership to a voter; done when somebody else is known to lead.
+        """Hand the leadership to a voter; done when another member is known to lead.
 
         Raises NotLeader, Dropped, or Unknown after `timeout` seconds, mostly still leading.
         """
@@ -203,7 +209,7 @@ class Group:
             raise Unknown(f"leadership transfer timed out after {timeout} s") from None
 
     async def wait_for_leader(self, *, timeout: float) -> str:
-        """Who leads, as soon as anybody is known to. Raises Unknown after `timeout` seconds."""
+        """The leader, as soon as one is known. Raises Unknown after `timeout` seconds."""
         try:
             async with asyncio.timeout(timeout):
                 while self.core.leader is None:
@@ -226,7 +232,7 @@ class Group:
             applied=self._applied,
             waiting=len(self._open) + len(self._queued),
             removed=bool(members) and core.me not in members | {*core.configuration.learners},
-            era=self.era,
+            recoveries=self.recoveries,
             superseded=self.superseded,
             recovery=self.recovery,
         )
@@ -245,28 +251,28 @@ class Group:
         """The deadline has passed."""
         self._perform(self.core.tick(now))
 
-    def admits(self, era: int) -> bool:
-        """Whether a message of that era is for this member (see `recovery.py`).
+    def admits(self, recoveries: int) -> bool:
+        """Whether a message of that recovery generation is for this member (see `recovery.py`).
 
-        A member without a past joins any era; any other one that hears of a later era resigns.
+        A new member joins any generation; any other one resigns when it learns of a later one.
         """
-        if era > self.era:
+        if recoveries > self.recoveries:
             core = self.core
             if core.log.last == 0 and not core.configuration.voters:
-                self.era, self._era_is_news = era, True
+                self.recoveries, self._recovered_elsewhere = recoveries, True
                 core.log.floor = (0, 0)
             elif not self.superseded:
                 self.superseded = True
                 self._perform(resign(core, self._hub.now()))
                 self._hub.leadership_changed(self)
-        return era == self.era and not self.superseded
+        return recoveries == self.recoveries and not self.superseded
 
     def recover(self) -> Recovery:
-        """Be the whole group by force. Raises Dropped when that would be wrong."""
+        """Become the only member, by a forced recovery. Raises Dropped when it is not allowed."""
         self._require_open()
-        recovery = self.recovery = plan(self.core, self.era)
-        self.era = recovery.era
-        writes = storage.describe(self.name, configuration([self.core.me]), self.era)
+        recovery = self.recovery = plan(self.core, self.recoveries)
+        self.recoveries = recovery.number
+        writes = storage.describe(self.name, configuration([self.core.me]), self.recoveries)
         self._hub.persist(self, self._durable, writes + storage.note(self.name, recovery))
         self._perform(force(self.core, self._hub.now()))
         return recovery
@@ -276,7 +282,7 @@ class Group:
         self._perform(self.core.step(sender, message, now))
 
     def suspect(self, cause: Cause, *, soon: bool) -> None:
-        """The leader's node is doubted."""
+        """The leader's node is suspected."""
         self._perform(self.core.suspect(self._hub.now(), cause, soon=soon))
 
     def disown(self) -> None:
@@ -286,7 +292,7 @@ class Group:
         self._perform(self.core.suspect(now, Cause.DISOWNED, soon=True))
 
     def trust(self) -> None:
-        """The leader's node is well after all."""
+        """The leader's node is alive after all."""
         self._perform(self.core.trust(self._hub.now()))
 
     def unreachable(self, peer: str) -> None:
@@ -307,7 +313,7 @@ class Group:
         self._hub.rearm(self)
 
     def stalled(self, seconds: float) -> None:
-        """This node did nothing for so long."""
+        """This node was stalled for so long."""
         self.core.stalled(seconds)
         self._hub.rearm(self)
 
@@ -388,7 +394,7 @@ class Group:
         self._hub.rearm(self)
 
     def _fold(self) -> None:
-        """Fold the log away when it has outgrown the last snapshot in bytes too (section 7).
+        """Compact the log when it has outgrown the last snapshot in bytes, too (section 7).
 
         So the work on snapshots, which are made in one piece, stays in proportion to what was
         applied, however large the state is.
@@ -407,9 +413,9 @@ class Group:
 
     def _persist(self, effect: Persist) -> None:
         writes = storage.rows(self.name, effect)
-        if self._era_is_news:
-            self._era_is_news = False
-            writes += storage.describe(self.name, Configuration(()), self.era)
+        if self._recovered_elsewhere:
+            self._recovered_elsewhere = False
+            writes += storage.describe(self.name, Configuration(()), self.recoveries)
         self._hub.persist(self, effect.number, writes)
 
     def _take(self, proposed: Proposed) -> None:

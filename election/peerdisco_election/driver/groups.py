@@ -32,17 +32,18 @@ from peerdisco_election.errors import Dropped
 from peerdisco_election.log import Recovered
 from peerdisco_election.membership import configuration
 from peerdisco_election.messages import (
-    Beat,
-    BeatReply,
+    Datagram,
     Envelope,
     Frame,
     GroupMessage,
     Heartbeat,
     HeartbeatReply,
     Leading,
+    NodeHeartbeat,
+    NodeHeartbeatReply,
     PairMessage,
-    Pulse,
     Recovery,
+    VoteRequest,
 )
 from peerdisco_election.pairs import Pairs, View
 from peerdisco_election.recovery import describe
@@ -62,7 +63,7 @@ TURN_PROPOSALS = 1024
 
 
 class Groups:
-    """The Raft room of a node. `run` must be running for anything to become durable.
+    """All Raft groups of a node. `run` must be running for anything to become durable.
 
     Args:
         me: This node.
@@ -125,34 +126,39 @@ class Groups:
         machine: StateMachine,
         *,
         campaign: bool = False,
-        era: int = 0,
+        candidate: str = "",
+        recoveries: int = 0,
         floor: tuple[int, int] = (0, 0),
     ) -> Group:
         """Form a group on this node, or return the one that is here; durable when this returns.
 
-        Each voter's node must be asked. `campaign` belongs on one of them, after the others: it
-        stands for election at once. A node that is to be added to a group that exists already
-        creates it with no voters and learns them from the leader. `floor` is a member's
-        `known_commit`: the new one votes for nobody who lacks that entry, although it may have
-        dissolved the group before and forgotten what it had. With the leader's `era` it gives up
-        an earlier one (`recovery.py`), and needs a new machine. Raises Dropped and CorruptLog.
+        Call it on each voter's node. `campaign` makes one of them start an election at once. All
+        may be told that it is the `candidate`: the others then vote for it with their first sync,
+        unasked; else they must have created the group before it. A node that joins an existing
+        group creates it with no voters and learns them from the leader. `floor` is a member's
+        `known_commit`: the new one votes for no candidate without that entry, as it may have
+        dissolved the group before. A copy with fewer `recoveries` than the leader's is deleted
+        first, and the group needs a new machine.
+        Raises Dropped and CorruptLog.
         """
         if self._ended:
             raise Dropped(self._ended)
         group = self._groups.get(name)
-        if group is None and storage.is_outdated(self._store, name, era):
+        if group is None and storage.is_outdated(self._store, name, recoveries):
             await self.dissolve(name)  # unread, as it may be damaged
             group = self._groups.get(name)
         if group is None and name in self._stored:
             group = self.open(name, machine)
-        while group is not None and (group.superseded or group.era < era):
+        while group is not None and (group.superseded or group.recoveries < recoveries):
             await self.dissolve(name)
             group = self._groups.get(name)  # another call may have formed it meanwhile
         if group is None:
-            new = Recovered(configuration(voters), era=era, floor=floor)
+            new = Recovered(configuration(voters), recoveries=recoveries, floor=floor)
             group = self._form(name, new, machine)
             if campaign:
-                group.campaign(Cause.CREATED)
+                group.campaign(Cause.CREATED_FOR if candidate == self.me else Cause.CREATED)
+            elif candidate:
+                group.step(candidate, VoteRequest(1, 0, 0), self.now())
         if group.formed is not None:
             await outcomes.shared(group.formed)
         return group
@@ -171,7 +177,7 @@ class Groups:
         return self._admit(name, recovered, machine)
 
     def names(self) -> list[str]:
-        """All groups of this node, sorted, also those that nobody has opened yet."""
+        """All groups of this node, sorted, also those that are not open yet."""
         return sorted({**self._stored, **self._groups})
 
     def get(self, name: str) -> Group | None:
@@ -179,7 +185,7 @@ class Groups:
         return self._groups.get(name)
 
     async def dissolve(self, name: str) -> None:
-        """Forget the group on this node, durably. Idempotent."""
+        """Delete the group from this node, durably. Idempotent."""
         group = self._groups.pop(name, None)
         if group is not None:
             group.close("the group was deleted on this node")
@@ -192,7 +198,7 @@ class Groups:
         await self._writer.erase(name)
 
     async def recover(self, name: str, *, timeout: float) -> Recovery:
-        """Make this node the whole of a group that lost its majority for good (`recovery.py`).
+        """Make this node the only member of a group that lost its majority (`recovery.py`).
 
         Returns what was kept and given up, once that is durable and the group works again. Raises
         KeyError, Dropped when it must not be done, and Unknown after `timeout` seconds.
@@ -200,7 +206,7 @@ class Groups:
         group = self._groups[name]
         recovery = group.recover()
         logger.warning(
-            "event=group_recovered group=%s era=%d %s", name, recovery.era, describe(recovery)
+            f"event=group_recovered group={name} recovery={recovery.number} {describe(recovery)}"
         )
         await group.wait_for_leader(timeout=timeout)
         await group.read_index(timeout=timeout)
@@ -216,12 +222,12 @@ class Groups:
 
     def link_lost(self, peer: str) -> None:
         """The stream to the peer closed and the reconnect was refused: it is gone."""
-        self.evidence(peer, suspected=True)
+        self.failure_hint(peer, suspected=True)
         for group in self._led_with(peer):
             group.unreachable(peer)
 
-    def evidence(self, peer: str, suspected: bool) -> None:
-        """Membership doubts the peer, or has withdrawn its doubt."""
+    def failure_hint(self, peer: str, suspected: bool) -> None:
+        """Membership suspects the peer, or does so no longer."""
         if self._ended:
             return
         self._count_pairs()
@@ -232,7 +238,7 @@ class Groups:
             self._pairs.trust(peer, now)
         for group in self._led_by(peer):
             if suspected:
-                group.suspect(Cause.EVIDENCE, soon=True)
+                group.suspect(Cause.FAILURE_HINT, soon=True)
             else:
                 group.trust()
 
@@ -254,7 +260,7 @@ class Groups:
     def post(self, to: str, group: str, message: GroupMessage) -> None:
         """Send with the frame that closes this turn."""
         known = self._groups.get(group)
-        self._outbox.add(to, Envelope(group, message, known.era if known else 0))
+        self._outbox.add(to, Envelope(group, message, known.recoveries if known else 0))
         self._wake_up.set()
 
     def rearm(self, group: Group) -> None:
@@ -300,7 +306,7 @@ class Groups:
         self._arm()
 
     def _discount(self, stall: float) -> None:
-        """Hold against neither peers nor disk what this node missed while it was busy or frozen."""
+        """Do not count time in which this node was stalled as a failure of peers or the disk."""
         if stall >= STALL_MIN:
             self._pairs.stalled(stall)
             for group in self._timers.armed():
@@ -319,8 +325,8 @@ class Groups:
     def _expire(self, now: float) -> None:
         self._count_pairs()
         due = self._pairs.tick(now)
-        for peer, also_link in due.beats:
-            self._send_pair(peer, self._pairs.beat(peer), link=also_link)
+        for peer, also_link in due.heartbeats:
+            self._send_pair(peer, self._pairs.heartbeat(peer), link=also_link)
         for peer in due.silent:
             for group in self._led_with(peer):
                 group.silent(peer)
@@ -357,24 +363,24 @@ class Groups:
                     self._deliver(peer, part, now)
                 case Leading():
                     self._on_leading(peer, part, now)
-                case Beat() | BeatReply():
+                case NodeHeartbeat() | NodeHeartbeatReply():
                     self._on_pair(peer, part, now, link=True)
 
     def _deliver(self, peer: str, envelope: Envelope, now: float) -> None:
         group = self._groups.get(envelope.group)
         if group is None:
             self.counters.unknown_groups += 1
-        elif group.admits(envelope.era):
+        elif group.admits(envelope.recoveries):
             group.step(peer, envelope.message, now)
         else:
-            self.counters.other_eras += 1
-            if envelope.era < group.era:
-                # Any message will do: its era tells the peer that it was given up.
+            self.counters.other_recoveries += 1
+            if envelope.recoveries < group.recoveries:
+                # Any message will do: its recovery generation shows the peer that it was given up.
                 self.post(peer, group.name, HeartbeatReply(0))
 
     def _receive_datagram(self, peer: str, address: Address, payload: bytes) -> None:  # noqa: ARG002
         try:
-            message = decode(payload, Pulse).part
+            message = decode(payload, Datagram).part
         except BadMessage:
             self.counters.bad_frames += 1
             return
@@ -394,8 +400,8 @@ class Groups:
 
     def _on_pair(self, peer: str, message: PairMessage, now: float, *, link: bool) -> None:
         self._count_pairs()
-        if isinstance(message, Beat):
-            reply, withdrawn = self._pairs.beaten(peer, message, now)
+        if isinstance(message, NodeHeartbeat):
+            reply, withdrawn = self._pairs.heartbeat_received(peer, message, now)
             if withdrawn:
                 for group in self._led_by(peer):
                     group.trust()
@@ -403,15 +409,15 @@ class Groups:
         elif not self._pairs.answered(peer, message):
             led = self._led_with(peer)
             terms = tuple((group.name, group.term) for group in led)
-            eras = tuple((group.name, group.era) for group in led if group.era)
-            self._outbox.add(peer, Leading(self._generation, terms, eras))
+            recoveries = tuple((group.name, group.recoveries) for group in led if group.recoveries)
+            self._outbox.add(peer, Leading(self._generation, terms, recoveries))
             self._wake_up.set()
 
     def _on_leading(self, peer: str, leading: Leading, now: float) -> None:
-        """The full exchange: believe what is listed, and doubt what is not."""
+        """The full list: trust the leaders of the groups listed, and suspect those of others."""
         self._count_pairs()
         withdrawn = self._pairs.listed(peer, leading.generation, now)
-        terms, eras = dict(leading.groups), dict(leading.eras)
+        terms, recoveries = dict(leading.groups), dict(leading.recoveries)
         for group in self._led_by(peer):
             if group.name not in terms:
                 group.disown()
@@ -420,12 +426,12 @@ class Groups:
         for name, term in leading.groups:
             listed = self._groups.get(name)
             if listed is not None and (listed.leader, listed.term) != (peer, term):
-                self._deliver(peer, Envelope(name, Heartbeat(term), eras.get(name, 0)), now)
+                self._deliver(peer, Envelope(name, Heartbeat(term), recoveries.get(name, 0)), now)
 
     def _send_pair(self, peer: str, message: PairMessage, *, link: bool) -> None:
         datagrams, address = self._network.datagrams, self._network.address_of(peer)
         if datagrams is not None and address is not None:
-            datagrams.send(address, CHANNEL, encode(Pulse(message)))
+            datagrams.send(address, CHANNEL, encode(Datagram(message)))
         else:
             link = True
         if link:
@@ -456,12 +462,12 @@ class Groups:
         self._count_pairs()
         return [self._groups[name] for name in self._pairs.led_with(peer)]
 
-    # Groups come and go.
+    # Adding and removing groups.
 
     def _form(self, name: str, new: Recovered, machine: StateMachine) -> Group:
         group = self._admit(name, new, machine)
         group.formed = asyncio.get_running_loop().create_future()
-        self.persist(group, 0, storage.describe(name, new.configuration, new.era, new.floor))
+        self.persist(group, 0, storage.describe(name, new.configuration, new.recoveries, new.floor))
         return group
 
     def _admit(self, name: str, recovered: Recovered, machine: StateMachine) -> Group:

@@ -1,4 +1,4 @@
-"""Looking at groups across nodes, and recovering one by force through any node.
+"""Inspects groups across nodes, and starts forced recoveries through any node.
 
 Every node answers for its own members, and any node sums up what the others say. A recovery is
 carried out by the node that keeps its copy (`recovery.py`); it is refused as long as a majority may
@@ -28,7 +28,7 @@ LOOK, RECOVER = "raft/look", "raft/recover"
 LOOK_TIMEOUT_S = 3.0
 RECOVER_TIMEOUT_S = 20.0
 ELECTED_S_MAX = 30.0
-"""A group without a leader for so long stands still, whoever lives."""
+"""A group without a leader for so long counts as stuck, whichever members are alive."""
 SPARE_MAX = 99
 """What a node can lose that answers for no group."""
 
@@ -37,7 +37,7 @@ class RecoverReply(Message, frozen=True, array_like=True):
     """What is kept and given up (`Recovery`), or why it was refused."""
 
     refused: str
-    era: int = 0
+    recoveries: int = 0
     index: int = 0
     term: int = 0
     committed: int = 0
@@ -46,14 +46,14 @@ class RecoverReply(Message, frozen=True, array_like=True):
     @property
     def recovery(self) -> Recovery:
         """What was not refused."""
-        return Recovery(self.era, self.index, self.term, self.committed, self.lost)
+        return Recovery(self.recoveries, self.index, self.term, self.committed, self.lost)
 
 
 class Look(Message, frozen=True, array_like=True):
     """A member of a group, as its own node sees it. Numbers as in `CoreStatus`."""
 
     group: str
-    era: int
+    recoveries: int
     takes_part: bool
     role: str
     leader: str
@@ -87,7 +87,7 @@ class Looks(Message, frozen=True, array_like=True):
 
 
 class RecoverRequest(Message, frozen=True, array_like=True):
-    """Asks a node to be the whole of a group, or only what that would mean."""
+    """Asks a node to become the only member of a group, or only to report what would be lost."""
 
     group: str
     confirmed: bool
@@ -109,18 +109,18 @@ class Overview:
 
     @property
     def newest(self) -> Look:
-        """The member that knows best who belongs to the group."""
+        """The member with the newest configuration of the group."""
         looks = self.looks.values()
-        return max(looks, key=lambda one: (one.era, one.takes_part, one.commit, one.term))
+        return max(looks, key=lambda one: (one.recoveries, one.takes_part, one.commit, one.term))
 
     @property
     def leader(self) -> str:
-        """Who leads; empty when nobody is known to."""
-        era = self.newest.era
+        """The leader; empty when none is known."""
+        recoveries = self.newest.recoveries
         leading = (
             node
             for node, one in self.looks.items()
-            if one.era == era and one.takes_part and one.role == Role.LEADER.value
+            if one.recoveries == recoveries and one.takes_part and one.role == Role.LEADER.value
         )
         return next(leading, "")
 
@@ -131,10 +131,10 @@ class Overview:
 
     @property
     def recovery(self) -> Recovery | None:
-        """The recovery by force that began the present era."""
-        era = self.newest.era
+        """The forced recovery that began the current recovery generation."""
+        recoveries = self.newest.recoveries
         forced = (one.forced for one in self.looks.values() if one.forced is not None)
-        return next((one.recovery for one in forced if one.era == era), None)
+        return next((one.recovery for one in forced if one.recoveries == recoveries), None)
 
     def objection(self, kept: str, name_of: Callable[[str], str]) -> str:
         """Why the group must not be recovered from the copy of this member; empty when it may."""
@@ -178,7 +178,7 @@ class Inspector:
         self._rpc = rpc
         self._damaged = damaged
         self._leaderless: dict[str, float] = {}
-        """Groups of this node that nobody led when it looked last, and since when."""
+        """Groups of this node that had no leader at the last look, and since when."""
         rpc.serve(LOOK, self._serve_look)
         rpc.serve(RECOVER, self._serve_recover)
 
@@ -250,7 +250,7 @@ class Inspector:
                 answer = await self._rpc.call(node, LOOK, request, timeout=LOOK_TIMEOUT_S)
                 answers[node] = decode(answer, Looks)
             except (OSError, BadMessage) as error:
-                logger.info("event=look_failed node=%s error=%s", node, error)
+                logger.info("event=inspection_failed node=%s error=%s", node, error)
 
         async with asyncio.TaskGroup() as tasks:
             for node in alive:
@@ -276,7 +276,7 @@ class Inspector:
             elif request.confirmed:
                 done = await self._groups.recover(request.group, timeout=RECOVER_TIMEOUT_S / 2)
             else:
-                done = plan(group.core, group.era)
+                done = plan(group.core, group.recoveries)
         except (Dropped, NotLeader) as error:
             return encode(RecoverReply(str(error)))
         except RaftError as error:
@@ -291,7 +291,7 @@ def look(group: Group) -> Look:
     stood = core.election
     return Look(
         group=status.name,
-        era=status.era,
+        recoveries=status.recoveries,
         takes_part=not (status.removed or status.superseded),
         role=core.role.value,
         leader=core.leader or "",
@@ -313,13 +313,13 @@ def look(group: Group) -> Look:
 
 
 def _reply(done: Recovery) -> RecoverReply:
-    return RecoverReply("", done.era, done.index, done.term, done.committed, done.lost)
+    return RecoverReply("", done.number, done.index, done.term, done.committed, done.lost)
 
 
 def _spare(core: CoreStatus, alive: Sequence[str]) -> int:
     """How many more voters a group can lose that this node leads.
 
-    Of whom it has heard nothing may never have joined.
+    A member that it has not heard of may never have joined.
     """
     there = [node for node in alive if node == core.me or core.match.get(node)]
     halves = filter(None, (core.configuration.voters, core.configuration.outgoing))

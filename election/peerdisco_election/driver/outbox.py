@@ -1,4 +1,4 @@
-"""What this node says to each peer in one turn, gathered into as few frames as possible."""
+"""`Outbox`: collects the messages of one turn, and sends each peer as few frames as possible."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ from peerdisco.codec import encode
 from peerdisco_election.driver.ports import Links
 from peerdisco_election.messages import (
     Append,
-    Beat,
-    BeatReply,
     Envelope,
     Frame,
     Leading,
+    NodeHeartbeat,
+    NodeHeartbeatReply,
     SnapshotChunk,
 )
 
-Part = Envelope | Beat | BeatReply | Leading
+Part = Envelope | NodeHeartbeat | NodeHeartbeatReply | Leading
 
 PART_BYTES = 96
-"""About what a message takes beside the data that it carries."""
+"""Approximate size of a message without its data."""
 
 
 class Outbox:
@@ -29,15 +29,15 @@ class Outbox:
         self._parts: dict[str, list[Part]] = {}
 
     def add(self, peer: str, part: Part) -> None:
-        """Say this to the peer."""
+        """Queue a message for the peer."""
         self._parts.setdefault(peer, []).append(part)
 
     def flush(self) -> int:
-        """Hand everything to the links; returns how many frames they did not take."""
+        """Send everything; returns how many frames the links dropped."""
         parts, self._parts = self._parts, {}
         dropped = 0
-        for peer, said in parts.items():
-            for frame in self._frames(said):
+        for peer, queued in parts.items():
+            for frame in self._frames(queued):
                 dropped += not self._links.send(peer, encode(frame))
         return dropped
 

@@ -1,4 +1,4 @@
-"""Futures that callers wait for: settling them once, whatever happened to the callers meanwhile."""
+"""Futures that callers wait for. Each is settled once, even if its caller was cancelled."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from peerdisco_election.errors import RaftError, Unknown
 
 async def settled(outcome: asyncio.Future[object], timeout: float) -> object:
     """Wait for an outcome; raises Unknown after `timeout` seconds."""
-    # A quarter of what a proposal costs is its timeout: `asyncio.timeout` would make it a half.
+    # The timeout takes a quarter of a proposal's time; with `asyncio.timeout` it would be half.
     timer = asyncio.get_running_loop().call_later(timeout, _expire, outcome, timeout)
     try:
         return await outcome
@@ -20,25 +20,25 @@ async def settled(outcome: asyncio.Future[object], timeout: float) -> object:
 
 
 async def shared(outcome: asyncio.Future[None]) -> None:
-    """Wait for what others wait for too: who gives up leaves it alone."""
+    """Wait for a future that others wait for too: cancelling one waiter does not cancel it."""
     # `asyncio.shield` reports a failure as a bug when its caller is gone, since Python 3.14.
     await asyncio.wait([outcome])
     outcome.result()
 
 
 def succeed(outcomes: Iterable[asyncio.Future[Any]], result: object) -> None:
-    """Settle whatever is not settled yet."""
+    """Set the result of all that are not settled yet."""
     for outcome in outcomes:
         if not outcome.done():
             outcome.set_result(result)
 
 
 def fail(outcomes: Iterable[asyncio.Future[Any]], error: RaftError) -> None:
-    """Settle whatever is not settled yet."""
+    """Set the error of all that are not settled yet."""
     for outcome in outcomes:
         if not outcome.done():
             outcome.set_exception(error)
-            # Whoever waited may have been cancelled: nobody is obliged to look.
+            # All waiters may have been cancelled: then nothing reads the exception.
             outcome.exception()
 
 

@@ -1,4 +1,4 @@
-"""What this package needs from the node around it, beside the store."""
+"""What this package needs from the node, beside the store, as Protocols."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class StateMachine(Protocol):
     """What a group replicates. It must be deterministic, read no clock, and never raise."""
 
     def apply(self, index: int, command: bytes) -> object:
-        """Take a committed command; what this returns goes to its proposer."""
+        """Apply a committed command; the proposer gets the result."""
 
     def snapshot(self) -> bytes:
         """The whole state."""
@@ -43,7 +43,7 @@ class Datagrams(Protocol):
 
 
 class Rpc(Protocol):
-    """Calls between nodes, oneself included."""
+    """Calls between nodes, this one included."""
 
     async def call(self, peer: str, method: str, body: bytes, *, timeout: float) -> bytes:
         """One request, one answer; every failure is an OSError."""
@@ -58,7 +58,7 @@ class Network:
 
     Attributes:
         links: Ordered frames to peers.
-        datagrams: For heartbeats; without, they use the links.
+        datagrams: For heartbeats; without them, heartbeats use the links.
         address_of: Where a peer's datagrams go; None while unknown.
     """
 
@@ -74,13 +74,13 @@ class Counters:
     Attributes:
         bad_frames: Frames and datagrams that could not be decoded.
         unknown_groups: Messages for groups that this node does not have.
-        other_eras: Messages of members that a recovery by force has separated from this one.
-        full_inbox: Frames that came faster than they could be handled.
-        full_links: Frames that a link did not take.
+        other_recoveries: Messages from members of another recovery generation.
+        full_inbox: Frames that arrived faster than they could be processed.
+        full_links: Frames that a link dropped.
     """
 
     bad_frames: int = 0
     unknown_groups: int = 0
-    other_eras: int = 0
+    other_recoveries: int = 0
     full_inbox: int = 0
     full_links: int = 0

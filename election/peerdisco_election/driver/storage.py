@@ -1,4 +1,4 @@
-"""The rows that one group owns in the node's store, and how a member comes back from them.
+"""The rows of a group in the node's store, and the restart of a member from them.
 
 All groups share one store. The rows of a group begin with `raft/<quoted name>/`:
 
@@ -6,12 +6,12 @@ All groups share one store. The rows of a group begin with `raft/<quoted name>/`
     hard           HardState
     log/<index>    one Entry each, eight bytes big-endian
     snapshot       Snapshot
-    recovery       Recovery, the latest by force, for the record
+    recovery       Recovery, the latest forced one
 
 Every value begins with the CRC-32 of its key and its content. When there is a snapshot, the first
-row of the log is only the place where the log was cut: its term counts, its data does not.
-Nothing here awaits: `rows` says what to write, the driver commits. Damage raises `CorruptLog`;
-nothing is repaired by guessing, since a member that forgets breaks the promises of its group.
+row of the log marks where the log was cut: only its index and term count. Nothing here awaits:
+`rows` returns the writes, and the driver commits them. Damage raises `CorruptLog`. It is never
+repaired, since a member that loses entries or votes can break the guarantees of its group.
 """
 
 from __future__ import annotations
@@ -61,20 +61,20 @@ class Store(Protocol):
 
 
 def prefix(group: str) -> bytes:
-    """What all keys of a group begin with, and no other group's do."""
+    """The prefix of all keys of a group."""
     return ROOT + urllib.parse.quote(group, safe="").encode() + b"/"
 
 
 def describe(
-    group: str, configuration: Configuration, era: int = 0, floor: tuple[int, int] = (0, 0)
+    group: str, configuration: Configuration, recoveries: int = 0, floor: tuple[int, int] = (0, 0)
 ) -> list[Write]:
     """The rows of a new group."""
     key = prefix(group) + b"descriptor"
-    return [(key, _seal(key, Descriptor(group, configuration, era, floor)))]
+    return [(key, _seal(key, Descriptor(group, configuration, recoveries, floor)))]
 
 
 def note(group: str, recovery: Recovery) -> list[Write]:
-    """The row that records a recovery by force."""
+    """The row that records a forced recovery."""
     key = prefix(group) + b"recovery"
     return [(key, _seal(key, recovery))]
 
@@ -115,7 +115,7 @@ def erase(store: Store, group: str) -> list[Write]:
 
 
 def recover(store: Store, group: str) -> Recovered | None:
-    """What a member knew when it last wrote; None for an unknown group. Raises CorruptLog."""
+    """The persisted state of a member; None for an unknown group. Raises CorruptLog."""
     start = prefix(group)
     descriptor = _read(store, group, start + b"descriptor", Descriptor)
     if descriptor is None:
@@ -140,23 +140,23 @@ def recover(store: Store, group: str) -> Recovered | None:
         cut,
         tuple(entries),
         snapshot,
-        descriptor.era,
+        descriptor.recoveries,
         descriptor.floor,
         recovery,
     )
 
 
-def is_outdated(store: Store, group: str, era: int) -> bool:
-    """Whether what is there of a group, damaged or not, is known to be of an earlier era."""
+def is_outdated(store: Store, group: str, recoveries: int) -> bool:
+    """Whether a group's data, damaged or not, is of an earlier recovery generation."""
     try:
         descriptor = _read(store, group, prefix(group) + b"descriptor", Descriptor)
     except CorruptLog:
         return False
-    return descriptor is not None and descriptor.era < era
+    return descriptor is not None and descriptor.recoveries < recoveries
 
 
 def is_damaged(store: Store, group: str) -> bool:
-    """Whether there is something of a group that cannot be read."""
+    """Whether the data of a group cannot be read."""
     try:
         recover(store, group)
     except CorruptLog:
@@ -192,7 +192,7 @@ def _scan(store: Store, start: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _after(start: bytes) -> bytes:
-    """The first key behind all that begin with `start`, which ends in a slash."""
+    """The first key after all that begin with `start`, which ends in a slash."""
     return start[:-1] + b"0"
 
 

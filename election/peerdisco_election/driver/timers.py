@@ -1,6 +1,6 @@
-"""When which group is due: one heap for all groups of a node.
+"""The deadlines of all groups of a node, in one heap.
 
-A deadline that was changed is left in the heap until its time, and then passed over.
+A deadline that was changed stays in the heap until its time, and is then ignored.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ class Timers(Generic[G]):
         self._numbers = itertools.count()
 
     def set(self, group: G, deadline: float | None) -> bool:
-        """This is the group's deadline now, or it has none; whether there is a new one."""
+        """Set or remove the group's deadline; whether there is a new one."""
         if deadline is None:
             self._armed.pop(group, None)
         elif self._armed.get(group) != deadline:
@@ -36,13 +36,13 @@ class Timers(Generic[G]):
 
     @property
     def deadline(self) -> float:
-        """The nearest; infinity when there is none."""
+        """The earliest deadline; infinity when there is none."""
         while self._heap and self._armed.get(self._heap[0][2]) != self._heap[0][0]:
             heapq.heappop(self._heap)
         return self._heap[0][0] if self._heap else float("inf")
 
     def due(self, now: float) -> G | None:
-        """The next group whose time has come; it has no deadline any more."""
+        """Remove and return the next group whose deadline has passed."""
         if self.deadline > now:
             return None
         _, _, group = heapq.heappop(self._heap)

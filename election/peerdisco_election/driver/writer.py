@@ -1,7 +1,6 @@
-"""Group commit for all groups of a node: one batch is in flight, all that comes meanwhile is next.
+"""Group commit for all groups of a node: while one batch is written, the next one is collected.
 
-It knows nothing of Raft. A failing store ends `run`, and with it the driver: what was not
-acknowledged then never will be.
+A failing store ends `run` and the driver: writes that were not acknowledged then never will be.
 """
 
 from __future__ import annotations
@@ -15,20 +14,22 @@ from peerdisco_election.driver.group import Group
 from peerdisco_election.driver.outcomes import fail, shared, succeed
 from peerdisco_election.errors import Dropped
 
+ERASE_DELAY_S = 0.1
+"""How long a deletion, which is not urgent, waits for other writes to share a sync with."""
 BATCH_WRITES = 8192
 """A batch is closed when it has about this many writes, so that no group waits long for others."""
 
 
 @dataclass(slots=True)
 class _Pending:
-    """What one group wants to be durable next."""
+    """The next writes of one group."""
 
     writes: list[storage.Write] = field(default_factory=list)
     number: int = 0
 
 
 class Writer:
-    """What the groups want to be durable, on its way to the store.
+    """Writes the changes of all groups to the store.
 
     Args:
         store: Shared by all groups, and by others.
@@ -41,6 +42,7 @@ class Writer:
         self._pending: dict[Group, _Pending] = {}
         self._erasing: dict[str, asyncio.Future[None]] = {}
         self._work = asyncio.Event()
+        self._timer: asyncio.TimerHandle | None = None
 
     def persist(self, group: Group, number: int, writes: Sequence[storage.Write]) -> None:
         """Commit these with the next batch."""
@@ -53,8 +55,10 @@ class Writer:
         """Delete everything of a group; durable when this returns."""
         done = self._erasing.get(name)
         if done is None:
-            done = self._erasing[name] = asyncio.get_running_loop().create_future()
-            self._work.set()
+            loop = asyncio.get_running_loop()
+            done = self._erasing[name] = loop.create_future()
+            if self._timer is None:
+                self._timer = loop.call_later(ERASE_DELAY_S, self._work.set)
         await shared(done)
 
     async def run(self) -> None:
@@ -62,6 +66,7 @@ class Writer:
         while True:
             await self._work.wait()
             self._work.clear()
+            self._forget_timer()
             pending = self._take()
             erasing, self._erasing = self._erasing, {}
             # One key may be written twice; a batch's later write wins, so erase first.
@@ -76,7 +81,7 @@ class Writer:
                 if batch:
                     await self._store.commit(list(batch.items()))
             except BaseException:
-                # Whoever waits is told by `end`.
+                # `end` notifies those that wait.
                 self._erasing = {**erasing, **self._erasing}
                 raise
             for group, part in pending.items():
@@ -99,6 +104,12 @@ class Writer:
         return taken
 
     def end(self, reason: str) -> None:
-        """Nothing more will be committed."""
+        """Fail all waiting deletions, since nothing more will be committed."""
+        self._forget_timer()
         for done in self._erasing.values():
             fail([done], Dropped(reason))
+
+    def _forget_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None

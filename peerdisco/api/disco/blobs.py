@@ -48,9 +48,9 @@ class DiscoBlobs:
 
     Args:
         blobs: Those of `/api/v1`.
-        members: Who is in the cluster.
+        members: The members of the cluster.
         wall_time: Seconds since the epoch, for the names of new blobs.
-        who: Tells who asks.
+        who: Determines the caller of a request.
     """
 
     def __init__(
@@ -66,17 +66,11 @@ class DiscoBlobs:
         self._who = who
 
     def routes(self) -> tuple[Route, ...]:
-        """All that can be reached.
-
-        With `DISCO_PROXY` set, programs name the node and the method before the path of a blob.
-        """
-        blob = "/ddfs/{volume}/blob/{id}/{name}"
+        """The routes."""
         return (
             Route("GET", "/ddfs/new_blob/{name}", self.new, Access.READ),
             Route("PUT", "/ddfs/{name}", self.put, Access.WRITE),
-            Route("PUT", "/proxy/{node}/PUT/ddfs/{name}", self.put, Access.WRITE),
-            Route("GET", blob, self.get, Access.READ),
-            Route("GET", f"/proxy/{{node}}/GET{blob}", self.get, Access.READ),
+            Route("GET", "/ddfs/{volume}/blob/{id}/{name}", self.get, Access.READ),
         )
 
     async def new(self, request: web.Request) -> web.StreamResponse:
@@ -115,7 +109,7 @@ class DiscoBlobs:
 
 
 def _receiver(request: web.Request, living: list[MemberView]) -> str:
-    """`host:port` of the node that shall be given a blob: this one, or the emptiest that may be.
+    """`host:port` of the node that should receive a blob: this one, else the emptiest.
 
     A node is named by its host, as Disco's programs know it, or by its friendly name.
     """

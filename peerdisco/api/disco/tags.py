@@ -1,16 +1,13 @@
 """Disco's own REST of DDFS, under `/ddfs/`, for programs that were written for Disco.
 
-Tags look as Disco showed them, and failures are plain words with Disco's codes. It is an adapter
-over the same port as `/api/v1` and keeps nothing. What differs, since there is no master and blobs
-are named by their content:
+Tags have Disco's format, and errors are plain text with Disco's codes. This is a stateless adapter
+over `/api/v1`. Differences, because there is no master and blobs are named by their content:
 
 - URLs of blobs bear that name (`disco_urls.py`). Any node serves them, so their host is the
   node that answers.
 - `new_blob` answers one URL (`blobs.py`).
-- Of the incarnations of a tag only the newest can be read, and by who may read the tag.
-- Tokens are kept as hashes: reading one that is set is refused, not answered.
-- `gc_start` is a POST, for a GET changes nothing; `hosted_tags` is left out, since no host holds a
-  tag.
+- Only the latest incarnation of a tag can be read, with the read token of the tag.
+- `gc_start` takes a GET from programs only: a link on a web page must not change anything.
 """
 
 from __future__ import annotations
@@ -37,7 +34,7 @@ from peerdisco_webui.disco_urls import (
 )
 from peerdisco_webui.errors import ApiError, TooLarge
 from peerdisco_webui.http.routes import Route
-from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.security import Access, is_program
 from peerdisco_webui.http.wire import Caller, caller_of, json_response, read_items
 from peerdisco_webui.messages import Append, Replace, TagTokenKind, TagView
 from peerdisco_webui.upkeep_messages import CollectionAction
@@ -66,14 +63,14 @@ class DiscoTags:
         self._verify = verify
 
     def routes(self) -> tuple[Route, ...]:
-        """All that can be reached."""
+        """The routes."""
         tag, attribute = "/ddfs/tag/{name}", "/ddfs/tag/{name}/{attribute}"
         return (
-            Route("GET", "/ddfs/tags", self.tags, Access.READ),
-            Route("GET", "/ddfs/tags/", self.tags, Access.READ),
-            Route("GET", "/ddfs/tags/{a}", self.tags, Access.READ),
-            Route("GET", "/ddfs/tags/{a}/{b}", self.tags, Access.READ),
-            Route("GET", "/ddfs/tags/{a}/{b}/{c}", self.tags, Access.READ),
+            *(
+                Route("GET", f"/ddfs/tags{prefix}{end}", self.tags, Access.READ)
+                for prefix in ("", "/{a}", "/{a}/{b}", "/{a}/{b}/{c}")
+                for end in ("", "/")
+            ),
             Route("GET", "/ddfs/{volume}/tag/{hash}/{id}", self.incarnation, Access.READ),
             Route("GET", tag, self.get, Access.READ),
             Route("POST", tag, self.append, Access.WRITE),
@@ -84,12 +81,13 @@ class DiscoTags:
             Route("DELETE", attribute, self.delete_attribute, Access.WRITE),
             Route("GET", "/ddfs/ctrl/gc_status", self.gc_status, Access.READ),
             Route("GET", "/ddfs/ctrl/gc_stats", self.gc_stats, Access.READ),
+            Route("GET", "/ddfs/ctrl/gc_start", self.gc_start, Access.ADMIN),
             Route("POST", "/ddfs/ctrl/gc_start", self.gc_start, Access.ADMIN),
             Route("GET", "/ddfs/ctrl/safe_gc_blacklist", self.safe_gc_blacklist, Access.READ),
         )
 
     def who(self, request: web.Request) -> Caller:
-        """Who asks, with the token that Disco's programs send."""
+        """The caller, with the token that Disco's programs send."""
         token = _basic_token(request)
         is_login = bool(token) and self._verify(token or "") > Access.PUBLIC
         return caller_of(request, None if is_login else token)
@@ -120,16 +118,15 @@ class DiscoTags:
         """The tag by the URL that a write answered with, until the next write."""
         wanted = request.match_info["id"]
         tag = await self._tag(request, checked(wanted.partition("$")[0]))
-        # Who may write and not read was told no time.
+        # A caller that may write but not read got no time.
         if wanted not in (tag_id(tag), tag_id(msgspec.structs.replace(tag, modified=0.0))):
             raise Refused(404, "Tag not found.")
         return _shown(request, tag)
 
     async def append(self, request: web.Request) -> web.StreamResponse:
-        """Put URLs in front; `update` leaves out what is there, `delayed` waits for others."""
+        """Put URLs in front; `update` leaves out what is there, `delayed` is ignored."""
         name, urls = _name_of(request), await _urls(request)
-        flags = {key: request.query.get(key, "") != "" for key in ("update", "delayed")}
-        change = Append(urls=urls, unique=flags["update"], delayed=flags["delayed"])
+        change = Append(urls=urls, unique=request.query.get("update", "") != "")
         return _written(request, await self._tags.append(name, change, caller=self.who(request)))
 
     async def put(self, request: web.Request) -> web.StreamResponse:
@@ -139,7 +136,7 @@ class DiscoTags:
         return _written(request, await self._tags.replace(name, change, caller=self.who(request)))
 
     async def delete(self, request: web.Request) -> web.StreamResponse:
-        """Delete the tag, or say so of one that there is not."""
+        """Delete the tag, if it exists."""
         await self._tags.delete(_name_of(request), caller=self.who(request))
         return json_response("deleted")
 
@@ -147,12 +144,14 @@ class DiscoTags:
 
     async def get_attribute(self, request: web.Request) -> web.StreamResponse:
         """An attribute; null for a token that is not set."""
-        attribute = request.match_info["attribute"]
-        tag = await self._tag(request, _name_of(request), brief=attribute != URLS)
+        name, attribute = _name_of(request), request.match_info["attribute"]
+        if attribute in TOKENS:
+            with existing_tag():
+                token = await self._tags.token(name, TOKENS[attribute], self.who(request))
+            return json_response(token)
+        tag = await self._tag(request, name, brief=attribute != URLS)
         if attribute == URLS:
             return json_response(_outward(request, tag))
-        if attribute in TOKENS:
-            return _no_token(tag, TOKENS[attribute])
         if attribute not in tag.attributes:
             raise Refused(404, "Tag attribute not found.")
         return json_response(tag.attributes[attribute])
@@ -179,7 +178,7 @@ class DiscoTags:
         return _written(request, tag)
 
     async def delete_attribute(self, request: web.Request) -> web.StreamResponse:
-        """Delete an attribute or a token; one that is not there is no error."""
+        """Delete an attribute or a token, if it exists."""
         name, attribute, who = _name_of(request), _attribute_of(request), self.who(request)
         if attribute == URLS:
             raise Refused(403, "Invalid attribute key or value")
@@ -221,7 +220,8 @@ class DiscoTags:
 
     async def gc_start(self, request: web.Request) -> web.StreamResponse:
         """Start a collection."""
-        del request
+        if request.method != hdrs.METH_POST and not is_program(request):
+            raise Refused(405, "Send a POST")
         view = await self._storage.collection()
         if view.running:
             return json_response("GC is waiting")
@@ -238,13 +238,6 @@ class DiscoTags:
     async def _tag(self, request: web.Request, name: str, *, brief: bool = False) -> TagView:
         with existing_tag():
             return await self._tags.tag(name, stale_ok=False, brief=brief, caller=self.who(request))
-
-
-def _no_token(tag: TagView, kind: TagTokenKind) -> web.Response:
-    """What may be said of a token: that it is not set."""
-    if tag.write_protected if kind is TagTokenKind.WRITE else tag.read_protected:
-        raise Refused(403, "Tokens are kept as hashes and cannot be read.")
-    return json_response(None)
 
 
 def _basic_token(request: web.Request) -> str | None:

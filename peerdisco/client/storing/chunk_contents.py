@@ -1,7 +1,7 @@
-"""From an input to what its chunks are made of: items that nothing splits.
+"""Splits an input into the indivisible items that chunks consist of.
 
-Of a text these are blocks of whole lines, or of whole rows of a table; of a reader its records.
-In chunks a text is UTF-8, whatever it was before, and its last line has an end.
+For a text these are blocks of whole lines, or of whole rows of a table; for a reader, its records.
+Texts are converted to UTF-8, and their last line is terminated.
 """
 
 from __future__ import annotations
@@ -63,8 +63,8 @@ class Chunking:
         encoding: Of the text; None for UTF-8, or as a byte order mark says.
         rows: Whether the text is a table, whose rows may have several lines; None for what the
             names of files say.
-        for_job: Whether the chunks are for one job, which sees lines and no rows, and tells by
-            itself of what is not in UTF-8.
+        for_job: Whether the chunks are the input of one job, which reads lines, not rows, and
+            reports invalid UTF-8 itself.
         former: Whether to make the chunks that the first release made, to know them again.
     """
 
@@ -100,7 +100,7 @@ class Chunking:
         return min(FRAME_BYTES, self.chunk_bytes)
 
     def has_rows(self, source: Source) -> bool:
-        """Whether an input is a table whose rows shall not be split."""
+        """Whether an input is a table whose rows must not be split."""
         is_table = _TABLE.search(source.blob_name) is not None and not self.for_job
         return is_table if self.rows is None else self.rows
 
@@ -250,5 +250,5 @@ def _size(record: object) -> int:
         return len(record.encode("utf-8", "surrogatepass"))
     try:
         return len(pickle.dumps(record, 5))
-    except Exception:  # the writer has another way, and says what is wrong if that fails too
+    except Exception:  # the writer has a fallback, and reports the error if that fails too
         return 0

@@ -1,4 +1,4 @@
-"""What users shall know of the texts that they chunk; said once all is stored."""
+"""Warnings about chunked texts, issued once everything is stored."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ COUNT_BYTES = 1 << 20
 
 
 class Flaws:
-    """Gathers sentences, in any thread."""
+    """Collects warnings from all threads."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -35,7 +35,7 @@ class Flaws:
     def checked(
         self, blocks: Iterator[bytes], name: str, start: int = 0, path: Path | None = None
     ) -> Iterator[bytes]:
-        """The same blocks of an input; of the first line that is not in UTF-8 is told.
+        """The same blocks of an input; warns about the first line that is not valid UTF-8.
 
         Lines are counted from where the blocks start, and before that in the file.
         """

@@ -106,7 +106,7 @@ class DiscoChunk:
 
 
 class RecordsChunk:
-    """Any records, each with its size; those that are no pairs come in batches of their own."""
+    """Any records, each with its size; pairs and other records are in separate batches."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._writer = RecordWriter(file)

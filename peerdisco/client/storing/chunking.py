@@ -1,8 +1,8 @@
-"""From inputs to chunks: each is a file that stands for itself.
+"""Stores inputs as chunks, each of which can be read by itself.
 
-Several inputs, and the parts of one big text, are worked on at the same time; what is on its way
-lies in temporary files, of which there are only so many, so memory does not depend on the size of
-chunks or inputs. What goes into a chunk is in `chunk_contents.py`.
+Several inputs, and the parts of a large text, are processed in parallel. Unsent chunks are in a
+limited number of temporary files, so memory does not depend on the size of chunks or inputs. What a
+chunk contains is decided in `chunk_contents.py`.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def store(
     `durability`, `owner` and `tag` are those of `Cluster.put_blob`; chunks with URLs that are
     `known` are not sent. The first failure is raised; what was stored stays unnamed. Raises
     BadInput for a record over the limit, a damaged input, a kind of file that is not read and a
-    reader that fails, and OSError. What users shall know of their inputs comes as warnings.
+    reader that fails, and OSError. Problems in the texts are reported as warnings.
     """
     put = partial(cluster.put_blob, replicas=replicas, durability=durability, owner=owner, tag=tag)
 
@@ -233,7 +233,7 @@ class _Maker:
                 yield file if is_read else text_in(file)
 
     def _send(self, items: Iterator[Any], begin: MakeWriter, size: int | None) -> _Puts:
-        """Chunks of so many bytes, or one of all items; an empty input has none."""
+        """Send chunks of `size` bytes, or a single one; an empty input has none."""
         puts: _Puts = []
         for first in items:
             self._wait_for_room()

@@ -1,8 +1,8 @@
 """Where to cut a text file, so that chunks end on line ends and no record is split.
 
 Only the surroundings of each cut are read; the chunks themselves are streamed from the file when
-they are sent, and again when they have to be sent to another node. What is no plain file of lines
-goes through `chunking.py`.
+they are sent, and again if another node has to be tried. `chunking.py` handles everything that is
+not a plain text file.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ LINE_BYTES_MAX = 64 << 20
 
 
 class Stopped(Exception):
-    """Something else has failed, so nobody wants the rest."""
+    """Another part failed, so this one is not needed."""
 
 
 @dataclass(frozen=True, slots=True)

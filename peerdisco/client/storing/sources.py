@@ -25,11 +25,11 @@ FILES_AT_ONCE = 100
 File = str | Path | IO[bytes]
 """What can be stored: a path, a URL, or an open binary file."""
 NamedFile = tuple[File, str]
-"""The same, and what the blob shall be called."""
+"""The same, with a name for the blob."""
 
 
 class Spool(io.BufferedRandom):
-    """A temporary file that goes when nobody has it any more: Disco's callers close nothing."""
+    """A temporary file, deleted with its last reference: Disco's callers do not close it."""
 
     @classmethod
     def make(cls) -> Spool:
@@ -105,7 +105,7 @@ def sources_of(files: Iterable[File | NamedFile]) -> list[Source]:
 
 
 def source_of(file: File | NamedFile) -> Source:
-    """One input. Raises OSError for a path that cannot be opened, BadInput for what is no file."""
+    """One input. Raises OSError for a path that cannot be opened, BadInput for other types."""
     return _source(*file) if isinstance(file, tuple) else _source(file)
 
 
@@ -149,7 +149,7 @@ def _source(file: File, blob_name: str | None = None) -> Source:
         # The query of a URL may hold a signature, and names of blobs are public.
         place = urlsplit(name).path if name.startswith(("http://", "https://")) else name
         blob_name = "" if nameless else place.rpartition("/")[2]
-        if name.startswith((BLOB_SCHEME, "disco://")):  # it may tell what it was
+        if name.startswith((BLOB_SCHEME, "disco://")):  # it may contain the file name
             known = file_name([name])
             blob_name = known.name if known is not None else ""
     if name.startswith(BLOB_SCHEME):

@@ -1,8 +1,7 @@
-"""Updates: what a tag has already is left out, and said.
+"""Updates of tags: skips and reports what a tag already has.
 
-A file is there when the tag has one of its name, whatever is in it; a chunk, and what has no name,
-when its content is there. This is decided here and not by the node that appends: one of an earlier
-release sees names as Disco's programs do, many of them alike.
+Files are compared by name, chunks and unnamed blobs by content. The client decides this, not the
+node that appends: nodes of earlier releases see simplified names, of which many are equal.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ if TYPE_CHECKING:
     from peerdisco.client.tagging.tags import TagMethods
 
 TRIES_MAX = 16
-"""Lost races with other writers of a tag, after which the node decides all the same."""
+"""Number of lost races with other writers after which the node deduplicates instead."""
 
 
 class Update:
@@ -46,7 +45,7 @@ class Update:
         return self._known.blobs if self._known is not None else ()
 
     def lacking(self, sources: Iterable[Source]) -> Iterator[Source]:
-        """Those that have to be sent. Raises BadInput where a name may mean either of two files."""
+        """The sources that the tag does not have. Raises BadInput for an ambiguous name."""
         for source in sources:
             if self._has(source.blob_name):
                 self.left_out.append(spelt_out(source.blob_name))
@@ -56,10 +55,10 @@ class Update:
     def unchunked(
         self, sources: Iterable[Source], former_urls: Callable[[Source], Sequence[str]]
     ) -> list[Source]:
-        """Those that no earlier release has chunked, whose chunks tell no file.
+        """The sources that are not stored as chunks of an earlier release, without file names.
 
-        They were other ones for the same file where that begins with a byte order mark, is a table
-        or lacks an end.
+        Those releases chunked tables, files with a byte order mark and unterminated last lines
+        differently.
         """
         nameless = self._known.nameless if self._known is not None else ()
         lacking = []
@@ -74,7 +73,7 @@ class Update:
     def append(
         self, entries: Sequence[list[str]], replicas: int | None
     ) -> tuple[TagView, list[list[str]]]:
-        """Put what the tag still lacks in front of it; the tag, and what that was."""
+        """Add missing entries to the front of the tag; returns the tag and these entries."""
         for _ in range(TRIES_MAX):
             known = self._known
             if known is None:
@@ -105,7 +104,7 @@ class Update:
             )
 
     def _read(self) -> _Known | None:
-        """What the tag holds; None for who may write it and not read it."""
+        """The contents of the tag; None if the token allows only writing."""
         try:
             return _Known(self._files.get(self._ref.name, self._token))
         except NotFound:

@@ -25,8 +25,7 @@ def upload(
 ) -> list[BlobView]:
     """Store each piece as a blob.
 
-    The first failure is raised, and ends the others amid their pieces; what was stored stays
-    unnamed.
+    The first failure is raised and aborts the other uploads; no tag refers to what was stored.
     """
     stopped = Event()
 

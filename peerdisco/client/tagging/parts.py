@@ -1,8 +1,8 @@
-"""The bytes of a tag as one file that can be read from any place, without reading the rest.
+"""The contents of a tag as one file with random access.
 
-A tag's entries follow each other in the order in which they stand in it, newest first; of chunks
-of lines it is the text that counts, in whatever format, and a pushed file is what it is. Sizes and
-tables never change, so each is asked for once.
+Its entries follow each other in the order of the tag, newest first. Chunks are read as text, in
+whatever format; pushed files are read unchanged. Sizes and indexes never change, so they are
+cached.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Part:
     Attributes:
         size: Bytes that a reader sees.
 
-    Raises BadInput for a chunk whose records are no lines.
+    Raises BadInput for a chunk whose records are not lines.
     """
 
     def __init__(self, cluster: Cluster, blob: str, *, is_file: bool = False) -> None:

@@ -6,7 +6,7 @@ Colons are slashes and @ are dots, since tags have neither of these: `logs:2026@
 folder into which the files are copied: `a:@@:b` is `a/@@/b`. A colon beside another one or at an
 end stays too, since no file is called nothing: `a::b` is `a/:b`.
 
-Whoever opens a file may write any of these, also the tag's own name.
+All of these forms can be used to open a file, and so can the tag's own name.
 """
 
 from __future__ import annotations

@@ -75,7 +75,7 @@ def relativizetag(tag: TagLike, parent: TagLike) -> str:
 def default_token(*, write: bool) -> str | None:
     """The token that the environment gives: `DDFS_WRITE_TOKEN`, for reads `DDFS_READ_TOKEN`.
 
-    For reads the write token will do when there is no other, since it opens a tag for both.
+    Without a read token the write token is used for reads, since it allows both.
     """
     written = os.environ.get(WRITE_TOKEN_VARIABLE)
     return written if write else os.environ.get(READ_TOKEN_VARIABLE, written)

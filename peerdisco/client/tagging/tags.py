@@ -11,7 +11,7 @@ from functools import partial
 
 import msgspec
 
-from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded, Unavailable
+from peerdisco.client.errors import BadInput, NotFound, TokenNeeded, Unavailable
 from peerdisco.client.names import TAG_SCHEME
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.tagging.tagnames import TagLike, TagRef, default_token, parse_tag
@@ -24,9 +24,9 @@ LIST_PAGE = 10_000
 STEP_BYTES_MAX = 30 << 20
 """Entries that are sent at a time; a node takes 32 MiB."""
 TOKENS = {"ddfs:read-token": TagTokenKind.READ, "ddfs:write-token": TagTokenKind.WRITE}
-"""Attributes that stand for something else, as in Disco."""
+"""Attributes that set the tokens, as in Disco."""
 URLS = "ddfs:urls"
-"""One more, which can only be read."""
+"""Attribute that contains the entries; read-only."""
 
 Urls = Iterable[str | Sequence[str]]
 """Entries of a tag: a URL, or the URLs of the replicas of one thing."""
@@ -71,9 +71,8 @@ class TagMethods:
     ) -> TagView:
         """Put URLs in front of a tag; with `update` only those that it lacks.
 
-        With `delayed` the call may wait a second for others to the same tag, which spares work;
-        with `if_version` it is refused unless that is the tag's version (0: none). `replicas` is
-        explained at `DDFS.push`.
+        With `if_version` it is refused unless that is the tag's version (0: none). `replicas` is
+        explained at `DDFS.push`. `delayed` has no effect: changes are always batched.
 
         More than 30 MiB of URLs go in several steps; when one fails, those before it stay.
         """
@@ -206,11 +205,11 @@ class TagMethods:
         return True
 
     def delete(self, tag: TagLike, token: str | None = None, *, now: bool = False) -> None:
-        """Delete a tag; a missing one is no error.
+        """Delete a tag, if it exists.
 
-        It can be brought back for a week, unless the cluster is set otherwise or somebody makes a
-        new tag of its name. Then, or at once with `now`, its blobs are given up to the garbage
-        collection, except those that another tag names.
+        It can be restored for a week, unless the cluster is configured otherwise or a new tag takes
+        its name. After that, or at once with `now`, garbage collection deletes its blobs, except
+        those that another tag refers to.
         """
         ref = parse_tag(tag)
         self.cluster.delete_tag(ref.name, now=now, token=self.write_token(ref, token))
@@ -231,15 +230,18 @@ class TagMethods:
 
     def getattr(
         self, tag: TagLike, attribute: str, token: str | None = None
-    ) -> str | builtins.list[builtins.list[str]]:
+    ) -> str | builtins.list[builtins.list[str]] | None:
         """One attribute of a tag; `ddfs:urls` is its entries.
 
-        Raises NotFound when it is not set, Refused for a token.
+        `ddfs:read-token` and `ddfs:write-token` are its tokens, None where there is none. Raises
+        NotFound for other attributes that are not set.
         """
         if attribute == URLS:
             return self.urls(tag, token=token)
         if attribute in TOKENS:
-            raise Refused(403, "tokens are stored as hashes and cannot be read back")
+            ref = parse_tag(tag)
+            proof = self._proof(ref, token, write=TOKENS[attribute] is TagTokenKind.WRITE)
+            return self.cluster.token(ref.name, TOKENS[attribute], token=proof)
         attributes = self.attrs(tag, token=token)
         if attribute not in attributes:
             raise NotFound(404, f"tag {parse_tag(tag).name} has no attribute {attribute}")

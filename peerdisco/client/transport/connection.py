@@ -71,9 +71,9 @@ class Answer(http.client.HTTPResponse):
         self.headers = self.msg = fields  # type: ignore[assignment]  # what is used of it is there
         self.chunked = fields.get("transfer-encoding").lower() == "chunked"
         self.chunk_left = None
-        told, connection = fields.get("content-length"), fields.get("connection").lower()
+        stated, connection = fields.get("content-length"), fields.get("connection").lower()
         empty = status in BODILESS or self._method == "HEAD"  # type: ignore[attr-defined]  # set by the library
-        length = 0 if empty else int(told) if told.isdecimal() and not self.chunked else None
+        length = 0 if empty else int(stated) if stated.isdecimal() and not self.chunked else None
         self.length = length
         self.will_close = (
             "close" in connection
@@ -133,7 +133,7 @@ class Connection(http.client.HTTPConnection):
     ) -> http.client.HTTPResponse:
         """Send a request and read the head of the answer; `timeout_s` without progress at most.
 
-        With a `check` a node that has vanished is given up earlier, also while the body is read.
+        With a `check`, a node that disappeared is abandoned earlier, also while the body is read.
         """
         if self.sock is None:
             self.timeout = min(CONNECT_TIMEOUT_S, timeout_s)
@@ -218,7 +218,7 @@ def length_of(file: BinaryIO) -> int:
 
 
 def unchecked_context() -> ssl.SSLContext:
-    """A context that accepts anybody: for asking who is there, never for anything secret."""
+    """A context that accepts any server: for unauthenticated requests without secrets."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

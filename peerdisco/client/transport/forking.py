@@ -1,6 +1,6 @@
-"""What a forked child must not share with its parent, and so makes anew.
+"""Resets state that a forked child must not share with its parent.
 
-`multiprocessing` forks on Linux unless told otherwise. The child has a copy of every connection,
+`multiprocessing` forks on Linux by default. The child has a copy of every connection,
 on which both would read each other's answers, of every lock, which a thread may have held that the
 child does not have, and of the numbers by which the cluster recognises repeated changes.
 """
@@ -14,29 +14,29 @@ from typing import Protocol
 
 
 class Renewable(Protocol):
-    """What has such things."""
+    """An object with such state."""
 
     def renew(self) -> None:
-        """Begin anew, as if just made; nobody else uses the object yet."""
+        """Reset to the initial state; no other thread uses the object yet."""
 
 
 _living: weakref.WeakSet[Renewable] = weakref.WeakSet()
 
 
 def renew_in_children(thing: Renewable) -> None:
-    """Let it begin anew in every child that is forked while it lives."""
+    """Reset an object in every child that is forked during its lifetime."""
     _living.add(thing)
 
 
 class ModuleLock:
-    """A lock for what all threads of a program share; nobody holds it in a forked child."""
+    """A process-wide lock that is free in a forked child."""
 
     def __init__(self) -> None:
         self.renew()
         renew_in_children(self)
 
     def renew(self) -> None:
-        """Be free, whoever held it."""
+        """Release the lock, whichever thread held it."""
         self._lock = threading.Lock()
 
     def __enter__(self) -> None:

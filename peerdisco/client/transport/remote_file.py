@@ -31,11 +31,11 @@ class RemoteFile(io.BufferedReader):
         path: Of the blob in the REST API.
         url: Of the blob.
         start: First byte of the part.
-        stop: Byte behind the part, which the blob must have; None for the end of the blob.
+        stop: End of the part, exclusive, at most the size of the blob; None for its end.
 
     Attributes:
-        url: As it stands in tags.
-        name: What people call it; the URL when nobody does.
+        url: The URL that tags contain.
+        name: The name of the file that was stored; the URL if it had none.
     """
 
     def __init__(
@@ -110,7 +110,7 @@ class _Stream(io.RawIOBase):
         super().close()
 
     def _open(self) -> HTTPResponse:
-        """The answer that is being read, asked for anew from the position where one broke."""
+        """The current response; after a failure, a new one from the same position."""
         if self._response is None:
             last = "" if self._stop is None else self._stop - 1
             whole = not self._position and self._stop is None

@@ -1,8 +1,8 @@
-"""Sends a long body to one node, over as many connections as it takes.
+"""Sends a long body to one node, resuming after broken connections.
 
-The client names the put. When the connection breaks, it asks the node how far it got and sends the
-rest. When the node is gone, or has given the put up, that is a failure like any other, and the
-session begins anew at the next node. What a node does about it is in `peerdisco.api.uploads`.
+The client names the upload. When the connection breaks, it asks the node how much has arrived and
+sends the rest. If the node is gone or has abandoned the upload, the session starts again at the
+next node. The other side is in `peerdisco.api.uploads`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from peerdisco.client.session import Request
 
 RESUMABLE_BYTES_MIN = 4 << 20
-"""A shorter body is sent again as soon as asked about."""
+"""Shorter bodies are simply sent again."""
 RESUMES_WITHOUT_PROGRESS_MAX = 3
 ASK_TIMEOUT_S = 5.0
 ASK_PAUSE_S = 0.5
@@ -77,8 +77,8 @@ def send(attempt: Attempt, request: Request) -> tuple[Connection, HTTPResponse]:
             except NETWORK_ERRORS as error:
                 broken = error
             if content.tell() == start:
-                raise broken  # nothing was sent: the next node is as good
-            # To begin anew takes as long as it took to come here: to wait for longer is no gain.
+                raise broken  # nothing was sent, so try the next node
+            # Restarting the upload takes as long as it took so far: waiting longer does not pay.
             patience_s = time.monotonic() - began
             if isinstance(broken, Vanished):
                 patience_s -= 2 * SILENT_S  # for so long it was not sent but waited

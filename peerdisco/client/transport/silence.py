@@ -1,8 +1,8 @@
-"""Notices that a node has vanished, which nobody tells: no byte comes, and no error either.
+"""Detects nodes that disappear without closing their connections.
 
-A machine that lost its power or its network closes no connection. So while a call waits, its socket
-has the health of the same node checked beside it, and gives the call up when that stays unanswered
-too. Every byte that comes or goes is an answer, and calls that are answered at once cost no more.
+A machine that loses power or its network sends neither data nor an error. So while a call waits, a
+second connection checks the health of the same node, and the call is abandoned if that gets no
+response either. Any transferred byte counts as a response, and fast calls cost nothing extra.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class HealthCheck:
                 self._unanswered_since = math.inf
                 pause_s = CHECK_AGAIN_S
             finally:
-                # Nodes have room for few connections on which nobody proves who it is.
+                # Nodes limit the number of unauthenticated connections.
                 self._connection.close()
 
 

@@ -1,71 +1,120 @@
-"""Every limit and interval of the coordination room, in one frozen value. Times are seconds."""
+"""Every limit and interval of coordination, in one frozen value. Times are in seconds."""
 
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 
+from msgspec.structs import replace
+
+from peerdisco.coordination.state.giving_up import RETRIES
 from peerdisco.coordination.state.scheduler import SchedulerConfig
-from peerdisco.messages import WIRE
+from peerdisco.messages import WIRE, RunOptions
 
 
 class Policy(enum.StrEnum):
-    """Which job a free slot goes to."""
+    """Which job gets a free slot."""
 
+    PRIORITY = "priority"
+    """Jobs of the highest priority; those of the same priority share."""
     FAIR = "fair"
-    FIFO = "fifo"
+    """All jobs share."""
+    FIRST_COME = "first-come"
+    """The oldest job, as many as it can use."""
+
+    def place(self, priority: int, submitted: float) -> float:
+        """A job with a smaller number goes first; jobs with the same number share."""
+        if self is Policy.PRIORITY:
+            return -priority
+        return submitted if self is Policy.FIRST_COME else 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class JobDefaults:
+    """Defaults for options that a job does not set; see `RunOptions`. 0 means no limit.
+
+    Attributes:
+        retries: How often a failed task is retried.
+        timeout_s: An attempt that takes longer is ended and counts as failed.
+        memory_bytes: The memory limit of a task's process.
+        max_failed_inputs: The share of the inputs whose tasks may fail for good.
+    """
+
+    retries: int = RETRIES
+    timeout_s: float = 0.0
+    memory_bytes: int = 0
+    max_failed_inputs: float = 0.0
+
+    def fill_in(self, options: RunOptions) -> RunOptions:
+        """The options of a job, with these defaults for those that it does not set."""
+        values = {field.name: getattr(self, field.name) for field in fields(self)}
+        missing = {name: value for name, value in values.items() if getattr(options, name) is None}
+        return replace(options, **missing)
 
 
 @dataclass(frozen=True, slots=True)
 class CoordinationConfig:
-    """How patient and how eager the room is.
+    """Timeouts, intervals and limits.
 
     Attributes:
-        scheduler: Of each job.
-        policy: Of this node's slots.
+        scheduler: Settings of each job's scheduler.
+        policy: Which job gets a free slot of this node.
+        job: Defaults for jobs that this node accepts.
         voters: Size of a job's group when the cluster is large enough.
         call_timeout_s: One call to another node.
         commit_timeout_s: One proposal, barrier or change of voters.
-        submit_timeout_s: All of a submission.
-        ask_timeout_s: Finding and asking a coordinator.
-        status_timeout_s: The same for a status, beside what it waits for news. Clients listen for
-            ten seconds: what is missing must be said before that.
-        list_timeout_s: Reading the records of ended jobs for a list, which says that it lacks those
-            that take longer.
-        status_wait_max_s: The longest a call for status may wait for news.
-        status_pace_s: How long changes gather before such a call is answered, unless it is the end.
-        gather_s: How long successes from which nothing follows yet wait for a common commit.
-        settle_s: How long a call waits on a voter for an election to end, or for a majority to
-            confirm who leads.
-        pause_min_s: First pause between two rounds of looking for a coordinator; doubles.
+        submissions_max: Jobs that a node accepts at a time; others wait, so that these are quick.
+        submit_timeout_s: A whole submission.
+        ask_timeout_s: Finding and calling a coordinator.
+        status_timeout_s: The same for a status, beside the wait for changes. Clients time out after
+            ten seconds, and need the reason before that.
+        list_timeout_s: Reading archived jobs for a list, which is marked as incomplete if some take
+            longer.
+        status_wait_max_s: The longest that a status request may wait for changes.
+        status_pace_s: How long such a request waits for further changes, unless the job has ended.
+        gather_s: How long successes that nothing depends on yet wait for a common commit.
+        slot_work_s: How long several short attempts that share a slot may take together.
+        inputs_wait_s: How long an attempt that has read all its inputs waits for more, before it is
+            checked whether others need its slot.
+        settle_s: How long a call to a voter waits for an election to end, or for a majority to
+            confirm the leader.
+        pause_min_s: First pause between two rounds of finding a coordinator; doubles.
         pause_max_s: The longest such pause.
-        rest_max_s: The longest that a node asks for no work of a job whose tasks fail on it.
-        offer_interval_s: Between offers to a node that does not answer them.
-        silence_s: A node that runs attempts and says nothing for so long is asked about them.
-        keepalive_s: Between exchanges of a node that runs attempts.
-        idle_check_s: Between exchanges of a node that does nothing for a job it knows.
-        give_up_s: A node forgets a job whose coordinators it did not reach for so long.
-        unseen_grace_s: A new coordinator waits so long for nodes that it has not seen alive yet.
-        upkeep_interval_s: Between looks at the group's voters.
-        voter_missing_s: A voter that is not alive for so long is replaced.
-        abandoned_s: A group that never received its job ends after this.
+        rest_max_s: The longest time for which a node requests no work of a job that fails on it.
+        offer_interval_s: Between offers to a node that does not respond to them.
+        silence_s: After how long without heartbeats a node that runs attempts is asked for one.
+        keepalive_s: Between heartbeats of a node that runs attempts.
+        idle_check_s: Between heartbeats of a node that knows a job but runs none of its attempts.
+        give_up_s: After how long without a coordinator a node drops a job.
+        unseen_grace_s: How long a new coordinator waits for nodes that it has not seen alive yet.
+        upkeep_interval_s: Between checks of a group's voters.
+        voter_missing_s: After how long a voter that is not alive is replaced.
+        abandoned_s: After how long a group that never received its job ends.
         resolve_timeout_s: Reading the tags among a job's inputs.
-        keep_inputs_after_s: A job that runs longer keeps its inputs from garbage collection.
-        sweep_interval_s: Between looks at groups that have no leader.
-        garbage_interval_s: Between looks at what ended jobs left on the node.
+        keep_inputs_after_s: After how long a job's inputs are protected from garbage collection.
+        sweep_interval_s: Between checks of groups that have no leader.
+        garbage_interval_s: Between searches for files of ended jobs on the node.
         offers_max: Offers sent in one turn.
+        turn_attempts_max: A turn processes heartbeats until they report and request so many
+            attempts, since it must not hold the event loop for long.
+        answer_inputs_max: A response assigns tasks until they have so many inputs, which take 100
+            bytes each and more. The node is then offered the rest.
+        unreached_max: How often a task may miss inputs that only one node cannot reach, until they
+            are recomputed.
         archive_pause_s: Between attempts to archive a job while DDFS is unavailable.
-        records_cached_max: Records of ended jobs that a node keeps in memory.
-        summaries_cached_max: Lines of the list of ended jobs that it keeps.
-        listen_s: Between looks at what the tasks of a job print.
-        wire: The highest wire version that this node speaks.
+        records_cached_max: Archived jobs that a node caches.
+        summaries_cached_max: Summaries of archived jobs that a node caches.
+        listen_s: Between collections of the lines that a job's tasks print.
+        wire: The highest wire version that this node supports.
     """
 
     scheduler: SchedulerConfig = field(default_factory=SchedulerConfig)
-    policy: Policy = Policy.FAIR
+    policy: Policy = Policy.PRIORITY
+    job: JobDefaults = field(default_factory=JobDefaults)
     voters: int = 3
     call_timeout_s: float = 2.0
     commit_timeout_s: float = 5.0
+    submissions_max: int = 8
     submit_timeout_s: float = 20.0
     ask_timeout_s: float = 10.0
     status_timeout_s: float = 5.0
@@ -73,6 +122,8 @@ class CoordinationConfig:
     status_wait_max_s: float = 30.0
     status_pace_s: float = 0.1
     gather_s: float = 0.25
+    slot_work_s: float = 0.25
+    inputs_wait_s: float = 2.0
     settle_s: float = 1.0
     pause_min_s: float = 0.05
     pause_max_s: float = 0.5
@@ -91,6 +142,9 @@ class CoordinationConfig:
     sweep_interval_s: float = 10.0
     garbage_interval_s: float = 600.0
     offers_max: int = 64
+    turn_attempts_max: int = 500
+    answer_inputs_max: int = 50_000
+    unreached_max: int = 4
     archive_pause_s: float = 0.5
     records_cached_max: int = 128
     summaries_cached_max: int = 10_000

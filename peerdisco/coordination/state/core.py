@@ -1,48 +1,54 @@
-"""`CoordinatorCore`: what the leader of a job's group decides, without doing any of it.
+"""`CoordinatorCore`: the decisions of the leader of a job's group, without any I/O.
 
-Calls put work in; `turn` takes all of it together and returns the facts to commit, the answers to
-give once they are committed, and the nodes to offer work to. The core keeps a *draft* of the
-replicated state, which is ahead of it by exactly the facts that are not committed yet: so one
-commit can hold a report, the stage that it completes, and that stage's first assignments. When a
-commit fails the draft is worthless, and with it the core: the driver makes a new one.
+Methods add requests; `turn` processes them together and returns the events to commit, the responses
+to send once they are committed, and the nodes to offer work to. The core keeps a *draft*: the
+replicated state with the events that are not committed yet. So one commit can hold a report, the
+stage that it completes, and that stage's first assignments. When a commit fails, the draft is
+invalid and with it the core: the driver creates a new one.
 
-A success from which nothing follows yet need not be committed at once. It waits a moment for
-others, and its node is told to keep the report.
+A success that nothing depends on yet need not be committed at once. It waits a moment for others,
+and its node keeps the report.
 
 Next: `coordinator.py`, the driver; `scheduler.py` for who gets what.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
+from peerdisco.codec import encode
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.facts import (
+from peerdisco.coordination.state.history import PRINTED_MAX
+from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     AttemptLost,
     CoordinatorElected,
-    Fact,
+    InputsListed,
     InputsResolved,
     JobEnded,
     JobPhase,
     JobSubmitted,
     LinesPrinted,
+    LogEvent,
     NodeLost,
+    NodesPaused,
+    OutputsLost,
     Printed,
     StageOpened,
 )
-from peerdisco.coordination.state.history import PRINTED_MAX
-from peerdisco.coordination.state.messages import Exchange, ExchangeAnswer
+from peerdisco.coordination.state.messages import Heartbeat, HeartbeatResponse, Report
 from peerdisco.coordination.state.offers import Offers, Peer
-from peerdisco.coordination.state.scheduler import Choice, Scheduler
+from peerdisco.coordination.state.scheduler import MACHINES, Choice, Scheduler
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import Attempt, TaskKey
-from peerdisco.coordination.state.wires import PRINTING_WIRE
+from peerdisco.coordination.state.tasks import BY_NODE, Attempt, TaskKey
+from peerdisco.coordination.state.wire_versions import PRINTING_WIRE
 from peerdisco.messages import (
+    GAVE_WAY,
     Assignment,
-    ErrorKind,
     Failed,
     Finished,
     Input,
@@ -52,25 +58,15 @@ from peerdisco.messages import (
     TaskError,
 )
 
-EXCHANGES_MAX = 256
-"""Exchanges taken in one turn, which bounds a log entry; the others wait for the next."""
-
-ANSWER_INPUTS_MAX = 50_000
-"""A node gets no further task in an answer that names so many inputs, which take 100 bytes each and
-more: it is offered the rest when it has this."""
-
-UNREACHED_MAX = 4
-"""How often a task may miss inputs that one node alone cannot reach, until they are made again."""
-
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The answer to one exchange, to be given when the turn's facts are committed."""
+    """The response to one heartbeat, to be sent when the turn's events are committed."""
 
     node: str
     session: str
     number: int
-    answer: ExchangeAnswer
+    answer: HeartbeatResponse
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,24 +74,26 @@ class Turn:
     """What the driver has to do, in this order.
 
     Attributes:
-        facts: To commit in this order; empty when there is nothing to commit.
-        answers: To give after that.
+        events: To commit in this order; empty when there is nothing to commit.
+        answers: To send after that.
         offers: Nodes to send an offer to.
         again_at: When the next turn is due even if nothing arrives; None for never.
+        faulty: Nodes that failed a task which then succeeded on another one, each once.
     """
 
-    facts: tuple[Fact, ...]
+    events: tuple[LogEvent, ...]
     answers: tuple[Answer, ...]
     offers: tuple[str, ...]
     again_at: float | None
+    faulty: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
 class _Pull:
-    """An exchange that is being answered."""
+    """A heartbeat that is being processed."""
 
     node: str
-    request: Exchange
+    request: Heartbeat
     assignments: list[Assignment] = field(default_factory=list)
     inputs: int = 0
 
@@ -117,32 +115,38 @@ class CoordinatorCore:
         self._scheduler = Scheduler(config.scheduler, locate)
         self._peers: dict[str, Peer] = {}
         self._offers = Offers(job, draft, self._peers, self._scheduler, config)
-        self._exchanges: list[tuple[str, Exchange]] = []
-        self._facts: list[Fact] = []
+        self._heartbeats: dict[str, Heartbeat] = {}
+        self._events: list[LogEvent] = []
         self._gather_until: float | None = None
         self._began_at = now
         self._seen: dict[str, None] = {}
         self._present: dict[str, None] = {}
-        self._bury_at = now
+        self._check_dead_at = now
         self._wall = 0.0
-        self._able = 0
+        self._able = 1
         """How many nodes can run the job."""
-        self._room = 0
-        self._room_until = now
+        self._lines_left = 0
+        self._lines_left_until = now
         """So many lines that tasks print may be committed until then."""
         self._unreached: dict[str, dict[str, None]] = {}
-        """For a node that holds outputs: who got no answer when he wanted to read them."""
-        for number in draft.attempts:
-            self._scheduler.started(number, now)
+        """For each node that holds outputs, the nodes that failed to read them."""
+        self._faulty: dict[str, None] = {}
+        """Nodes that failed a task which then succeeded on another one."""
+        if draft.lacks_inputs:  # an earlier coordinator did not complete the list
+            self._record(InputsListed(encode(()), 0, (), True, False, draft.submitted_at))
+        self._unfed: dict[int, None] = {}
+        """Stages with attempts that lack inputs."""
+        for number, attempt in draft.attempts.items():
+            self._began(number, attempt.stage, now)
 
     @property
     def ended(self) -> bool:
-        """Whether the job has its last fact, committed or about to be."""
+        """Whether the job has ended, committed or about to be."""
         return self._draft.ended
 
     @property
     def submitted(self) -> bool:
-        """Whether the job has arrived, committed or about to be."""
+        """Whether the job was received, committed or about to be."""
         return self._draft.spec is not None
 
     @property
@@ -151,47 +155,80 @@ class CoordinatorCore:
         return self._draft.submitted_at
 
     @property
+    def priority(self) -> int:
+        """The job's priority; 0 until it was received."""
+        return self._draft.spec.options.priority if self._draft.spec is not None else 0
+
+    @property
     def python(self) -> str:
-        """The `major.minor` that runs the job's functions; empty while it has not arrived."""
+        """The `major.minor` of Python that the job needs; empty until it was received."""
         return self._draft.spec.python if self._draft.spec is not None else ""
 
     @property
     def wants_inputs(self) -> JobSpec | None:
         """The spec whose inputs are to be resolved, if that is still to be done."""
         draft = self._draft
-        return draft.spec if draft.inputs is None and not draft.ended else None
+        is_open = draft.inputs is None or draft.lacks_inputs
+        return draft.spec if is_open and not draft.ended else None
 
-    # What happened. Facts take effect in the draft at once and are committed by the next turn.
+    # Requests. Events take effect in the draft at once and are committed by the next turn.
 
-    def elected(self, fact: CoordinatorElected) -> None:
+    def elected(self, event: CoordinatorElected) -> None:
         """This node leads a new group; that is committed with the job, or soon without it."""
-        self._record(fact)
+        self._record(event)
 
     def start(self, spec: JobSpec, pack: str, wall: float, *, wire: int = 1) -> None:
-        """The job has arrived; repeating it changes nothing."""
+        """The job was received. Idempotent."""
         if self._draft.spec is None:
+            spec = replace(spec, options=self._config.job.fill_in(spec.options))
             self._record(JobSubmitted(spec, pack, wall, wire))
 
     def resolved(self, inputs: Sequence[Input], nodes: Sequence[str], wall: float) -> None:
-        """The job's inputs are known."""
+        """All of the job's inputs are known. For jobs of wire version 1 only."""
         if self._draft.inputs is None:
             self._record(InputsResolved(tuple(inputs), tuple(nodes), wall))
+
+    @property
+    def groups_by_node(self) -> bool:
+        """Whether the job's first stage groups its inputs by node."""
+        spec = self._draft.spec
+        return bool(spec and spec.stages and spec.stages[0].grouping in BY_NODE)
+
+    def listed(
+        self, inputs: Sequence[Input], nodes: Sequence[str], wall: float, *, is_last: bool
+    ) -> None:
+        """More of the job's inputs are known, see `InputsListed`."""
+        if self.wants_inputs is not None:
+            data, is_first = encode(tuple(inputs)), self._draft.inputs is None
+            self._record(InputsListed(data, len(inputs), tuple(nodes), is_first, is_last, wall))
 
     def end(self, phase: JobPhase, error: TaskError | None, wall: float) -> None:
         """The job ends here, without results."""
         if not self._draft.ended:
             self._record(JobEnded(phase, (), error, wall))
 
-    def exchange(self, node: str, request: Exchange, now: float) -> bool:
-        """A node reports and asks for work; False when a later exchange of it came first."""
+    def outputs_lost(self, stage: int, tasks: Sequence[int], urls: Sequence[str]) -> None:
+        """These outputs cannot be read any more; recompute them."""
+        stages = self._draft.stages
+        known = stages[stage].tasks if 0 <= stage < len(stages) else []
+        lost = [
+            number
+            for number in tasks
+            if 0 <= number < len(known) and any(one.url in urls for one in known[number].outputs)
+        ]
+        if lost:
+            self._record(OutputsLost(stage, tuple(lost), self._wall))
+
+    def heartbeat(self, node: str, request: Heartbeat, now: float) -> bool:
+        """A node reports and requests work; False if a later heartbeat of it arrived first."""
         peer = self._peers.setdefault(node, Peer())
         if peer.session == request.session and request.number <= peer.number:
             return False
         peer.session, peer.number, peer.heard_at = request.session, request.number, now
         if request.slots:
-            peer.hungry = 0
-        self._exchanges = [item for item in self._exchanges if item[0] != node]
-        self._exchanges.append((node, request))
+            peer.unserved = 0
+        self._heartbeats.pop(node, None)
+        self._heartbeats[node] = request
         return True
 
     # The turn.
@@ -199,62 +236,81 @@ class CoordinatorCore:
     def turn(
         self, alive: Sequence[str], now: float, wall: float, *, unfit: Sequence[str] = ()
     ) -> Turn:
-        """Decide everything that can be decided now. Who is unfit gets no task of this job."""
-        self._wall = wall
+        """Decide everything that can be decided now. Nodes that are `unfit` get no task."""
+        self._wall, draft = wall, self._draft
         others = dict.fromkeys(unfit)
-        able = [node for node in alive if node not in others]
+        able = dict.fromkeys(node for node in alive if node not in others)
+        if self._able and not able and draft.wire >= PRINTING_WIRE and not draft.ended:
+            self._record(NodesPaused(wall))
         self._able = len(able)
-        pulls = [_Pull(*item) for item in self._exchanges[:EXCHANGES_MAX]]
-        del self._exchanges[:EXCHANGES_MAX]
-        self._bury(alive, now)
+        pulls, known_faulty = self._take_heartbeats(), len(self._faulty)
+        self._remove_dead(alive, now)
         for pull in pulls:
             self._reconcile(pull, now)
-        self._advance()
+        self._advance(now)
         self._assign([pull for pull in pulls if pull.node not in others], able, now)
         offers, again_at = self._offers.choose(alive, able, now)
-        facts = self._due_facts(now)
-        if self._exchanges:
+        events = self._due_events(now)
+        if self._heartbeats:
             again_at = now
         elif not self._draft.ended:
-            dues = (again_at, self._bury_at, self._gather_until)
+            dues = (again_at, self._check_dead_at, self._gather_until)
             again_at = min(due for due in dues if due is not None)
-        return Turn(facts, tuple(map(self._answer, pulls)), offers, again_at)
+        faulty = tuple(self._faulty)[known_faulty:]
+        return Turn(events, tuple(map(self._answer, pulls)), offers, again_at, faulty)
 
-    def _due_facts(self, now: float) -> tuple[Fact, ...]:
-        """What is to be committed now: nothing, while all of it may wait for more."""
-        if self._facts and all(map(_may_wait, self._facts)):
+    def _take_heartbeats(self) -> list[_Pull]:
+        """The heartbeats of this turn, oldest first."""
+        pulls, attempts = [], 0
+        while self._heartbeats and attempts < self._config.turn_attempts_max:
+            node = next(iter(self._heartbeats))
+            request = self._heartbeats.pop(node)
+            pulls.append(_Pull(node, request))
+            attempts += len(request.reports) + request.slots
+        return pulls
+
+    def _due_events(self, now: float) -> tuple[LogEvent, ...]:
+        """The events to commit now: none, while all of them may wait for more."""
+        if self._events and all(map(_may_wait, reversed(self._events))):
             if self._gather_until is None:
                 self._gather_until = now + self._config.gather_s
             if now < self._gather_until:
                 return ()
-        facts, self._facts, self._gather_until = tuple(self._facts), [], None
-        return facts
+        events, self._events, self._gather_until = tuple(self._events), [], None
+        return events
+
+    def needs_slot(self, node: str, stage: int, now: float) -> bool:
+        """Whether a node's attempt of a stage that waits for inputs must leave its slot."""
+        return self._offers.needs_slot(node, stage, self._present, now)
 
     def knows(self, node: str) -> bool:
-        """Whether a node was offered work by this core, or asked it for some."""
+        """Whether this core offered work to a node, or got a heartbeat from it."""
         return node in self._peers
 
-    def _record(self, fact: Fact) -> None:
-        self._draft.apply(fact)
-        self._facts.append(fact)
+    def _record(self, event: LogEvent) -> None:
+        self._draft.apply(event)
+        self._events.append(event)
 
-    def _bury(self, alive: Sequence[str], now: float) -> None:
-        """Give up what is on dead nodes.
+    def _remove_dead(self, alive: Sequence[str], now: float) -> None:
+        """Record the loss of dead nodes that have attempts or segments of the job.
 
-        A node that this one has not seen alive yet is given some time: gossip may be younger here
-        than the job's log, or than the node's first exchange.
+        A node that this one has not seen alive yet gets some time: gossip may not have reported it
+        yet, although the job's log or a heartbeat has.
         """
         present = dict.fromkeys(alive)
-        if present == self._present and now < self._bury_at:
+        if present == self._present and now < self._check_dead_at:
             return
-        self._present, self._bury_at = present, now + self._config.unseen_grace_s
+        for node in present:
+            if node not in self._present and node in self._peers:
+                self._peers[node].offered_at = float("-inf")  # it may have restarted
+        self._present, self._check_dead_at = present, now + self._config.unseen_grace_s
         self._seen.update(present)
         for node in self._draft.holders():
             if self._is_dead(node) or (node not in present and self._overdue(node, now)):
                 self._record(NodeLost(node, self._wall))
 
     def _is_dead(self, node: str) -> bool:
-        """Whether gossip says so of a node that was alive before."""
+        """Whether a node that was alive before is dead by gossip."""
         return node in self._seen and node not in self._present
 
     def _overdue(self, node: str, now: float) -> bool:
@@ -263,114 +319,149 @@ class CoordinatorCore:
         return now - heard_at >= self._config.unseen_grace_s
 
     def _reconcile(self, pull: _Pull, now: float) -> None:
-        """Take a node's reports, and give up the attempts that it does not know of."""
+        """Process a node's reports, and record as lost the attempts that it does not know."""
         request = pull.request
         self._take_lines(request.printed, now)
+        draft = self._draft
         for report in request.reports:
-            draft = self._draft
-            attempt = draft.attempts.get(report.attempt) or draft.strays.get(report.attempt)
-            if attempt is not None:
-                outcome = self._doubted(attempt, report.outcome)
-                self._record(AttemptEnded(report.attempt, outcome, self._wall))
-                self._judge(attempt, outcome)
-            success = attempt is not None and isinstance(report.outcome, Finished)
-            self._scheduler.ended(
-                report.attempt, attempt.stage if attempt and success else None, now
-            )
+            number, outcome = report.attempt, report.outcome
+            attempt = draft.attempts.get(number) or draft.lost_attempts.get(number)
+            stage, size = None, 0
+            if attempt is not None and isinstance(outcome, Finished):
+                stage, size = attempt.stage, outcome.bytes_in
+                self._compare(attempt)
+                self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
+            elif attempt is not None:
+                outcome = self._without_doubtful(attempt, outcome)
+                self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
+                self._check_memory(attempt, outcome)
+            self._scheduler.ended(number, stage, now, size)
         known = dict.fromkeys(request.running)
-        for number, attempt in list(self._draft.attempts.items()):
-            if attempt.node == pull.node and number not in known:
+        for number in list(draft.attempts_on.get(pull.node, ())):
+            if number not in known:
                 self._record(AttemptLost(number, "its node does not know this attempt", self._wall))
 
+    def _times(self, report: Report) -> tuple[float, float]:
+        """When an attempt began and ended, by this node's clock."""
+        if not report.began_s:
+            return 0.0, 0.0
+        return self._wall - report.began_s, self._wall - report.ended_s
+
+    def _compare(self, attempt: Attempt) -> None:
+        """Note the nodes that failed a task which has succeeded on this one."""
+        task = self._draft.task((attempt.stage, attempt.task))
+        if task.failures and not task.done and all(kind in MACHINES for kind in task.failures):
+            self._faulty.update((node, None) for node in task.failed_on if node != attempt.node)
+
     def _take_lines(self, printed: Sequence[Printed], now: float) -> None:
-        """Commit what is news, but no more lines in a second than are kept; the rest is counted."""
+        """Commit new lines, but no more in a second than are kept; the others are counted."""
         draft, news = self._draft, []
-        if now >= self._room_until:
-            self._room, self._room_until = PRINTED_MAX, now + 1.0
+        if now >= self._lines_left_until:
+            self._lines_left, self._lines_left_until = PRINTED_MAX, now + 1.0
         for one in filter(draft.is_news, printed if draft.wire >= PRINTING_WIRE else ()):
-            lines = one.lines[max(0, len(one.lines) - self._room) :]
-            self._room -= len(lines)
+            lines = one.lines[max(0, len(one.lines) - self._lines_left) :]
+            self._lines_left -= len(lines)
             news.append(Printed(one.attempt, one.first + len(one.lines) - len(lines), lines))
         if news:
             self._record(LinesPrinted(tuple(news), self._wall))
 
-    def _judge(self, attempt: Attempt, outcome: Outcome) -> None:
+    def _check_memory(self, attempt: Attempt, outcome: Outcome) -> None:
         """End the job when a task needs more memory than any node has."""
         if isinstance(outcome, Failed) and outcome.error.out_of_memory:
             reason = self._draft.out_of_memory(attempt, outcome.error, self._able)
             if reason is not None:
                 self.end(JobPhase.DEAD, reason, self._wall)
 
-    def _doubted(self, attempt: Attempt, outcome: Outcome) -> Outcome:
-        """The outcome, without lost inputs that may be out of reach for this one node only.
+    def _without_doubtful(self, attempt: Attempt, outcome: Outcome) -> Outcome:
+        """The outcome, without lost inputs that may be unreachable for this node only.
 
-        Making them again can cost as much as the whole stage, so it takes a second node that does
-        not reach their holder, or a task that finds no better place. If the holder died, gossip
-        tells.
+        Recomputing them can cost as much as the whole stage, so it takes a second node that cannot
+        reach their holder, or a task that keeps failing. If the holder died, gossip reports it.
         """
         if not isinstance(outcome, InputsLost) or not outcome.unreached or not attempt.stage:
             return outcome
+        if outcome == GAVE_WAY:
+            return outcome
         before = self._draft.stages[attempt.stage - 1].tasks
-        is_patient = self._draft.task((attempt.stage, attempt.task)).starved < UNREACHED_MAX
+        task = self._draft.task((attempt.stage, attempt.task))
+        may_retry = task.starved < self._config.unreached_max
         doubtful: dict[int, None] = {}
         for number in outcome.unreached:
             if 0 <= number < len(before):
-                missed_by = self._unreached.setdefault(before[number].home, {})
+                missed_by = self._unreached.setdefault(before[number].holder, {})
                 missed_by[attempt.node] = None
-                if is_patient and len(missed_by) == 1:
+                if may_retry and len(missed_by) == 1:
                     doubtful[number] = None
         return InputsLost(tuple(one for one in outcome.producers if one not in doubtful))
 
-    def _advance(self) -> None:
-        """Open the stages that can be opened, and end the job if it is complete or doomed."""
+    def _began(self, attempt: int, stage: int, now: float) -> None:
+        """An attempt runs. It can only be slow once it has all its inputs."""
+        if self._draft.gains_inputs(stage):
+            self._unfed[stage] = None
+        else:
+            self._scheduler.started(attempt, now)
+
+    def _advance(self, now: float) -> None:
+        """Open the stages that can be opened, and end the job if it is complete or has failed."""
         draft = self._draft
+        for fed in [one for one in self._unfed if not draft.gains_inputs(one)]:
+            del self._unfed[fed]
+            self._scheduler.fed(draft, fed, now)
         if draft.ended:
             return
-        while draft.doom is None and (stage := draft.next_stage) is not None:
+        while draft.fatal_error is None and (stage := draft.next_stage) is not None:
             self._record(StageOpened(stage, self._wall))
-        if draft.doom is not None:
-            self._record(JobEnded(JobPhase.DEAD, (), draft.doom, self._wall))
-        elif draft.complete:
+        if draft.fatal_error is not None:
+            self._record(JobEnded(JobPhase.DEAD, (), draft.fatal_error, self._wall))
+        elif draft.complete and not draft.keeps_results:
             self._record(JobEnded(JobPhase.READY, draft.final_results(), None, self._wall))
 
-    def _assign(self, pulls: Sequence[_Pull], alive: Sequence[str], now: float) -> None:
-        """Deal tasks to the nodes that ask, one to each per round.
+    def _assign(self, pulls: Sequence[_Pull], alive: Collection[str], now: float) -> None:
+        """Assign tasks to the nodes that request some, one to each per round.
 
-        A node that gossip calls dead gets none, as they would be given up at once; it is offered
-        some when it is back.
+        A node that is dead by gossip gets none, since they would count as lost at once; it is
+        offered some when it is back.
         """
         asking = []
         for pull in pulls:
             if self._is_dead(pull.node):
-                self._peers[pull.node].hungry = pull.request.slots
+                self._peers[pull.node].unserved = pull.request.slots
             elif pull.request.slots > 0 and pull.request.wire >= self._draft.wire:
                 asking.append(pull)
         while asking and not self._draft.ended:
             served = []
             for pull in asking:
                 choice = self._scheduler.choose(self._draft, pull.node, alive=alive, now=now)
-                if choice.task is None:
+                if choice.task is None or self._has_enough(pull, choice.task[0]):
                     missing = pull.request.slots - len(pull.assignments)
-                    self._peers[pull.node].hungry = missing
+                    self._peers[pull.node].unserved = missing
                     continue
                 given = self._assignment(choice, choice.task, pull.node, now)
                 pull.assignments.append(given)
                 pull.inputs += len(given.inputs)
                 missing = pull.request.slots - len(pull.assignments)
-                if pull.inputs >= ANSWER_INPUTS_MAX:
-                    self._peers[pull.node].hungry = missing
+                if pull.inputs >= self._config.answer_inputs_max:
+                    self._peers[pull.node].unserved = missing
                 elif missing:
                     served.append(pull)
             asking = served
+
+    def _has_enough(self, pull: _Pull, stage: int) -> bool:
+        """Whether a node has a task for each slot, of a stage whose tasks may not be short."""
+        width, running = max(1, pull.request.width), len(pull.request.running)
+        if self._draft.gains_inputs(stage):  # they wait in their slots, and others behind them
+            return len(pull.assignments) >= (pull.request.slots + running) // width - running
+        slots = -(-pull.request.slots // width)
+        return len(pull.assignments) >= slots and not self._scheduler.knows_pace(stage)
 
     def _assignment(self, choice: Choice, key: TaskKey, node: str, now: float) -> Assignment:
         draft = self._draft
         assert draft.spec is not None
         stage, task = key
         number = draft.attempts_given + 1
-        inputs = draft.inputs_of(key)
+        given = draft.first_inputs(key)
         self._record(Assigned(stage, task, number, node, self._wall, choice.backup))
-        self._scheduler.started(number, now)
+        self._began(number, stage, now)
         return Assignment(
             job=self._job,
             pack=draft.pack,
@@ -379,10 +470,13 @@ class CoordinatorCore:
             task=task,
             attempt=number,
             label=draft.task(key).label,
-            inputs=inputs,
+            inputs=given.inputs,
             partitions=draft.spec.partitions,
-            final=stage == len(draft.spec.stages) - 1,
+            final=stage == len(draft.spec.stages) - 1 and not draft.spec.temporary,
             wire=draft.wire,
+            timeout_s=draft.spec.options.timeout_s or 0.0,
+            memory_bytes=draft.spec.options.memory_bytes or 0,
+            missing=given.missing,
         )
 
     def _answer(self, pull: _Pull) -> Answer:
@@ -390,22 +484,16 @@ class CoordinatorCore:
         unwanted = [
             number
             for number in pull.request.running
-            if number not in draft.attempts and number not in draft.strays
+            if number not in draft.attempts and number not in draft.lost_attempts
         ]
-        keep = bool(self._facts and (pull.request.reports or pull.request.printed))
-        answer = ExchangeAnswer(tuple(pull.assignments), tuple(unwanted), draft.ended, keep)
+        keep = bool(self._events and (pull.request.reports or pull.request.printed))
+        is_over = draft.ended and not draft.keeps_stages
+        answer = HeartbeatResponse(tuple(pull.assignments), tuple(unwanted), is_over, keep)
         return Answer(pull.node, pull.request.session, pull.request.number, answer)
 
 
-def _may_wait(fact: Fact) -> bool:
-    """Whether nobody loses anything if this one is never committed."""
-    if isinstance(fact, AttemptEnded):
-        return isinstance(fact.outcome, Finished)
-    return isinstance(fact, CoordinatorElected | LinesPrinted)
-
-
-def abandoned() -> TaskError:
-    """Why a job dies whose functions never arrived."""
-    return TaskError(
-        ErrorKind.NODE, "the node that accepted the job failed before the job was stored"
-    )
+def _may_wait(event: LogEvent) -> bool:
+    """Whether no work is lost if this event is never committed."""
+    if isinstance(event, AttemptEnded):
+        return isinstance(event.outcome, Finished)
+    return isinstance(event, CoordinatorElected | LinesPrinted)

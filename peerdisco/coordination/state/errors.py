@@ -1,4 +1,4 @@
-"""What can go wrong when somebody asks for something about a job."""
+"""Errors of requests about jobs."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from peerdisco.errors import PeerdiscoError, TimedOut
 
 
 class NoSuchJob(PeerdiscoError):
-    """No job of that name was ever submitted here, or it was purged."""
+    """No job of that name exists, or it was purged."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"unknown job {name!r}")
@@ -18,8 +18,8 @@ class JobRefused(PeerdiscoError):
 
 
 class JobUnreachable(TimedOut):
-    """No coordinator or storage answered in time. What was asked for may still happen."""
+    """No coordinator or storage responded in time. The request may still take effect."""
 
 
 class JobOver(Exception):
-    """The job's group is gone: what is left of it lies in the archive."""
+    """The job has ended and its group is dissolved: see the archive."""

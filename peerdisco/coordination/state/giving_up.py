@@ -1,4 +1,8 @@
-"""When a task that keeps failing is not worth another try. Pure; `state.py` asks."""
+"""When a task that keeps failing is not retried any more. Pure; used by `state.py`.
+
+Only transient failures are retried: those of machines and the network, and the exceptions that a
+job lists in `retry_on`. Any other exception of the user's code would be raised again.
+"""
 
 from __future__ import annotations
 
@@ -7,34 +11,51 @@ from collections import Counter
 import msgspec
 
 from peerdisco.coordination.state.tasks import Task
-from peerdisco.messages import ErrorKind, TaskError
+from peerdisco.coordination.state.wire_versions import RETRYING_WIRE
+from peerdisco.messages import ErrorKind, JobSpec, TaskError
+
+RETRIES = 5
+"""How often a task is retried, unless the job or the configuration has another limit."""
 
 NODE_FAILURES_MAX = 16
-"""How often the machines may fail one task (disk full, no worker) before the job gives up."""
+"""How often nodes may fail one task (disk full, no worker) before the job dies."""
 MEMORY_FAILURES = 3
-"""Nodes on which a task may run out of memory; where there are fewer, how often it may."""
+"""Nodes on which a task may run out of memory; in a smaller cluster, how often it may."""
 
 
-def is_hopeless(task: Task, error: TaskError, attempts_max: int) -> bool:
-    """Whether a task that failed with this error need not be tried again. Takes note of the error.
-
-    The user's code that raises the same thing twice is deterministic: the scheduler ran the
-    second attempt on another node if there was one.
-    """
+def is_hopeless(task: Task, error: TaskError, spec: JobSpec, wire: int) -> bool:
+    """Whether a task that just failed with this error should not be retried."""
     count = task.failures[error.kind]
     if error.kind is ErrorKind.NODE:
         return count >= NODE_FAILURES_MAX
-    if error.kind is ErrorKind.USER:
-        repeated = error.message in task.user_errors
-        task.user_errors.append(error.message)
-        return repeated or count >= attempts_max
-    return count >= attempts_max
+    if (
+        wire < RETRYING_WIRE
+    ):  # workers do not report which errors are transient; a repeated one is not
+        is_known = error.kind is ErrorKind.USER and error.message in task.user_errors
+        return is_known or count >= spec.attempts_max
+    if error.kind is ErrorKind.USER and not error.may_pass:
+        return True
+    retries = RETRIES if spec.options.retries is None else spec.options.retries
+    return sum(task.failures.values()) - task.failures.get(ErrorKind.NODE, 0) > retries
 
 
-def out_of_memory(name: str, task: Task, error: TaskError, nodes: int) -> TaskError | None:
-    """Why a task that ran out of memory need not be tried again in a cluster of so many nodes.
+def lacks_too_many(failed: int, inputs: int, allowed: float, last: TaskError) -> TaskError | None:
+    """The error of a job with more failed inputs than it allows; None while there are fewer."""
+    if failed / inputs <= allowed:  # 0.29 * 100 is less than 29
+        return None
+    message = (
+        f"{failed} of {inputs} inputs failed, and max_failed_inputs is {allowed:g}. "
+        f"The last error: {last.message}"
+    )
+    return msgspec.structs.replace(last, message=message)
 
-    None while another node may have more.
+
+def out_of_memory(
+    name: str, task: Task, error: TaskError, nodes: int, allowed: int
+) -> TaskError | None:
+    """The error of a task that ran out of memory on enough of the cluster's nodes.
+
+    None while another node may have more memory. `allowed` is the job's own limit, if it has one.
     """
     times, tried = len(task.out_of_memory), len(dict(task.out_of_memory))
     is_tried = tried >= min(MEMORY_FAILURES, nodes) or times >= NODE_FAILURES_MAX
@@ -42,11 +63,19 @@ def out_of_memory(name: str, task: Task, error: TaskError, nodes: int) -> TaskEr
         return None
     counted = Counter(node for _, node in task.out_of_memory)
     places = ", ".join(f"{node} ({n} times)" if n > 1 else node for node, n in counted.items())
+    limit = f" (memory={allowed >> 20}M)" if allowed else ""
     return msgspec.structs.replace(
         error,
         message=(
-            f"{name} ran out of memory {times} times, on {places}. Use smaller inputs (split "
-            "files with `ddfs chunk`), more partitions, or functions that hold less in memory; "
-            "or run fewer tasks per node (--slots), or add memory"
+            f"{name} ran out of memory{limit} {times} times, on {places}. Use smaller inputs "
+            "(split files with `ddfs chunk`), more partitions, or functions that hold less in "
+            "memory; or run fewer tasks per node (--slots), or add memory"
         ),
+    )
+
+
+def abandoned() -> TaskError:
+    """The error of a job whose functions were never received."""
+    return TaskError(
+        ErrorKind.NODE, "the node that accepted the job failed before the job was stored"
     )

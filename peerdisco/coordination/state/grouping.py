@@ -1,9 +1,8 @@
 """How the outputs of one stage become the tasks of the next (Disco's five groupings).
 
-Pure functions over `Part`s, the labelled pieces that the tasks of a stage left behind. Every part
-goes to exactly one group, and the order of the groups depends only on the parts, so that every
-replica of a job computes the same tasks. Nothing here knows what a part contains or where a task
-will run.
+Pure functions over `Part`s, the labelled outputs of a stage's tasks. Every part goes to exactly one
+group, and the order of the groups depends only on the parts, so that all voters of a job compute
+the same tasks.
 """
 
 from __future__ import annotations
@@ -13,19 +12,21 @@ from dataclasses import dataclass
 from typing import assert_never
 
 import msgspec
+from msgspec.structs import replace
 
+from peerdisco.coordination.state.tasks import BY_NODE, Task
 from peerdisco.messages import Grouping
 
 
 class Part(msgspec.Struct, frozen=True, gc=False):
     """One output of one task of the stage before.
 
-    There may be a million, made and grouped in one go: hence a Struct, and none for the collector.
+    There may be a million at a time, so it is a Struct that the garbage collector ignores.
 
     Attributes:
         producer: Number of that task (or of the job's input, before the first stage).
         label: Its label.
-        node: The node that holds it; empty when it has no particular place.
+        node: The node that holds it; empty when there is no particular one.
     """
 
     producer: int
@@ -35,7 +36,7 @@ class Part(msgspec.Struct, frozen=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """What one task of the next stage works on.
+    """The inputs of one task of the next stage.
 
     Attributes:
         label: The common label, 0 when the grouping ignores labels.
@@ -70,6 +71,35 @@ def group(grouping: Grouping, parts: Sequence[Part], *, predecessors: int) -> li
             return group_all(parts, predecessors=predecessors)
         case _:
             assert_never(grouping)
+
+
+def grow(
+    grouping: Grouping, parts: Sequence[Part], tasks: list[Task], known: dict[tuple[int, str], int]
+) -> list[int]:
+    """Group the parts of one more producer into the tasks of a concurrent stage.
+
+    Args:
+        grouping: The stage's grouping.
+        parts: All outputs of the producer.
+        tasks: Those of the stage; new ones are appended.
+        known: Their numbers by label and node, which is updated.
+
+    Returns: The numbers of the tasks that are new or have changed.
+    """
+    changed = []
+    for found in group(grouping, parts, predecessors=1):
+        place, number = (found.label, found.node), len(tasks)
+        if grouping is not Grouping.SPLIT:
+            number = known.setdefault(place, number)
+        if number == len(tasks):
+            tasks.append(Task(*place, found.sources))
+        elif grouping in BY_NODE:
+            sources = (*tasks[number].sources, *found.sources)
+            tasks[number] = replace(tasks[number], sources=sources)
+        else:
+            continue
+        changed.append(number)
+    return changed
 
 
 def split(parts: Sequence[Part]) -> list[Group]:

@@ -1,8 +1,8 @@
-"""`History`: what a job tells people, the latest of each kind.
+"""`History`: the events of a job that users see, the latest of each kind.
 
-Events of the job itself, lines that its tasks print and warnings about its data each have room of
-their own, so that no print loop pushes out why a task failed. All are numbered in one row: a number
-that nobody has is an event that was left out. Next: `state.py`.
+Events of the job itself, lines that its tasks print and warnings about its data have separate
+limits, so that a print loop cannot displace the reason why a task failed. All are numbered in one
+sequence: a missing number is an event that was omitted. Next: `state.py`.
 """
 
 from __future__ import annotations
@@ -26,33 +26,38 @@ class History:
     """The events of a job.
 
     Attributes:
-        events: What happened to it.
+        is_muted: Whether nothing is recorded, as in a draft, whose history is never read.
+        events: What happened to the job.
         printed: Lines that its tasks printed.
-        warnings: What its user should know, each once.
-        events_told: How many events there have been: the number of the last one.
+        warnings: Warnings for the user, each once.
+        events_total: How many events there have been: the number of the last one.
     """
 
     def __init__(self) -> None:
+        self.is_muted = False
         self.events: list[Event] = []
         self.printed: list[Event] = []
         self.warnings: list[Event] = []
-        self.events_told = 0
+        self.events_total = 0
 
-    def tell(self, at: float, message: str, node: str = "") -> None:
-        """Something happened."""
-        self._keep(self.events, Event(at, node, message), EVENTS_MAX)
+    def add_event(self, at: float, node: str, message: str, *values: object) -> None:
+        """Record an event. The message is a template for the values, if there are any."""
+        if not self.is_muted:
+            self._keep(self.events, at, node, message % values if values else message, EVENTS_MAX)
 
-    def tell_printed(self, at: float, task: str, lines: Iterable[str], node: str) -> None:
-        """A task's code has printed something; it looks as Disco shows it."""
-        for line in lines:
-            self._keep(self.printed, Event(at, node, f"MSG: [{task}] {line}"), PRINTED_MAX)
+    def add_printed(self, at: float, task: str, lines: Iterable[str], node: str) -> None:
+        """Record lines that a task has printed, formatted as in Disco."""
+        for line in () if self.is_muted else lines:
+            self._keep(self.printed, at, node, f"MSG: [{task}] {line}", PRINTED_MAX)
 
-    def leave_out(self, count: int) -> None:
-        """So many lines were printed that nobody will see."""
-        self.events_told += count
+    def omit(self, count: int) -> None:
+        """Count printed lines that are omitted."""
+        self.events_total += count
 
     def warn(self, at: float, warnings: Sequence[str], node: str) -> None:
-        """Tell what nobody has said before, of another line of the same file neither."""
+        """Record new warnings; those that differ only in the line number count as the same."""
+        if self.is_muted or not warnings:
+            return
         known = {LINE.sub("", event.message) for event in self.warnings}
         for warning in warnings:
             message = f"WARNING: {warning}"
@@ -60,19 +65,19 @@ class History:
                 continue
             known.add(LINE.sub("", message))
             is_full = len(self.warnings) == WARNINGS_MAX
-            event = Event(at, "" if is_full else node, MORE_WARNINGS if is_full else message)
-            self._keep(self.warnings, event, WARNINGS_MAX + 1)
+            origin, text = ("", MORE_WARNINGS) if is_full else (node, message)
+            self._keep(self.warnings, at, origin, text, WARNINGS_MAX + 1)
 
-    def _keep(self, kind: list[Event], event: Event, most: int) -> None:
-        self.events_told += 1
-        kind.append(Event(event.at, event.node, event.message, self.events_told))
+    def _keep(self, kind: list[Event], at: float, node: str, message: str, most: int) -> None:
+        self.events_total += 1
+        kind.append(Event(at, node, message, self.events_total))
         if len(kind) > most:
             del kind[0]
 
 
 def numbered(status: JobStatus) -> list[tuple[int, Event]]:
-    """The events of a job with their numbers, also where the first release kept them."""
-    following, found = status.events_told + 1, []
+    """The events of a job with their numbers, also those that the first release recorded."""
+    following, found = status.events_total + 1, []
     for event in reversed(status.events):
         following = event.number or following - 1
         found.append((following, event))
@@ -80,6 +85,6 @@ def numbered(status: JobStatus) -> list[tuple[int, Event]]:
 
 
 def all_events(history: History) -> tuple[Event, ...]:
-    """The events of all kinds in the order in which they were told."""
+    """The events of all kinds, by number."""
     kinds = (history.events, history.printed, history.warnings)
     return tuple(merge(*kinds, key=attrgetter("number")))

@@ -1,7 +1,7 @@
-"""What the coordination rooms of different nodes say to each other, and what they tell people.
+"""The messages of coordination, as frozen Structs in CBOR (`peerdisco/codec.py`).
 
-Frozen Structs in CBOR, by `encode` and `decode` of `peerdisco.messages`. First what people see
-(`JobStatus`, `JobRecord`), then the job pointer, then the calls between nodes.
+First the status of jobs (`JobStatus`, `ArchivedJob`), then the job record, then the calls between
+nodes.
 """
 
 from __future__ import annotations
@@ -9,19 +9,19 @@ from __future__ import annotations
 import enum
 
 from peerdisco.codec import Message
-from peerdisco.coordination.state.facts import JobPhase, Printed
-from peerdisco.messages import Assignment, JobSpec, Outcome, TaskError
+from peerdisco.coordination.state.log_events import JobPhase, Printed
+from peerdisco.messages import Assignment, JobSpec, Outcome, SideResults, TaskError
 
 
 class Event(Message, frozen=True, array_like=True):
-    """Something worth telling about a job.
+    """A line in the history of a job.
 
     Attributes:
         at: Wall time, in seconds since the epoch.
         node: Where it happened; empty for the coordinator's own decisions.
         message: One line.
-        number: From 1, in the order in which they were told; a missing one was left out. 0 in what
-            the first release wrote, which numbered them by their place.
+        number: From 1, in order; a missing number is an omitted event. 0 in what the first release
+            wrote, which numbered events by their position.
     """
 
     at: float
@@ -35,7 +35,7 @@ class StageStatus(Message, frozen=True, array_like=True):
 
     Attributes:
         name: Of the stage.
-        pending: Tasks whose inputs are not there (any more).
+        pending: Tasks whose inputs are missing.
         waiting: Tasks that wait for a free slot.
         running: Tasks with an attempt that runs.
         done: Tasks that have succeeded.
@@ -69,27 +69,80 @@ class RunningAttempt(Message, frozen=True, array_like=True):
     backup: bool = False
 
 
+class AttemptState(enum.StrEnum):
+    """Whether an attempt runs, or how it ended."""
+
+    RUNNING = "running"
+    DONE = "done"
+    FAILED = "failed"
+    LOST = "lost"
+    STOPPED = "stopped"
+
+
+class TaskAttempt(Message, frozen=True, array_like=True, gc=False):
+    """An attempt of a task.
+
+    Attributes:
+        number: Of the attempt.
+        node: Where it ran.
+        since: Wall time of the assignment.
+        until: Wall time of its end; 0 while it runs.
+        state: DONE for the one whose outputs count. LOST: its node or its inputs went away.
+            STOPPED: another attempt was first, or the job ended.
+        reason: Of a failure or loss, in a line.
+        backup: Whether it was a second copy of a slow attempt.
+    """
+
+    number: int
+    node: str
+    since: float
+    until: float
+    state: AttemptState
+    reason: str = ""
+    backup: bool = False
+
+
+class ResultSource(Message, frozen=True, array_like=True):
+    """Which task made a result of a worker in another language, and what the worker said of it.
+
+    Attributes:
+        task: Its number in the last stage.
+        label: Of the output.
+        size: In bytes; -1 if it is not known.
+        by_url: See Output.
+    """
+
+    task: int
+    label: int = 0
+    size: int = -1
+    by_url: bool = False
+
+
 class JobStatus(Message, frozen=True, array_like=True):
-    """A job as people see it.
+    """The status of a job.
 
     Attributes:
         name: The submission's unique name.
-        owner: Who asked for it.
-        status: Disco's word for where it stands.
+        owner: The user who submitted it.
+        status: The phase, in Disco's terms.
         version: Grows with every change, across coordinators; ask for changes since one.
         stages: All stages, opened or not.
         records: Records read by the first stage so far.
-        coordinator: Node that leads the job's group; of an archived job, the last one that did.
-        term: Term of the group's leader: how often it was elected anew.
+        coordinator: Node that leads the job's group; for an archived job, the last leader.
+        term: Term of the group's leader.
         voters: Nodes that hold the job's log.
         submitted: Wall time of acceptance.
         ended: Wall time of the end; 0 while it is active.
         error: Why it is dead.
         results: URLs, one list of replicas for each result.
         events: The latest of each kind, oldest first.
-        events_told: How many there have been, those that were left out included.
+        events_total: How many there have been, including omitted ones.
         running: Attempts that run now (the first hundred).
         inputs: Number of inputs, tags expanded.
+        side_results: What tasks stored with `put`, in the order in which they succeeded.
+        pack: Blob of the job pack; empty until the job has one.
+        saved: Whether the results get a tag.
+        sources: For each result of a worker in another language, how it was made.
     """
 
     name: str
@@ -106,18 +159,22 @@ class JobStatus(Message, frozen=True, array_like=True):
     error: TaskError | None = None
     results: tuple[tuple[str, ...], ...] = ()
     events: tuple[Event, ...] = ()
-    events_told: int = 0
+    events_total: int = 0
     running: tuple[RunningAttempt, ...] = ()
     inputs: int = 0
+    side_results: tuple[SideResults, ...] = ()
+    pack: str = ""
+    saved: bool = False
+    sources: tuple[ResultSource, ...] = ()
 
 
 class JobHandle(Message, frozen=True, array_like=True):
-    """What a submission is told: the job is acknowledged and survives.
+    """The acknowledgement of a submission.
 
     Attributes:
         name: Of the job.
-        coordinator: Who leads it; empty when it had ended already.
-        voters: Who holds its log.
+        coordinator: The leader of its group; empty when it had ended already.
+        voters: The nodes that hold its log.
     """
 
     name: str
@@ -125,40 +182,45 @@ class JobHandle(Message, frozen=True, array_like=True):
     voters: tuple[str, ...] = ()
 
 
-class JobRecord(Message, frozen=True, array_like=True):
-    """A job that has ended, as it lies in DDFS.
+class ArchivedJob(Message, frozen=True, array_like=True):
+    """A job that has ended, as stored in DDFS.
 
     Attributes:
-        status: Its last status, events and results included.
-        spec: What was asked for; None when the functions never arrived.
+        status: Its last status, including events and results.
+        spec: The job's specification; None when it was never received.
         pack: Blob of the job pack.
+        tasks: The details of its tasks, encoded (`TaskArchive`), if they are few.
+        tasks_blob: The blob that has them, if they are many.
     """
 
     status: JobStatus
     spec: JobSpec | None
     pack: str
+    tasks: bytes = b""
+    tasks_blob: str = ""
 
 
-class PointerState(enum.StrEnum):
-    """Where to look for a job: in its group, in the archive, or nowhere any more."""
+class RecordState(enum.StrEnum):
+    """Where a job is: in its Raft group, in the archive, or deleted."""
 
     ACTIVE = "active"
     DONE = "done"
     PURGED = "purged"
 
 
-class JobPointer(Message, frozen=True, array_like=True):
+class JobRecord(Message, frozen=True, array_like=True):
     """The value of the register `job/<name>`, created once per submission.
 
     Attributes:
-        state: Where to look.
+        state: Where the job is.
         voters: Members of the job's group, first leader first.
-        digest: SHA-256 of the pack, which tells a repeated submission from a stolen name.
-        left_out: Who was a voter and ceased to be one. Nobody else can have forgotten the group.
-        wire: The job's wire version, which all its voters and workers speak.
+        digest: SHA-256 of the pack, which distinguishes a repeated submission from another job of
+            the same name.
+        left_out: Former voters. Only they can have deleted their copy of the group.
+        wire: The job's wire version, which all its voters and workers support.
     """
 
-    state: PointerState
+    state: RecordState
     voters: tuple[str, ...]
     digest: bytes
     left_out: tuple[str, ...] = ()
@@ -166,7 +228,7 @@ class JobPointer(Message, frozen=True, array_like=True):
 
 
 class ReplyCode(enum.StrEnum):
-    """How a node answers a call that only a job's coordinator can serve."""
+    """The result of a call that only a job's coordinator can serve."""
 
     OK = "ok"
     NOT_LEADER = "not_leader"
@@ -176,15 +238,15 @@ class ReplyCode(enum.StrEnum):
 
 
 class Reply(Message, frozen=True, array_like=True):
-    """The envelope of every answer.
+    """The envelope of every response.
 
     Attributes:
         code: OK with a body, or why there is none. UNKNOWN: this node has no such group.
-            DAMAGED: it has one whose log cannot be read.
-        body: The answer itself, encoded.
-        leader: Who leads, as far as this node knows.
+            DAMAGED: its log of the group cannot be read.
+        body: The encoded response.
+        leader: The group's leader, as far as this node knows.
         voters: The group's members, as far as this node knows.
-        reason: Of a refusal, for people.
+        reason: Why the request was refused, as a message for users.
     """
 
     code: ReplyCode
@@ -195,24 +257,26 @@ class Reply(Message, frozen=True, array_like=True):
 
 
 class Form(Message, frozen=True, array_like=True):
-    """Asks a node to join a job's group; `campaign` makes it the first leader.
+    """Asks a node to join a job's group; with `campaign` it starts an election at once.
 
-    A node that joins a group which exists already gets no voters: the group tells it. `era` counts
-    recoveries of the group by force; what the node has of an earlier one is given up. `floor` is
-    the sender's `known_commit`, so that a node which forgot the group before undoes nothing. `wire`
-    is the job's wire version.
+    For a group that exists already, `voters` is empty: the node reads them from the group's log.
+    `recoveries` counts the group's forced recoveries; a copy from before the latest is deleted.
+    `floor` is the sender's `known_commit`, so that a node which had deleted the group cannot undo
+    entries. `wire` is the job's wire version. `candidate` joins at the same time, and new voters
+    vote for it.
     """
 
     job: str
     voters: tuple[str, ...]
     campaign: bool
-    era: int = 0
+    recoveries: int = 0
     floor: tuple[int, int] = (0, 0)
     wire: int = 1
+    candidate: str = ""
 
 
 class Start(Message, frozen=True, array_like=True):
-    """Hands the coordinator its job. Repeating it changes nothing."""
+    """Sends the job to its coordinator. Idempotent."""
 
     job: str
     spec: JobSpec
@@ -234,41 +298,69 @@ class StatusRequest(Message, frozen=True, array_like=True):
 
 
 class Offer(Message, frozen=True, array_like=True):
-    """A coordinator has work, or wants to hear how its attempts on this node are doing.
+    """A coordinator has work, or asks for a heartbeat about its attempts on this node.
 
     Attributes:
         job: Name of the job.
-        leader: Who offers.
-        voters: Where to look when it does not answer.
-        submitted: Wall time of the submission, by which `fifo` orders jobs.
+        leader: The coordinator.
+        voters: The nodes to call if it does not respond.
+        submitted: Wall time of the submission, by which `first-come` orders jobs.
+        priority: Of the job.
     """
 
     job: str
     leader: str
     voters: tuple[str, ...]
     submitted: float
+    priority: int = 0
 
 
-class Report(Message, frozen=True, array_like=True):
-    """How an attempt ended."""
-
-    attempt: int
-    outcome: Outcome
-
-
-class Exchange(Message, frozen=True, array_like=True):
-    """A node tells a coordinator everything about one job, and asks for more.
+class InputsRequest(Message, frozen=True, array_like=True):
+    """An attempt has read all inputs that it had, and needs those that the others have made since.
 
     Attributes:
         job: Name of the job.
-        session: Identifies the node's present run.
-        number: Grows with each exchange of a session; the coordinator ignores older ones.
+        stage: The task's stage.
+        task: Its number.
+        missing: As in its Assignment, or in the last `MoreInputs`.
+    """
+
+    job: str
+    stage: int
+    task: int
+    missing: tuple[int, ...]
+
+
+class Report(Message, frozen=True, array_like=True):
+    """The outcome of an attempt.
+
+    Attributes:
+        attempt: Number of the attempt.
+        outcome: The outcome.
+        began_s: How many seconds ago it began to run; 0 when unknown.
+        ended_s: How many seconds ago it ended.
+    """
+
+    attempt: int
+    outcome: Outcome
+    began_s: float = 0.0
+    ended_s: float = 0.0
+
+
+class Heartbeat(Message, frozen=True, array_like=True):
+    """A node reports its attempts of one job to the coordinator, and requests more.
+
+    Attributes:
+        job: Name of the job.
+        session: Identifies the current run of the node's daemon.
+        number: Grows with each heartbeat of a session; the coordinator ignores older ones.
         slots: How many assignments it can take now.
-        running: All attempts of the job that this node still works on. What the coordinator
-            assigned to it and is neither here nor in `reports` is lost.
-        reports: Attempts that ended and whose reports were not acknowledged yet.
-        wire: The highest wire version that the node speaks.
-        printed: What attempts printed and nobody has acknowledged yet.
+        running: All attempts of the job that run on this node. An attempt that was assigned to it
+            and is neither here nor in `reports` is lost.
+        reports: Outcomes that are not acknowledged yet.
+        wire: The highest wire version that the node supports.
+        printed: Lines that attempts printed and that are not acknowledged yet.
+        width: How many short assignments it takes for each free slot.
     """
 
     job: str
@@ -279,16 +371,17 @@ class Exchange(Message, frozen=True, array_like=True):
     reports: tuple[Report, ...] = ()
     wire: int = 1
     printed: tuple[Printed, ...] = ()
+    width: int = 1
 
 
-class ExchangeAnswer(Message, frozen=True, array_like=True):
-    """The coordinator's answer; all that the exchange tells is committed, or to be kept.
+class HeartbeatResponse(Message, frozen=True, array_like=True):
+    """The coordinator's response to a heartbeat.
 
     Attributes:
         assignments: New attempts, committed.
-        unwanted: Attempts of the node that may stop: somebody else was first.
-        over: The job has ended: forget it.
-        keep: Reports and lines are known but not committed yet: the next exchange repeats them.
+        unwanted: Attempts of the node that can stop: their tasks are done.
+        over: The job has ended, and the node can delete it.
+        keep: Reports and lines are not committed yet, and the next heartbeat must repeat them.
     """
 
     assignments: tuple[Assignment, ...] = ()

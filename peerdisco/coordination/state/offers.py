@@ -1,11 +1,11 @@
-"""`Offers`: whom a coordinator tells that there is work, or asks how its attempts are doing. Pure.
+"""`Offers`: which nodes a coordinator notifies of work, or asks for a heartbeat. Pure.
 
-Nodes pull work; an offer only makes one of them ask. Part of `core.py`, which shares its notes.
+Nodes request work; an offer only prompts one to do so. Part of `core.py`, which shares its `peers`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from zlib import crc32
 
@@ -14,7 +14,10 @@ from peerdisco.coordination.state.scheduler import Scheduler
 from peerdisco.coordination.state.state import JobState
 
 SPARE_OFFERS = 1
-"""Offers beyond the tasks that wait, in case that a node is busy or away."""
+"""Offers beyond the tasks that wait, in case a node is busy or unreachable."""
+KNOWN_OFFER_INTERVALS = 10
+"""A node that has responded to an offer requests work when it can, so the next offer comes later by
+this factor. With hundreds of waiting jobs, the offers would else keep the nodes from working."""
 
 
 @dataclass(slots=True)
@@ -22,18 +25,18 @@ class Peer:
     """What is known of a node.
 
     Attributes:
-        session: Its present run.
-        number: Its latest exchange.
-        heard_at: Time of that exchange.
+        session: The current run of its daemon.
+        number: Of its latest heartbeat.
+        heard_at: Time of that heartbeat.
         offered_at: Time of the latest offer to it.
-        hungry: How many slots it asked for in vain.
+        unserved: How many of the attempts that it requested it did not get.
     """
 
     session: str = ""
     number: int = -1
     heard_at: float = float("-inf")
     offered_at: float = float("-inf")
-    hungry: int = 0
+    unserved: int = 0
 
 
 class Offers:
@@ -52,42 +55,68 @@ class Offers:
         self._peers = peers
         self._scheduler = scheduler
         self._config = config
+        self._reclaimed, self._reclaimed_until = 0, float("-inf")
+        """How many attempts were asked for their slots, in an interval that ends then."""
 
     def choose(
-        self, alive: Sequence[str], able: Sequence[str], now: float
+        self, alive: Sequence[str], able: Collection[str], now: float
     ) -> tuple[tuple[str, ...], float | None]:
-        """Whom to offer work, or to ask about its attempts; and when to look again."""
+        """The nodes to send an offer to, and when to check again."""
         if self._draft.ended or self._draft.spec is None:
             return (), None
         offers: dict[str, None] = {}
         again: list[float] = []
-        self._to_hungry(able, now, offers, again)
+        self._to_unserved(able, now, offers, again)
         self._to_silent(alive, able, now, offers, again)
         chosen = list(offers)[: self._config.offers_max]
         for node in chosen:
             peer = self._peers.setdefault(node, Peer())
-            peer.offered_at, peer.hungry = now, 0
+            peer.offered_at, peer.unserved = now, 0
         if len(offers) > len(chosen):
             again.append(now)
         return tuple(chosen), min(again, default=None)
 
-    def _to_hungry(
-        self, alive: Sequence[str], now: float, offers: dict[str, None], again: list[float]
+    def needs_slot(self, node: str, stage: int, alive: Collection[str], now: float) -> bool:
+        """Whether a task before a stage needs a slot in which an attempt waits for its outputs.
+
+        There may be a thousand such attempts, so in each interval only as many leave as there are
+        tasks for.
+        """
+        if now >= self._reclaimed_until:
+            self._reclaimed, self._reclaimed_until = 0, now + self._config.inputs_wait_s
+        needed = sum(len(idle) - len(idle.pausing) for idle in self._draft.idle[:stage])
+        if not needed:
+            needed = self._scheduler.backup(self._draft, node, alive, now).task is not None
+        is_one = self._reclaimed < needed
+        self._reclaimed += is_one
+        return is_one
+
+    def _to_unserved(
+        self, alive: Collection[str], now: float, offers: dict[str, None], again: list[float]
     ) -> None:
-        """Nodes that asked in vain and could have something now.
+        """Offer work to nodes that got too little and could have some now.
 
         When only backups are left, nodes that were never needed before count as well, and after a
-        while those that did not answer the last offer: it may have been lost.
+        while those that did not respond to the last offer: it may have been lost.
         """
         waiting = sum(map(len, self._draft.idle))
+        if not waiting:
+            backups_at = self._scheduler.backups_at(self._draft)
+            if backups_at is None or backups_at > now:
+                again += () if backups_at is None else (backups_at,)
+                return
         peers = {node: self._peers.get(node) or Peer() for node in alive}
         for node, peer in sorted(peers.items(), key=lambda item: item[1].offered_at):
             is_silent = peer.offered_at >= peer.heard_at
-            is_hungry = peer.hungry > 0 or (waiting == 0 and is_silent)
-            if not is_hungry or waiting + SPARE_OFFERS <= len(offers):
+            is_unserved = peer.unserved > 0 or (waiting == 0 and is_silent)
+            if not is_unserved or waiting + SPARE_OFFERS <= len(offers):
                 continue
             choice = self._scheduler.choose(self._draft, node, alive=alive, now=now)
-            due = peer.offered_at + self._config.offer_interval_s if is_silent else now
+            # The slots of a node that may not have a task that would wait may still be full.
+            would_wait = choice.task is not None and self._draft.gains_inputs(choice.task[0])
+            due = now
+            if is_silent or would_wait:
+                due = peer.offered_at + self._config.offer_interval_s
             if choice.task is not None and due > now:
                 again.append(due)
             elif choice.task is not None:
@@ -98,18 +127,17 @@ class Offers:
     def _to_silent(
         self,
         alive: Sequence[str],
-        able: Sequence[str],
+        able: Collection[str],
         now: float,
         offers: dict[str, None],
         again: list[float],
     ) -> None:
-        """Nodes that do not know that there is work, or that should say how theirs is doing.
+        """Offer work to nodes that do not know of it, and ask silent ones for a heartbeat.
 
-        No more of the first kind than there are tasks for, those that may have one at once first.
+        The first kind gets no more offers than there are tasks, best nodes first.
         """
         work = sum(map(len, self._draft.idle))
-        holders = dict.fromkeys(attempt.node for attempt in self._draft.attempts.values())
-        wanted = dict.fromkeys(able)
+        holders = self._draft.attempts_on
         interval = self._config.offer_interval_s
         room = work + SPARE_OFFERS - len(offers)
         useful: list[str] = []
@@ -117,8 +145,10 @@ class Offers:
             peer = self._peers.get(node) or Peer()
             if node in holders:
                 due = max(peer.heard_at + self._config.silence_s, peer.offered_at + interval)
-            elif work and peer.hungry == 0 and node in wanted:
-                due = max(peer.heard_at, peer.offered_at) + interval
+            elif work and peer.unserved == 0 and node in able:
+                knows = peer.heard_at > peer.offered_at > float("-inf")
+                wait_s = interval * (KNOWN_OFFER_INTERVALS if knows else 1)
+                due = max(peer.heard_at, peer.offered_at) + wait_s
             else:
                 continue
             if due > now:
@@ -132,10 +162,10 @@ class Offers:
             useful = self._best_first(useful, able, now)[:room] if room > 0 else []
         offers.update(dict.fromkeys(useful))
 
-    def _best_first(self, nodes: Sequence[str], alive: Sequence[str], now: float) -> list[str]:
-        """Whom to offer to first: those not asked lately, then who has inputs, then this node.
+    def _best_first(self, nodes: Sequence[str], alive: Collection[str], now: float) -> list[str]:
+        """Nodes without a recent offer first, then those that hold inputs, then this node.
 
-        The others come in an order of the job's own, so that small jobs spread.
+        The rest is in an order that differs between jobs, so that small jobs use all nodes.
         """
 
         def rank(node: str) -> tuple[float, bool, bool, int]:

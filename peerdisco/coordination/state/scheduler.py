@@ -1,38 +1,48 @@
-"""Which task a node should get next: pure, asked by the coordinator at every pull.
+"""Chooses the next task for a node with a free slot. Pure.
 
-Binding is late: nothing is planned ahead, a node with a free slot gets the best task of that
-moment. In this order:
+Nothing is planned ahead: a node with a free slot gets the best task of that moment, in this order:
 
-1. a ready task whose inputs lie on the node, or on no node;
-2. a ready task that has waited for a local node for `locality_delay_s`, or has none alive;
-3. when nothing at all is ready, a backup of an attempt that is much slower than its stage; another
-   one, after twice the patience, when that does not end either: both workers may hang for ever.
-   A node gets a second copy only when all have one, and these take out of all proportion.
+1. a task whose inputs lie on the node, or on no node;
+2. a task that has waited for a local node for `locality_delay_s`, or has none alive;
+3. when no task is ready, a backup of an attempt that is much slower than its stage, given the size
+   of its inputs; another one after twice that time, since both workers may hang. A node gets a
+   second copy only when all nodes run one and these take extremely long;
+4. a task of a concurrent stage that will wait for tasks before it.
 
-A task that failed on a node goes to another one while there is one and patience lasts; failures
-that are not the user's are retried with growing pauses, and so is a task whose inputs are out of
-reach, from the second time on: it would else use up its patience within seconds. An attempt that
-vanished with its node is repeated at once.
+A task that failed on a node goes to another one, if one is free before a deadline. Failures are
+retried with growing pauses: short ones after those of a node, long ones after those of the user's
+code, which may wait for a server. So are tasks whose inputs are unreachable, from the second time
+on: else they would use up their retries within seconds. An attempt that was lost with its node is
+repeated at once.
 
-The scheduler keeps times of the leader's own clock only, so a new leader starts without any; that
-costs a little locality, never correctness.
+A choice must not walk through all tasks or attempts: there may be 100,000 of them, and hundreds of
+nodes with free slots. Tasks that never ran are indexed by the nodes that hold their inputs
+(`_Untried`), those that pause after a failure by the end of the pause, and attempts are checked
+from the oldest on, until the first that is too young for a backup.
+
+All times are those of the leader's own clock, so a new leader starts without any. That costs a
+little locality, never correctness.
 """
 
 from __future__ import annotations
 
 import math
 from bisect import insort
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections import deque
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from heapq import heappop, heappush
 from itertools import islice
 
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import Task, TaskKey
-from peerdisco.messages import ErrorKind, Input
+from peerdisco.coordination.state.tasks import Attempt, Idle, Task, TaskKey
+from peerdisco.messages import ErrorKind, Grouping, Input
 
 ELSEWHERE_FACTOR = 8
 MACHINES = (ErrorKind.NODE, ErrorKind.WORKER_LOST)
-"""Failures that another machine may well spare the task."""
+"""Failures that may not happen on another node."""
+DURATIONS_MAX = 1000
+"""Samples kept for a median of a stage; when there are more, every second one is dropped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,30 +52,38 @@ class SchedulerConfig:
     Attributes:
         locality_delay_s: How long a task may wait for a node that has its inputs.
         retry_elsewhere_s: How long a failed task may wait for a node on which it did not fail; each
-            further failure of a machine makes it `ELSEWHERE_FACTOR` times as long. One node without
-            room would else end a job while all others are busy.
+            further failure of a node makes it `ELSEWHERE_FACTOR` times as long. Otherwise one node
+            with a full disk could end a job while all others are busy.
         retry_elsewhere_max_s: The longest such wait.
-        retry_pause_s: Pause before the first retry that is not the user's fault, and before the one
-            after inputs were out of reach for the second time; doubles.
+        user_pause_s: Pause before the first retry of a failure of the user's code; triples.
+        user_pause_max_s: The longest such pause.
+        retry_pause_s: Pause before the first retry of a failure that is not the user's, and after
+            inputs were unreachable for the second time; doubles.
         retry_pause_max_s: The longest pause after a failure.
-        starved_pause_max_s: The longest pause for inputs: where nodes come and go all the time,
-            what a task reads is there for moments only.
-        backup_after_s: No attempt younger than this gets a backup.
-        backup_factor: Nor one younger than so many medians of its stage.
-        backup_blind_s: How old an attempt must be when nobody knows how long its stage takes: none
-            has succeeded, or none since this leader was elected. Its worker may hang for ever.
+        starved_pause_max_s: The longest pause after unreachable inputs. It is short, since inputs
+            are reachable only for moments while nodes keep failing.
+        made_again_pause_max_s: The same for inputs that another job recomputes, which may take
+            hours.
+        backup_after_s: The least age at which an attempt gets a backup.
+        backup_factor: The same in medians of its stage, for inputs of median size; more in
+            proportion for larger ones.
+        backup_blind_s: The same while the median is unknown, because no attempt of the stage has
+            succeeded since this leader was elected.
         hung_factor: Once a task runs on every node, an attempt that takes so many medians, and at
-            least `backup_blind_s`, is taken to hang: then the same nodes may try again.
-        copies_max: How many attempts of a task may run at a time, the first one included.
-        scan_max: How many waiting tasks of a stage are looked at for one choice.
+            least `backup_blind_s`, counts as hung, and the same nodes may try again.
+        copies_max: How many attempts of a task may run at a time, including the first one.
+        scan_max: How many waiting tasks of a stage are checked for one choice.
     """
 
     locality_delay_s: float = 0.2
     retry_elsewhere_s: float = 5.0
     retry_elsewhere_max_s: float = 3600.0
+    user_pause_s: float = 1.0
+    user_pause_max_s: float = 300.0
     retry_pause_s: float = 0.1
     retry_pause_max_s: float = 8.0
     starved_pause_max_s: float = 1.0
+    made_again_pause_max_s: float = 60.0
     backup_after_s: float = 2.0
     backup_factor: float = 2.0
     backup_blind_s: float = 30.0
@@ -76,12 +94,12 @@ class SchedulerConfig:
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """What to give to a node.
+    """The task that a node gets.
 
     Attributes:
         task: The task, or None for nothing now.
-        backup: Whether it is a second copy of an attempt that runs.
-        again_at: When nothing is to be had now: the time at which asking again may help.
+        backup: Whether it is a second copy of a running attempt.
+        again_at: Without a task, the time at which there may be one.
     """
 
     task: TaskKey | None = None
@@ -91,11 +109,53 @@ class Choice:
 
 @dataclass(frozen=True, slots=True)
 class _Wait:
-    """Since when a task waits (for the attempt after `tries` ended ones), and where it is local."""
+    """How long a task waits for the attempt after `tries` ended ones, and where it is local.
+
+    No node may have it before `until`.
+    """
 
     since: float
+    until: float
     tries: int
     local: frozenset[str]
+
+
+@dataclass(slots=True)
+class _Untried:
+    """Tasks of a stage that never ran, by where their inputs are.
+
+    It is filled step by step, so that no choice has to locate all inputs of a stage. Tasks that
+    have been assigned meanwhile are removed when they are found.
+
+    Attributes:
+        seen: How many tasks of the stage are in the index.
+        near: For each node the tasks whose inputs it holds.
+        anywhere: Tasks whose inputs are on no living node in particular.
+        waiting: The tasks that wait for a local node, and since when.
+    """
+
+    seen: int = 0
+    near: dict[str, deque[int]] = field(default_factory=dict)
+    anywhere: deque[int] = field(default_factory=deque)
+    waiting: deque[tuple[int, float]] = field(default_factory=deque)
+
+
+class _Median:
+    """The median of the latest samples, about."""
+
+    def __init__(self) -> None:
+        self._samples: list[float] = []
+
+    def add(self, sample: float) -> None:
+        """Count another one."""
+        insort(self._samples, sample)
+        if len(self._samples) > DURATIONS_MAX:
+            del self._samples[::2]
+
+    @property
+    def value(self) -> float:
+        """The median; 0 without any samples."""
+        return self._samples[len(self._samples) // 2] if self._samples else 0.0
 
 
 class Scheduler:
@@ -104,37 +164,82 @@ class Scheduler:
     def __init__(self, config: SchedulerConfig, locate: Callable[[Input], Sequence[str]]) -> None:
         self._config = config
         self._locate = locate
+        self._untried: dict[int, _Untried] = {}
         self._waits: dict[TaskKey, _Wait] = {}
+        self._pausing: dict[int, list[tuple[float, int]]] = {}
+        """For each stage the tasks that pause after a failure, as a heap by the end of the pause;
+        some have been assigned meanwhile."""
         self._started: dict[int, float] = {}
-        self._durations: dict[int, list[float]] = {}
+        """When each attempt had all its inputs, oldest first; some of them have ended."""
+        self._durations: dict[int, _Median] = {}
+        """Of the attempts of each stage that succeeded."""
+        self._sizes: dict[int, _Median] = {}
+        """How many bytes these read."""
         self._held: dict[int, dict[int, dict[str, int]]] = {}
         """For a stage and a label: how many bytes of its outputs each node holds."""
 
     def started(self, attempt: int, now: float) -> None:
-        """An attempt was assigned, or was found running by a new leader."""
+        """An attempt was assigned with all its inputs, or was found running by a new leader."""
         self._started[attempt] = now
 
-    def ended(self, attempt: int, stage: int | None, now: float) -> None:
-        """An attempt ended; `stage` is given for a success and counts for the median."""
+    def ended(self, attempt: int, stage: int | None, now: float, size: int = 0) -> None:
+        """An attempt ended; `stage` is given for a success, which counts for the medians.
+
+        `size` says how many bytes it read.
+        """
         began = self._started.pop(attempt, None)
         if began is not None and stage is not None:
-            insort(self._durations.setdefault(stage, []), now - began)
+            self._durations.setdefault(stage, _Median()).add(now - began)
+            self._sizes.setdefault(stage, _Median()).add(size)
         if stage is not None:
             self._held.pop(stage, None)
 
-    def choose(self, state: JobState, node: str, *, alive: Sequence[str], now: float) -> Choice:
-        """What a node with a free slot should run. Changes nothing but notes of waiting times."""
+    def fed(self, state: JobState, stage: int, now: float) -> None:
+        """All inputs of a stage are there: attempts that waited for them begin now."""
+        for number, attempt in state.attempts.items():
+            if attempt.stage == stage:
+                self._started.setdefault(number, now)
+
+    def knows_pace(self, stage: int) -> bool:
+        """Whether tasks of a stage have succeeded since this leader was elected."""
+        return stage in self._durations
+
+    def choose(self, state: JobState, node: str, *, alive: Collection[str], now: float) -> Choice:
+        """The next task for a node with a free slot. Changes only the times of waiting tasks."""
+        if state.is_at_limit:
+            return Choice()
         again: list[float] = []
         nothing_ready = True
-        for stage, idle in enumerate(state.idle):
+        for stage in state.by_urgency():
+            idle = state.idle[stage]
+            self._end_pauses(stage, idle, now)
+            if state.gains_inputs(stage):
+                if not state.may_begin_early(stage):
+                    continue
+                backup = self.backup(state, node, alive, now)
+                if backup.task is not None:
+                    return backup
+            waiting = iter(idle)
+            if idle and (state.has_all_inputs(stage) or state.may_begin_early(stage)):
+                nothing_ready = False
+                choice = self._choose_untried(state, stage, node, alive, now)
+                if choice.task is not None:
+                    return choice
+                if choice.again_at is not None:
+                    again.append(choice.again_at)
+                waiting = iter(idle.again)
             fallback: TaskKey | None = None
-            for number in islice(idle, self._config.scan_max):
+            for number in tuple(islice(waiting, self._config.scan_max)):
                 key = (stage, number)
                 if not state.ready(key):
                     continue
                 nothing_ready = False
                 wait = self._wait(state, key, now)
-                due = self._due(state.task(key), wait, node, alive)
+                if wait.until > now:
+                    if self._pause(stage, idle, number, wait.until):
+                        again.append(now)
+                    continue
+                due = self._due(state, key, wait, node, alive)
                 if due > now:
                     again.append(due)
                 elif node in wait.local or not wait.local:
@@ -143,17 +248,62 @@ class Scheduler:
                     fallback = key
             if fallback is not None:
                 return Choice(fallback)
+            if pausing := self._pausing.get(stage):
+                again.append(pausing[0][0])
         if nothing_ready and not state.ended:
-            return self._backup(state, node, alive, now)
+            return self.backup(state, node, alive, now)
         return Choice(again_at=min(again, default=None))
+
+    def _choose_untried(
+        self, state: JobState, stage: int, node: str, alive: Collection[str], now: float
+    ) -> Choice:
+        """A task of a stage that never ran, if one is left and this node may have it."""
+        untried = state.idle[stage].untried
+        index = self._untried.setdefault(stage, _Untried())
+        for tasks in (index.near.get(node), index.anywhere):
+            while tasks:
+                if tasks[0] in untried:
+                    return Choice((stage, tasks[0]))
+                tasks.popleft()
+        if (found := self._look_further(state, stage, node, alive, now)) is not None:
+            return Choice((stage, found))
+        while index.waiting:
+            number, since = index.waiting[0]
+            if number in untried:
+                due = since + self._config.locality_delay_s
+                return Choice((stage, number)) if due <= now else Choice(again_at=due)
+            index.waiting.popleft()
+        return Choice()
+
+    def _look_further(
+        self, state: JobState, stage: int, node: str, alive: Collection[str], now: float
+    ) -> int | None:
+        """Index more tasks, up to a limit, until one suits this node."""
+        untried, index = state.idle[stage].untried, self._untried[stage]
+        tasks = len(state.stages[stage].tasks)
+        for number in range(index.seen, min(index.seen + self._config.scan_max, tasks)):
+            index.seen = number + 1
+            if number not in untried:
+                continue
+            local = [one for one in self._local(state, (stage, number)) if one in alive]
+            for one in local:
+                index.near.setdefault(one, deque()).append(number)
+            if local:
+                index.waiting.append((number, now))
+            else:
+                index.anywhere.append(number)
+            if not local or node in local:
+                return number
+        return None
 
     def _wait(self, state: JobState, key: TaskKey, now: float) -> _Wait:
         task = state.task(key)
         tries = sum(task.failures.values()) + task.losses + task.starved
         wait = self._waits.get(key)
         if wait is None or wait.tries != tries:
-            # Segments move when their producers run again, so a retry looks for its inputs anew.
-            wait = self._waits[key] = _Wait(now, tries, self._local(state, key))
+            # Segments move when their producers run again, so a retry locates its inputs again.
+            until = now + self._pause_after(task, key[0])
+            wait = self._waits[key] = _Wait(now, until, tries, self._local(state, key))
         return wait
 
     def _local(self, state: JobState, key: TaskKey) -> frozenset[str]:
@@ -165,17 +315,19 @@ class Scheduler:
                 for node in self._locate(item):
                     weights[node] = weights.get(node, 0) + max(1, item.size)
         elif task.node:  # its inputs were grouped by node
-            return frozenset((state.task((stage - 1, task.sources[0][0])).home,))
+            return frozenset((state.task((stage - 1, task.sources[0][0])).holder,))
+        elif not state.has_all_inputs(stage):  # most will follow from anywhere
+            return frozenset()
         else:
             weights = self._holders(state, stage - 1).get(task.label, {})
         best = max(weights.values(), default=0)
         return frozenset(node for node, weight in weights.items() if 2 * weight >= best)
 
     def _holders(self, state: JobState, stage: int) -> dict[int, dict[str, int]]:
-        """How many bytes of each label each node holds; added up once for all tasks that read them.
+        """How many bytes of each label each node holds, computed once for all tasks that read them.
 
-        There may be a million outputs, and the leader's beats wait meanwhile. A task that reads all
-        labels has label 0, which lies much like the others.
+        There may be a million outputs, and the leader's Raft heartbeats wait meanwhile. A task that
+        reads all labels has label 0, which is distributed much like the others.
         """
         held = self._held.get(stage)
         if held is None:
@@ -183,71 +335,141 @@ class Scheduler:
             for task in state.stages[stage].tasks:
                 for output in task.outputs:
                     weights = held.setdefault(output.label, {})
-                    weights[task.home] = weights.get(task.home, 0) + (output.size or 1)
+                    weights[task.holder] = weights.get(task.holder, 0) + (output.size or 1)
         return held
 
-    def _due(self, task: Task, wait: _Wait, node: str, alive: Sequence[str]) -> float:
+    def _due(
+        self, state: JobState, key: TaskKey, wait: _Wait, node: str, alive: Collection[str]
+    ) -> float:
         """From when on this node may have the task."""
-        innocent = sum(n for kind, n in task.failures.items() if kind is not ErrorKind.USER)
-        pause = self._pause(innocent, self._config.retry_pause_max_s)
-        starved = self._pause(task.starved - 1, self._config.starved_pause_max_s)
-        due = wait.since + max(pause, starved)
+        task, due = state.task(key), wait.until
         if node not in wait.local and any(other in wait.local for other in alive):
             due = max(due, wait.since + self._config.locality_delay_s)
         if node in task.failed_on and any(other not in task.failed_on for other in alive):
             machines = sum(task.failures.get(kind, 0) for kind in MACHINES)
-            patience = self._config.retry_elsewhere_s * ELSEWHERE_FACTOR ** max(0, machines - 1)
-            due = max(due, wait.since + min(patience, self._config.retry_elsewhere_max_s))
+            longest = self._config.retry_elsewhere_s * ELSEWHERE_FACTOR ** max(0, machines - 1)
+            due = max(due, wait.since + min(longest, self._config.retry_elsewhere_max_s))
         return due
 
-    def _pause(self, count: int, longest: float) -> float:
-        """How long to wait after so many failures; it doubles with each."""
-        if count <= 0:
-            return 0.0
-        return min(self._config.retry_pause_s * 2.0 ** min(count - 1, 16), longest)
+    def _pause_after(self, task: Task, stage: int) -> float:
+        """How long a task has to wait after its last attempt, whatever the node."""
+        config, of_user = self._config, task.failures.get(ErrorKind.USER, 0)
+        others = sum(task.failures.values()) - of_user
+        starved_max_s = config.starved_pause_max_s if stage else config.made_again_pause_max_s
+        return max(
+            _growing(config.user_pause_s, 3.0, of_user, config.user_pause_max_s),
+            _growing(config.retry_pause_s, 2.0, others, config.retry_pause_max_s),
+            _growing(config.retry_pause_s, 2.0, task.starved - 1, starved_max_s),
+        )
 
-    def _backup(self, state: JobState, node: str, alive: Sequence[str], now: float) -> Choice:
+    def _pause(self, stage: int, idle: Idle, number: int, until: float) -> bool:
+        """Look at a task only when its pause is over; whether there are now others to look at."""
+        if number not in idle.again:
+            return False
+        del idle.again[number]
+        idle.pausing[number] = None
+        heappush(self._pausing.setdefault(stage, []), (until, number))
+        return len(idle.again) >= self._config.scan_max
+
+    def _end_pauses(self, stage: int, idle: Idle, now: float) -> None:
+        """Let nodes have the tasks whose pause is over."""
+        pausing = self._pausing.get(stage)
+        while pausing and pausing[0][0] <= now:
+            _, number = heappop(pausing)
+            if number in idle.pausing:
+                del idle.pausing[number]
+                idle.again[number] = None
+
+    def backup(self, state: JobState, node: str, alive: Collection[str], now: float) -> Choice:
         """Another copy of the task whose newest attempt is most overdue, if one is.
 
         Where the task failed, it runs again only when it runs or failed on all other nodes too.
         """
+        if not state.attempts:
+            return Choice()
         oldest: TaskKey | None = None
         oldest_due, again = now, []
-        for number, attempt in state.attempts.items():
-            key = (attempt.stage, attempt.task)
-            task = state.task(key)
-            if number != task.running[-1] or len(task.running) >= self._config.copies_max:
+        min_age = self._backup_age_min(state)
+        ended = []
+        for number, began in self._started.items():
+            attempt = state.attempts.get(number)
+            if attempt is None:
+                ended.append(number)
                 continue
-            holders = [state.attempts[n].node for n in task.running]
-            if node in holders and any(other not in holders for other in alive):
-                continue
-            if node in task.failed_on and any(
-                other not in task.failed_on and other not in holders for other in alive
-            ):
-                continue
-            if not state.ready(key):
-                continue  # outputs were lost meanwhile, and a copy would read only the rest
-            patience = self._patience(attempt.stage, everywhere=node in holders)
-            patience *= 2.0 ** (len(task.running) - 1)
-            due = self._started.get(number, now) + patience
+            if began + min_age > now or (oldest is not None and began + min_age >= oldest_due):
+                again.append(began + min_age)  # none that follows is due earlier
+                break
+            due = self._backup_due(state, number, attempt, node, alive)
             if now < due < math.inf:
                 again.append(due)
             elif due <= now and (oldest is None or due < oldest_due):
-                oldest, oldest_due = key, due
+                oldest, oldest_due = (attempt.stage, attempt.task), due
+        for number in ended:
+            del self._started[number]
         if oldest is not None:
             return Choice(oldest, backup=True)
         return Choice(again_at=min(again, default=None))
 
-    def _patience(self, stage: int, *, everywhere: bool) -> float:
-        """How old an attempt may become before it gets a backup.
+    def backups_at(self, state: JobState) -> float | None:
+        """The earliest time at which an attempt may get a backup; None while none runs."""
+        first = next((one for one in self._started.items() if one[0] in state.attempts), None)
+        return None if first is None else first[1] + self._backup_age_min(state)
 
-        `everywhere` tells that all nodes run one. What takes long by nature would only take longer
-        beside itself, so that needs a stage of which others have succeeded.
+    def _backup_due(
+        self, state: JobState, number: int, attempt: Attempt, node: str, alive: Collection[str]
+    ) -> float:
+        """From when on a node may run another copy of an attempt's task; infinity for never."""
+        task = state.task((attempt.stage, attempt.task))
+        if number != task.running[-1] or len(task.running) >= self._config.copies_max:
+            return math.inf
+        holders = [state.attempts[one].node for one in task.running]
+        if node in holders and any(other not in holders for other in alive):
+            return math.inf
+        if node in task.failed_on and any(
+            other not in task.failed_on and other not in holders for other in alive
+        ):
+            return math.inf
+        if not state.ready((attempt.stage, attempt.task)):
+            return math.inf  # outputs were lost meanwhile, and a copy would read only the rest
+        scale = self._relative_size(state, (attempt.stage, attempt.task))
+        age = self._backup_age(attempt.stage, everywhere=node in holders, scale=scale)
+        return self._started[number] + age * 2.0 ** (len(task.running) - 1)
+
+    def _relative_size(self, state: JobState, key: TaskKey) -> float:
+        """How many times as much as the median of its stage a task reads, and at least 1.
+
+        It is 1 in the first stage: the coordinator does not know the sizes of a job's inputs.
         """
-        durations = self._durations.get(stage)
-        if not durations:
+        stage, task = key[0], state.task(key)
+        median = self._sizes[stage].value if stage in self._sizes else 0.0
+        if stage == 0 or not median:
+            return 1.0
+        assert state.spec is not None
+        if state.spec.stages[stage].grouping is Grouping.GROUP_LABEL:
+            size = sum(self._holders(state, stage - 1).get(task.label, {}).values())
+        else:
+            size = sum(one.size for one in state.inputs_of(key))
+        return max(1.0, size / median)
+
+    def _backup_age_min(self, state: JobState) -> float:
+        """The least age at which an attempt of any stage gets a backup."""
+        return min(self._backup_age(stage, everywhere=False) for stage in range(len(state.stages)))
+
+    def _backup_age(self, stage: int, *, everywhere: bool, scale: float = 1.0) -> float:
+        """The age at which an attempt of a stage gets a backup.
+
+        `everywhere` says that all nodes run one already. A second copy on the same node would slow
+        down a task that is simply long, so that needs a stage of which others have succeeded.
+        `scale` is the size of its inputs in medians of the stage.
+        """
+        if stage not in self._durations:
             return math.inf if everywhere else self._config.backup_blind_s
-        median = durations[len(durations) // 2]
+        expected = self._durations[stage].value * scale
         if everywhere:
-            return max(self._config.backup_blind_s, self._config.hung_factor * median)
-        return max(self._config.backup_after_s, self._config.backup_factor * median)
+            return max(self._config.backup_blind_s, self._config.hung_factor * expected)
+        return max(self._config.backup_after_s, self._config.backup_factor * expected)
+
+
+def _growing(first: float, factor: float, count: int, longest: float) -> float:
+    """The pause after so many failures."""
+    return min(first * factor ** min(count - 1, 16), longest) if count > 0 else 0.0

@@ -1,498 +1,499 @@
-"""`JobState`: everything a job's group agrees on, built from facts and from nothing else.
+"""`JobState`: the replicated state of a job, built from log events only.
 
-It reads no clock and draws no random number, so the same facts give the same state on every voter.
-Every fact may arrive twice or too late without harm: attempts carry numbers that are used once, the
-first success of a task wins, and after the last fact nothing changes any more.
+It reads no clock and draws no random number, so the same events give the same state on every voter.
+Repeated and late events are harmless: attempt numbers are used once, the first success of a task
+wins, and after `JobEnded` nothing changes any more.
 
-It does not choose who runs what (`scheduler.py`) and does not talk to anybody (`coordinator.py`).
-Losing outputs is the subtle part: see `_reopen`.
+Scheduling is in `scheduler.py`, communication in `coordinator.py`. The subtle part, the loss of
+outputs, is in `recovery.py`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from copy import copy
 from typing import assert_never
 
 import msgspec
 
-from peerdisco.codec import decode, encode
-from peerdisco.coordination.state.facts import (
+from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_hopeless, lacks_too_many
+from peerdisco.coordination.state.grouping import Part, group, grow
+from peerdisco.coordination.state.input_list import InputList
+from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     AttemptLost,
     CoordinatorElected,
-    Fact,
+    InputsListed,
     InputsResolved,
     JobEnded,
     JobPhase,
     JobSubmitted,
     LinesPrinted,
+    LogEvent,
     NodeLost,
+    NodesPaused,
     OutputsLost,
-    Printed,
     StageOpened,
 )
-from peerdisco.coordination.state.giving_up import is_hopeless, out_of_memory
-from peerdisco.coordination.state.grouping import Part, group
-from peerdisco.coordination.state.history import History
+from peerdisco.coordination.state.messages import AttemptState
+from peerdisco.coordination.state.progress import Progress
+from peerdisco.coordination.state.recovery import reopen
 from peerdisco.coordination.state.tasks import (
-    READING_ALL,
     Attempt,
-    Snapshot,
+    Idle,
     Stage,
     Task,
-    TaskKey,
-    copied,
+    ending_of,
     holds_segments,
-    output_as_inputs,
-    sources_of,
-    wanted_by,
+    input_task,
 )
+from peerdisco.coordination.state.wire_versions import RETRYING_WIRE
 from peerdisco.messages import (
+    GAVE_WAY,
+    MADE_AGAIN,
     ErrorKind,
     Failed,
     Finished,
-    Grouping,
-    Input,
     InputsLost,
-    JobSpec,
     TaskError,
 )
 
-STRAYS_MAX = 1000
-"""Lost attempts that are remembered, in case their node was only silent and they succeed."""
+LOST_ATTEMPTS_MAX = 1000
+"""Lost attempts that stay known, since their node may only be unreachable and report a success."""
+COORDINATORS_MAX = 100
+"""Changes of the coordinator that are remembered."""
+ALL_PAUSED = "WARNING: all nodes that can run this job are paused; it waits until one is resumed"
 
 
-class JobState(History):
-    """A job's replicated state, with the history that people read.
-
-    Attributes:
-        spec: What was asked for; None until JobSubmitted.
-        inputs: The job's inputs; None until InputsResolved.
-        stages: The stages opened so far.
-        attempts: All attempts that run, by number.
-        strays: Attempts declared lost, whose late success is still welcome.
-        attempts_given: The highest attempt number handed out.
-        phase: ACTIVE until JobEnded.
-        doom: Why the job cannot succeed any more; the leader answers it with JobEnded.
-        idle: For each stage its tasks that are neither done nor running, oldest first.
-        version: Number of facts applied while the job was active.
-        wire: The job's wire version.
-    """
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.spec: JobSpec | None = None
-        self.pack = ""
-        self.submitted_at = 0.0
-        self.inputs: tuple[Input, ...] | None = None
-        self.input_nodes: tuple[str, ...] = ()
-        self.stages: list[Stage] = []
-        self.attempts: dict[int, Attempt] = {}
-        self.strays: dict[int, Attempt] = {}
-        self.attempts_given = 0
-        self.phase = JobPhase.ACTIVE
-        self.results: tuple[tuple[str, ...], ...] = ()
-        self.error: TaskError | None = None
-        self.doom: TaskError | None = None
-        self.ended_at = 0.0
-        self.coordinator = ""
-        self.version = 0
-        self.wire = 1
-        self.idle: list[dict[int, None]] = []
-
-    # What the leader asks.
-
-    @property
-    def ended(self) -> bool:
-        """Whether the last fact was applied."""
-        return self.phase is not JobPhase.ACTIVE
-
-    @property
-    def next_stage(self) -> int | None:
-        """The stage that may be opened now, if there is one."""
-        if self.spec is None or self.inputs is None or len(self.stages) == len(self.spec.stages):
-            return None
-        return len(self.stages) if not self.stages or self.stages[-1].complete else None
-
-    @property
-    def complete(self) -> bool:
-        """Whether every task of every stage is done."""
-        if self.spec is None or self.inputs is None or len(self.stages) < len(self.spec.stages):
-            return False
-        return not self.stages or self.stages[-1].complete
-
-    def task(self, key: TaskKey) -> Task:
-        """The task with this stage and number."""
-        return self.stages[key[0]].tasks[key[1]]
-
-    def ready(self, key: TaskKey) -> bool:
-        """Whether everything that a task reads is there."""
-        stage, number = key
-        if stage == 0 or self.stages[stage - 1].complete:
-            return True
-        if self._grouping(stage) in READING_ALL:
-            return False
-        producers = self.stages[stage - 1].tasks
-        return all(producers[producer].done for producer, _ in self.task((stage, number)).sources)
-
-    def inputs_of(self, key: TaskKey) -> tuple[Input, ...]:
-        """What a ready task reads now."""
-        assert self.ready(key), "a task that receives only part of its inputs would lose records"
-        stage, task = key[0], self.task(key)
-        if stage == 0:
-            assert self.inputs is not None
-            return tuple(self.inputs[number] for number, _ in task.sources)
-        producers = self.stages[stage - 1].tasks
-        return tuple(
-            item
-            for producer, label in sources_of(task, self._grouping(stage), producers)
-            for item in output_as_inputs(producers[producer], producer, label)
-        )
-
-    def final_results(self) -> tuple[tuple[str, ...], ...]:
-        """What the job leaves behind once it is complete."""
-        assert self.complete
-        if not self.stages:
-            return tuple(item.urls for item in self.inputs or ())
-        return tuple((output.url,) for task in self.stages[-1].tasks for output in task.outputs)
-
-    def holders(self) -> list[str]:
-        """Nodes that run attempts or hold segments, each once."""
-        nodes = {attempt.node: None for attempt in self.attempts.values()}
-        for stage in self.stages:
-            nodes.update(
-                (task.home, None)
-                for task in stage.tasks
-                if task.available and task.home and holds_segments(task)
-            )
-        return list(nodes)
-
-    def is_news(self, printed: Printed) -> bool:
-        """Whether some of these lines were not told yet, of an attempt that counts."""
-        attempt = self.attempts.get(printed.attempt) or self.strays.get(printed.attempt)
-        return attempt is not None and printed.first + len(printed.lines) > attempt.printed
-
-    def out_of_memory(self, attempt: Attempt, error: TaskError, nodes: int) -> TaskError | None:
-        """Why a task that ran out of memory ends the job, in a cluster of so many nodes."""
-        key = attempt.stage, attempt.task
-        reason = out_of_memory(self._name(*key), self.task(key), error, nodes)
-        return None if reason is None else self._at(attempt, reason)
+class JobState(Progress):
+    """A job's replicated state, and how log events change it."""
 
     # Facts.
 
-    def apply(self, fact: Fact) -> None:
-        """Take note of a fact. One that is late, repeated or impossible changes nothing."""
+    def apply(self, event: LogEvent) -> None:
+        """Apply an event. One that is late, repeated or impossible changes nothing."""
         if self.ended:
             return
         self.version += 1
-        match fact:
-            case CoordinatorElected():
-                self._elected(fact)
-            case JobSubmitted():
-                self._submitted(fact)
-            case InputsResolved():
-                self._resolved(fact)
-            case StageOpened():
-                self._opened(fact)
+        match event:  # the frequent ones first, since each comparison takes time
             case Assigned():
-                self._assigned(fact)
+                self._assigned(event)
             case AttemptEnded():
-                self._attempt_ended(fact)
+                self._attempt_ended(event)
             case AttemptLost():
-                self._attempt_lost(fact)
+                self._attempt_lost(event)
             case LinesPrinted():
-                self._printed(fact)
+                self._printed(event)
+            case InputsListed():
+                self._listed(event)
+            case CoordinatorElected():
+                self._elected(event)
+            case JobSubmitted():
+                self._submitted(event)
+            case InputsResolved():
+                self._resolved(event)
+            case StageOpened():
+                self._opened(event)
             case OutputsLost():
-                self._outputs_lost(fact)
+                self._outputs_lost(event)
             case NodeLost():
-                self._node_lost(fact)
+                self._node_lost(event)
+            case NodesPaused():
+                self.add_event(event.at, "", ALL_PAUSED)
             case JobEnded():
-                self._job_ended(fact)
+                self._job_ended(event)
             case _:
-                assert_never(fact)
+                assert_never(event)
+        is_temporary = self.spec is not None and self.spec.temporary
+        if is_temporary and not self.ready_at and not self.ended and self.complete:
+            self.ready_at, self.results = event.at, self.final_results()
+            self._add_ready(event.at)
 
-    def _elected(self, fact: CoordinatorElected) -> None:
-        if self.coordinator and self.coordinator != fact.node:
-            self.tell(fact.at, f"Took over from {self.coordinator}", fact.node)
-        self.coordinator = fact.node
+    def _add_ready(self, at: float) -> None:
+        self.add_event(at, "", "READY: Job done in %.3f s", at - self.submitted_at)
 
-    def _submitted(self, fact: JobSubmitted) -> None:
+    def _elected(self, event: CoordinatorElected) -> None:
+        if self.coordinator and self.coordinator != event.node:
+            self.add_event(event.at, event.node, "Took over from %s", self.coordinator)
+        if self.coordinator != event.node:
+            self.coordinators = [*self.coordinators, (event.at, event.node)][-COORDINATORS_MAX:]
+        self.coordinator = event.node
+
+    def _submitted(self, event: JobSubmitted) -> None:
         if self.spec is None:
-            self.spec, self.pack, self.submitted_at = fact.spec, fact.pack, fact.at
-            self.wire = fact.wire
-            self.tell(fact.at, "New job initialized!")
+            self.spec, self.pack, self.submitted_at = event.spec, event.pack, event.at
+            self.wire = event.wire
+            self.add_event(event.at, "", "New job initialized!")
 
-    def _resolved(self, fact: InputsResolved) -> None:
+    def _resolved(self, event: InputsResolved) -> None:
         if self.inputs is None:
-            self.inputs, self.input_nodes = fact.inputs, fact.nodes
+            self.inputs, self.input_nodes = event.inputs, event.nodes
 
-    def _opened(self, fact: StageOpened) -> None:
-        if fact.stage != self.next_stage:
+    def _listed(self, event: InputsListed) -> None:
+        if self.inputs is not None and not self.lacks_inputs:
             return
-        assert self.spec is not None
-        step = self.spec.stages[fact.stage]
+        if event.is_first:
+            self._forget_inputs()
+        if not isinstance(self.inputs, InputList):
+            return
+        self.inputs.add(event.data, event.count)
+        self.input_nodes += event.nodes
+        self.lacks_inputs = not event.is_last
+        if self.stages:
+            self._grow(event.at)
+        self._check_failed_inputs()
+
+    def _forget_inputs(self) -> None:
+        """Discard the inputs that an earlier coordinator has listed, and everything based on them.
+
+        The tags may have changed since.
+        """
+        self.attempts.clear()
+        self.attempts_on.clear()
+        self.lost_attempts.clear()
+        self.failed_inputs, self.input_error = 0, None
+        self.stages.clear()
+        self.idle.clear()
+        self.with_side_results.clear()
+        self._totals.clear()
+        self._grouped.clear()
+        self.blocks.clear()
+        self.inputs, self.input_nodes = InputList(), ()
+
+    def _grow(self, at: float) -> None:
+        """Add a task to the first stage for each new input."""
+        assert self.inputs is not None
+        stage = self.stages[0]
+        new = range(len(stage.tasks), len(self.inputs))
+        self.blocks.grows(0, new.start)
+        stage.tasks += map(input_task, new)
+        self.idle[0].untried.update(dict.fromkeys(new))
+        stage.is_growing = self.lacks_inputs
+        if not stage.is_growing:
+            self._add_opened(0, at)
+            if stage.complete:
+                self._add_complete(0, at)
+
+    def _opened(self, event: StageOpened) -> None:
+        if event.stage != self.next_stage:
+            return
+        if event.stage == 0 and self.grows:
+            self.stages.append(Stage([], event.at))
+            self.idle.append(Idle(()))
+            self._grow(event.at)
+            return
+        if self._is_concurrent(event.stage):
+            before = self.stages[-1]
+            self.stages.append(Stage([], event.at, is_growing=not before.complete))
+            self.idle.append(Idle(()))
+            for number, task in enumerate(before.tasks):
+                if task.done:
+                    self._pass_on(event.stage - 1, number)
+            self._add_opened(event.stage, event.at)
+            return
         predecessors = len(self.stages[-1].tasks) if self.stages else 1
-        tasks = [
-            Task(found.label, found.node, found.sources)
-            for found in group(step.grouping, self._parts(), predecessors=predecessors)
-        ]
-        self.stages.append(Stage(tasks, fact.at))
-        self.idle.append(dict.fromkeys(range(len(tasks))))
-        self.tell(fact.at, f"Stage {step.name} scheduled with {len(tasks)} tasks")
+        groups = group(self._grouping(event.stage), self._parts(), predecessors=predecessors)
+        tasks = [Task(found.label, found.node, found.sources) for found in groups]
+        self.stages.append(Stage(tasks, event.at))
+        self.idle.append(Idle(range(len(tasks))))
+        self._add_opened(event.stage, event.at)
 
-    def _parts(self) -> list[Part]:
-        """What the next stage groups: the outputs of the last one, or the job's inputs."""
-        if not self.stages:
-            placed = enumerate(zip(self.inputs or (), self.input_nodes, strict=True))
-            return [Part(number, item.label, node) for number, (item, node) in placed if item.urls]
-        return [
-            Part(producer, output.label, task.home)
-            for producer, task in enumerate(self.stages[-1].tasks)
-            for output in task.outputs
-        ]
+    def _add_opened(self, stage: int, at: float) -> None:
+        tasks = len(self.stages[stage].tasks)
+        message = "Stage %s scheduled with %d tasks"
+        if self.stages[stage].is_growing:
+            message += "; more follow"
+        self.add_event(at, "", message, self._stage_name(stage), tasks)
 
-    def _assigned(self, fact: Assigned) -> None:
-        if fact.attempt <= self.attempts_given or not self._known(fact.stage, fact.task):
+    def _add_complete(self, stage: int, at: float) -> None:
+        """A stage is complete, so a concurrent one after it gets no more tasks and inputs."""
+        self.add_event(at, "", "Stage %s finished", self._stage_name(stage))
+        for following in self.stages[stage + 1 : stage + 2]:
+            was_growing, following.is_growing = following.is_growing, False
+            if was_growing and following.complete:
+                self._add_complete(stage + 1, at)
+
+    def _assigned(self, event: Assigned) -> None:
+        if event.attempt <= self.attempts_given or not self._known(event.stage, event.task):
             return
-        self.attempts_given = fact.attempt
-        task = self.task((fact.stage, fact.task))
+        self.attempts_given = event.attempt
+        task = self.task((event.stage, event.task))
         if task.done:
             return
-        self.attempts[fact.attempt] = Attempt(
-            fact.stage, fact.task, fact.node, fact.at, self.version, fact.backup
+        self.attempts[event.attempt] = Attempt(
+            event.stage, event.task, event.node, event.at, self.version, event.backup
         )
-        task.running.append(fact.attempt)
-        self.idle[fact.stage].pop(fact.task, None)
-        what = "Backup of " if fact.backup else ""
-        self.tell(fact.at, f"{what}{self._name(fact.stage, fact.task)} assigned", fact.node)
+        self.attempts_on.setdefault(event.node, {})[event.attempt] = None
+        running = (*task.running, event.attempt)
+        self._change(event.stage, event.task, running=running, attempts=task.attempts + 1)
+        self.idle[event.stage].take(event.task)
+        message = "Backup of %s:%d assigned" if event.backup else "%s:%d assigned"
+        self.add_event(event.at, event.node, message, self._stage_name(event.stage), event.task)
 
-    def _attempt_ended(self, fact: AttemptEnded) -> None:
-        attempt = self._retire(fact.attempt)
-        stray = self.strays.pop(fact.attempt, None)
-        if attempt is None and (stray is None or not isinstance(fact.outcome, Finished)):
-            return
-        attempt = attempt or stray
-        assert attempt is not None
-        if isinstance(fact.outcome, Finished | Failed):
-            name = self._name(attempt.stage, attempt.task)
-            self.tell_printed(fact.at, name, fact.outcome.log, attempt.node)
-            self.warn(fact.at, fact.outcome.warnings, attempt.node)
-        match fact.outcome:
+    def _attempt_ended(self, event: AttemptEnded) -> None:
+        ending, reason = ending_of(event.outcome)
+        until = event.until or event.at
+        attempt = self._retire(event.attempt, until, ending, reason, since=event.since)
+        lost = self.lost_attempts.pop(event.attempt, None)
+        if attempt is None:
+            if lost is None or not isinstance(event.outcome, Finished):
+                return
+            attempt = lost
+            if not self.task((lost.stage, lost.task)).done:
+                ended = lost.ended(event.attempt, until, ending, since=event.since)
+                self._change(lost.stage, lost.task, past=self._past(lost, ended))
+        if isinstance(event.outcome, Finished | Failed):
+            if event.outcome.log:
+                name = self._name(attempt.stage, attempt.task)
+                self.add_printed(event.at, name, event.outcome.log, attempt.node)
+            self.warn(event.at, event.outcome.warnings, attempt.node)
+        match event.outcome:
             case Finished():
-                self._finished(attempt, fact.outcome, fact.at)
+                self._finished(attempt, event.outcome, event.at)
             case Failed(error):
-                self._failed(attempt, error, fact.at)
-            case InputsLost(producers):
-                self._inputs_lost(attempt, producers, fact.at)
+                self._failed(attempt, error, event.at)
+            case InputsLost():
+                self._inputs_lost(attempt, event.outcome, event.at)
             case _:
-                assert_never(fact.outcome)
+                assert_never(event.outcome)
 
     def _finished(self, attempt: Attempt, outcome: Finished, at: float) -> None:
         task = self.task((attempt.stage, attempt.task))
         if task.done:
             return
-        for other in list(task.running):
-            self._retire(other)
-        self.idle[attempt.stage].pop(attempt.task, None)
-        task.done = task.available = True
-        task.outputs = tuple(sorted(outcome.outputs, key=lambda output: output.label))
-        task.home, task.finished_version = attempt.node, self.version
-        task.records_in, task.records_out = outcome.records_in, outcome.records_out
-        task.cpu_s = outcome.cpu_s
+        name, seconds = self._stage_name(attempt.stage), at - attempt.at
+        message = "DONE: [%s:%d] Task finished in %.3f s"
+        self.add_event(at, attempt.node, message, name, attempt.task, seconds)
+        if outcome.side_results:
+            self.with_side_results[attempt.stage, attempt.task] = None
+        self._complete(
+            attempt,
+            at,
+            outputs=tuple(sorted(outcome.outputs, key=lambda output: output.label)),
+            holder=attempt.node,
+            records_in=outcome.records_in,
+            records_out=outcome.records_out,
+            cpu_s=outcome.cpu_s,
+            side_results=outcome.side_results,
+            bytes_in=outcome.bytes_in,
+        )
+
+    def _complete(self, attempt: Attempt, at: float, **changes: object) -> None:
+        """A task is done, with whatever outputs; its other attempts are not needed any more."""
+        for other in self.task((attempt.stage, attempt.task)).running:
+            self._retire(other, at, AttemptState.STOPPED, "another attempt was first")
+        self.idle[attempt.stage].take(attempt.task)
+        changes |= {"done": True, "available": True, "finished_version": self.version}
+        task = self._change(attempt.stage, attempt.task, **changes)
+        self._pass_on(attempt.stage, attempt.task)
+        if holds_segments(task):
+            self.segments_on[attempt.node] = None
+        if attempt.stage in self._totals:
+            self._totals[attempt.stage].add(task)
         stage = self.stages[attempt.stage]
         stage.done += 1
-        name = self._name(attempt.stage, attempt.task)
-        self.tell(at, f"DONE: [{name}] Task finished in {at - attempt.at:.3f} s", attempt.node)
+        if not self.is_muted:
+            self.blocks.finished(attempt.stage, attempt.task, stage.tasks)
         if stage.complete:
-            self.tell(at, f"Stage {self._stage_name(attempt.stage)} finished")
+            self._add_complete(attempt.stage, at)
+
+    def _pass_on(self, stage: int, number: int) -> None:
+        """Give the outputs of a task that is done to tasks of a concurrent stage, old or new."""
+        following, task = stage + 1, self.task((stage, number))
+        if following == len(self.stages) or not self._is_concurrent(following) or task.passed_on:
+            return
+        self._change(stage, number, passed_on=True)
+        grouping, tasks = self._grouping(following), self.stages[following].tasks
+        parts = [Part(number, label, task.holder) for label in task.labels]
+        first = len(tasks)
+        self.blocks.grows(following, first)
+        for changed in grow(grouping, parts, tasks, self._group_tasks(following)):
+            if changed < first:
+                self.blocks.changed(following, changed)
+            else:
+                self.idle[following].untried[changed] = None
 
     def _failed(self, attempt: Attempt, error: TaskError, at: float) -> None:
-        task = self.task((attempt.stage, attempt.task))
-        task.failures[error.kind] = task.failures.get(error.kind, 0) + 1
-        self._avoid(task, attempt.node)
+        before = self.task((attempt.stage, attempt.task))
+        count = before.failures.get(error.kind, 0) + 1
+        task = self._change(
+            attempt.stage, attempt.task, failures={**before.failures, error.kind: count}
+        )
+        self._avoid(attempt)
         self.stages[attempt.stage].failed += 1
         name = self._name(attempt.stage, attempt.task)
-        place = f" (in {error.origin})" if error.origin not in error.message else ""
-        self.tell(at, f"WARNING: [{name}] {error.message}{place}", attempt.node)
+        origin = f" (in {error.origin})" if error.origin not in error.message else ""
+        self.add_event(at, attempt.node, "WARNING: [%s] %s%s", name, error.message, origin)
         assert self.spec is not None
-        if error.out_of_memory:  # the leader judges, who knows how many nodes there are
-            task.out_of_memory.append((attempt.node, error.node or attempt.node))
-        elif is_hopeless(task, error, self.spec.attempts_max):
-            self.doom = self.doom or self._at(attempt, error)
+        if error.out_of_memory:  # the leader decides, which knows the number of nodes
+            places = (*task.out_of_memory, (attempt.node, error.node or attempt.node))
+            self._change(attempt.stage, attempt.task, out_of_memory=places)
+            if self.may_lack(attempt) and len(places) >= MEMORY_FAILURES:
+                self._give_up(attempt, error, at)
+            return
+        if error.kind is ErrorKind.USER and self.wire < RETRYING_WIRE:
+            errors = (*task.user_errors, error.message)
+            self._change(attempt.stage, attempt.task, user_errors=errors)
+        if is_hopeless(task, error, self.spec, self.wire):
+            self._give_up(attempt, error, at)
 
-    def _avoid(self, task: Task, node: str) -> None:
-        if node not in task.failed_on:
-            task.failed_on.append(node)
-
-    def _inputs_lost(self, attempt: Attempt, producers: Sequence[int], at: float) -> None:
+    def _give_up(self, attempt: Attempt, error: TaskError, at: float) -> None:
+        """A task has failed for good: the job fails, too, or continues without the task's input."""
+        if not self.may_lack(attempt):
+            self.fatal_error = self.fatal_error or self._at(attempt, error)
+            return
         name = self._name(attempt.stage, attempt.task)
-        if attempt.stage == 0:
+        warning = f"the results lack the input of {name}, which failed: {error.message}"
+        self.warn(at, (warning,), attempt.node)
+        self.failed_inputs, self.input_error = self.failed_inputs + 1, self._at(attempt, error)
+        self._complete(attempt, at, outputs=())
+        self._check_failed_inputs()
+
+    def _check_failed_inputs(self) -> None:
+        """End the job if it lacks too many inputs, once their number is known."""
+        if self.input_error is not None and self.spec is not None and not self.lacks_inputs:
+            allowed, inputs = self.spec.options.max_failed_inputs or 0.0, len(self.inputs or ())
+            error = lacks_too_many(self.failed_inputs, inputs, allowed, self.input_error)
+            self.fatal_error = self.fatal_error or error
+
+    def _avoid(self, attempt: Attempt) -> None:
+        """Assign the task to other nodes if possible."""
+        task = self.task((attempt.stage, attempt.task))
+        if attempt.node not in task.failed_on:
+            failed_on = (*task.failed_on, attempt.node)
+            self._change(attempt.stage, attempt.task, failed_on=failed_on)
+
+    def _inputs_lost(self, attempt: Attempt, lost: InputsLost, at: float) -> None:
+        name, producers = self._name(attempt.stage, attempt.task), lost.producers
+        if attempt.stage == 0 and lost != MADE_AGAIN:
             error = TaskError(ErrorKind.INPUT, f"no replica of an input of {name} can be read")
             self._failed(attempt, error, at)
             return
-        self.tell(at, f"WARNING: [{name}] inputs lost", attempt.node)
-        self._count_loss(attempt, "its inputs were lost", starved=True)
-        if not producers:  # nothing is lost, but out of this node's reach
-            self._avoid(self.task((attempt.stage, attempt.task)), attempt.node)
+        if lost == GAVE_WAY:
+            self.add_event(at, attempt.node, "[%s] waits until all its inputs are there", name)
+            self._count_loss(attempt, "others needed its slot", at, starved=True)
+            return
+        self.add_event(at, attempt.node, "WARNING: [%s] inputs lost", name)
+        self._count_loss(attempt, "its inputs were lost", at, starved=True)
+        if not producers:  # nothing is lost, only unreachable for this node
+            self._avoid(attempt)
         before = self.stages[attempt.stage - 1].tasks
         for number in producers:
-            # What ran again since the attempt was assigned is not what the attempt missed.
+            # A task that ran again since the attempt was assigned has new outputs.
             if 0 <= number < len(before) and before[number].finished_version <= attempt.version:
-                before[number].available = False
+                self._change(attempt.stage - 1, number, available=False)
         self._reopen(at)
 
-    def _attempt_lost(self, fact: AttemptLost) -> None:
-        attempt = self._retire(fact.attempt)
+    def _attempt_lost(self, event: AttemptLost) -> None:
+        attempt = self._retire(event.attempt, event.at, AttemptState.LOST, event.why)
         if attempt is None:
             return
-        self.strays[fact.attempt] = attempt
-        if len(self.strays) > STRAYS_MAX:
-            del self.strays[next(iter(self.strays))]
+        self.lost_attempts[event.attempt] = attempt
+        if len(self.lost_attempts) > LOST_ATTEMPTS_MAX:
+            del self.lost_attempts[next(iter(self.lost_attempts))]
         name = self._name(attempt.stage, attempt.task)
-        self.tell(fact.at, f"WARNING: [{name}] lost: {fact.why}", attempt.node)
-        self._count_loss(attempt, fact.why)
+        self.add_event(event.at, attempt.node, "WARNING: [%s] lost: %s", name, event.why)
+        self._count_loss(attempt, event.why, event.at)
 
-    def _printed(self, fact: LinesPrinted) -> None:
-        for one in filter(self.is_news, fact.printed):
-            where = self.attempts if one.attempt in self.attempts else self.strays
+    def _printed(self, event: LinesPrinted) -> None:
+        for one in filter(self.is_news, event.printed):
+            where = self.attempts if one.attempt in self.attempts else self.lost_attempts
             attempt = where[one.attempt]
-            self.leave_out(max(0, one.first - attempt.printed))
+            self.omit(max(0, one.first - attempt.printed))
             lines = one.lines[max(0, attempt.printed - one.first) :]
-            self.tell_printed(fact.at, self._name(attempt.stage, attempt.task), lines, attempt.node)
+            self.add_printed(event.at, self._name(attempt.stage, attempt.task), lines, attempt.node)
             end = one.first + len(one.lines)
             where[one.attempt] = msgspec.structs.replace(attempt, printed=end)
 
-    def _outputs_lost(self, fact: OutputsLost) -> None:
-        if not 0 <= fact.stage < len(self.stages):
+    def _outputs_lost(self, event: OutputsLost) -> None:
+        if not 0 <= event.stage < len(self.stages):
             return
-        tasks = self.stages[fact.stage].tasks
-        for number in fact.tasks:
-            if 0 <= number < len(tasks):
-                tasks[number].available = False
-        self._reopen(fact.at)
+        for number in event.tasks:
+            if self._known(event.stage, number):
+                self._change(event.stage, number, available=False)
+        self._reopen(event.at)
 
-    def _node_lost(self, fact: NodeLost) -> None:
-        self.tell(fact.at, "WARNING: node lost", fact.node)
-        for number, attempt in list(self.attempts.items()):
-            if attempt.node == fact.node:
-                self._attempt_lost(AttemptLost(number, "node lost", fact.at))
-        for stage in self.stages:
-            for task in stage.tasks:
-                if task.home == fact.node and holds_segments(task):
-                    task.available = False
-        self._reopen(fact.at)
+    def _node_lost(self, event: NodeLost) -> None:
+        self.add_event(event.at, event.node, "WARNING: node lost")
+        for number in list(self.attempts_on.get(event.node, ())):
+            self._attempt_lost(AttemptLost(number, "node lost", event.at))
+        if event.node not in self.segments_on:
+            return
+        del self.segments_on[event.node]
+        for stage, opened in enumerate(self.stages):
+            for number, task in enumerate(opened.tasks):
+                if task.holder == event.node and holds_segments(task):
+                    self._change(stage, number, available=False)
+        self._reopen(event.at)
 
-    def _job_ended(self, fact: JobEnded) -> None:
-        self.phase = JobPhase.DEAD if fact.phase is JobPhase.ACTIVE else fact.phase
-        self.results, self.error, self.ended_at = fact.results, fact.error, fact.at
+    def _job_ended(self, event: JobEnded) -> None:
+        was_ready = self.keeps_results
+        self.phase = JobPhase.DEAD if event.phase is JobPhase.ACTIVE else event.phase
+        self.error, self.ended_at = event.error, event.at
         for number in list(self.attempts):
-            self._retire(number)
-        self.strays.clear()
+            self._retire(number, event.at, AttemptState.STOPPED, "the job ended")
+        self.lost_attempts.clear()
+        if was_ready:  # clients have seen that, so it stays ready
+            self.phase, self.ended_at = JobPhase.READY, self.ready_at
+            why = f": {event.error.message}" if event.error else ""
+            self.add_event(event.at, "", "The temporary results are deleted%s", why)
+            return
+        self.results = event.results
         match self.phase:
             case JobPhase.READY:
-                took = fact.at - self.submitted_at
-                self.tell(fact.at, f"READY: Job done in {took:.3f} s")
+                self._add_ready(event.at)
             case JobPhase.KILLED:
-                self.tell(fact.at, "WARN: Job killed")
+                self.add_event(event.at, "", "WARN: Job killed")
             case _:
-                self.tell(fact.at, f"ERROR: {fact.error.message if fact.error else 'Job died'}")
-
-    # Recovery.
-
-    def _reopen(self, at: float) -> None:
-        """Re-open, from the last stage to the first, each done task whose lost outputs are needed.
-
-        Outputs are needed by the tasks of the next stage that are not done. A task that is
-        re-opened needs its own inputs again, so the walk goes against the flow and each stage is
-        settled before its producers are looked at. Of the last opened stage everything is needed.
-        """
-        for number in range(len(self.stages) - 1, -1, -1):
-            stage = self.stages[number]
-            last = number == len(self.stages) - 1
-            wanted: Sequence[int] = range(len(stage.tasks))
-            if not last:
-                readers = self.stages[number + 1].tasks
-                wanted = wanted_by(readers, self._grouping(number + 1), stage.tasks)
-            opened = 0
-            for index in wanted:
-                task = stage.tasks[index]
-                if task.done and not task.available:
-                    task.done, task.outputs, task.home = False, (), ""
-                    stage.done -= 1
-                    self.idle[number][index] = None
-                    opened += 1
-            if opened:
-                name = self._stage_name(number)
-                self.tell(at, f"WARNING: outputs lost, {opened} tasks of {name} run again")
+                reason = event.error.message if event.error else "Job died"
+                self.add_event(event.at, "", "ERROR: %s", reason)
 
     # Helpers.
 
-    def _retire(self, number: int) -> Attempt | None:
-        """Take an attempt off the list of those that run; its task is idle if it was the only."""
+    def _change(self, stage: int, number: int, **changes: object) -> Task:
+        """Replace a task by a changed copy, since drafts share the tasks."""
+        tasks = self.stages[stage].tasks
+        task = tasks[number] = msgspec.structs.replace(tasks[number], **changes)
+        self.blocks.changed(stage, number)
+        return task
+
+    def _reopen(self, at: float) -> None:
+        """Run tasks again whose lost outputs are needed."""
+        assert self.spec is not None
+        for number, opened in reopen(self.spec.stages, self.stages, self.idle):
+            self._totals.pop(number, None)
+            for task in opened:
+                self.blocks.changed(number, task)
+            message = "WARNING: outputs lost, %d tasks of %s run again"
+            self.add_event(at, "", message, len(opened), self._stage_name(number))
+
+    def _retire(
+        self, number: int, at: float, ending: AttemptState, reason: str, *, since: float = 0.0
+    ) -> Attempt | None:
+        """Remove an attempt from the running ones; without another one, its task is idle."""
         attempt = self.attempts.pop(number, None)
         if attempt is None:
             return None
-        task = self.task((attempt.stage, attempt.task))
-        task.running.remove(number)
+        here = self.attempts_on[attempt.node]
+        del here[number]
+        if not here:
+            del self.attempts_on[attempt.node]
+        running = self.task((attempt.stage, attempt.task)).running
+        task = self._change(
+            attempt.stage,
+            attempt.task,
+            running=tuple(one for one in running if one != number),
+            past=self._past(attempt, attempt.ended(number, at, ending, reason, since=since)),
+        )
         if not task.running and not task.done:
-            self.idle[attempt.stage][attempt.task] = None
+            self.idle[attempt.stage].put_back(attempt.task)
         return attempt
 
-    def _count_loss(self, attempt: Attempt, why: str, *, starved: bool = False) -> None:
-        task = self.task((attempt.stage, attempt.task))
-        task.losses, task.starved = task.losses + (not starved), task.starved + starved
-        if task.lost_too_often and self.doom is None:
+    def _count_loss(self, attempt: Attempt, why: str, at: float, *, starved: bool = False) -> None:
+        before = self.task((attempt.stage, attempt.task))
+        losses, times_starved = before.losses + (not starved), before.starved + starved
+        task = self._change(attempt.stage, attempt.task, losses=losses, starved=times_starved)
+        if task.lost_too_often:
             times = task.losses + task.starved
             name = self._name(attempt.stage, attempt.task)
             message = f"{name} was lost {times} times, the last time because {why}"
-            self.doom = self._at(attempt, TaskError(ErrorKind.NODE, message, node=attempt.node))
-
-    def _at(self, attempt: Attempt, error: TaskError) -> TaskError:
-        """The error, and which task it was."""
-        stage = self._stage_name(attempt.stage)
-        return msgspec.structs.replace(error, stage=stage, task=attempt.task)
-
-    def _known(self, stage: int, task: int) -> bool:
-        return 0 <= stage < len(self.stages) and 0 <= task < len(self.stages[stage].tasks)
-
-    def _grouping(self, stage: int) -> Grouping:
-        assert self.spec is not None
-        return self.spec.stages[stage].grouping
-
-    def _stage_name(self, stage: int) -> str:
-        assert self.spec is not None
-        return self.spec.stages[stage].name
-
-    def _name(self, stage: int, task: int) -> str:
-        return f"{self._stage_name(stage)}:{task}"
-
-    # Copies.
-
-    def draft(self) -> JobState:
-        """A copy that goes on by itself. It shares the outputs: there may be a million of them."""
-        draft = JobState()
-        for name in Snapshot.__struct_fields__:
-            setattr(draft, name, copy(getattr(self, name)))
-        draft.stages = copied(self.stages)
-        draft.idle = [dict(idle) for idle in self.idle]
-        return draft
-
-    def snapshot(self) -> bytes:
-        """The whole state; equal states give equal bytes."""
-        values = {name: getattr(self, name) for name in Snapshot.__struct_fields__}
-        return encode(Snapshot(**values))
-
-    @classmethod
-    def restored(cls, data: bytes) -> JobState:
-        """The state of a snapshot. Raises BadMessage."""
-        image = decode(data, Snapshot)
-        state = cls()
-        for name in Snapshot.__struct_fields__:
-            setattr(state, name, getattr(image, name))
-        state.idle = [
-            {n: None for n, task in enumerate(stage.tasks) if not task.done and not task.running}
-            for stage in state.stages
-        ]
-        return state
+            self._give_up(attempt, TaskError(ErrorKind.NODE, message, node=attempt.node), at)

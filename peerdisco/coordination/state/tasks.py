@@ -1,32 +1,52 @@
-"""The parts of a job's state: tasks, attempts and stages, as they stand in a snapshot.
+"""The parts of a job's state: tasks, attempts and stages, as stored in a snapshot.
 
-These Structs are mutable, unlike messages: `JobState` is their only writer. They hold no method
-that changes anything.
+Tasks and attempts never change: `JobState` replaces them, so copies of a state share them.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
-from copy import copy
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import chain
 
 import msgspec
 
-from peerdisco.coordination.state.facts import JobPhase
-from peerdisco.coordination.state.messages import Event
-from peerdisco.messages import ErrorKind, Grouping, Input, JobSpec, Output, TaskError
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.coordination.state.messages import AttemptState, Event, TaskAttempt
+from peerdisco.messages import (
+    GAVE_WAY,
+    ErrorKind,
+    Failed,
+    Finished,
+    Grouping,
+    Input,
+    InputsLost,
+    JobSpec,
+    Outcome,
+    Output,
+    SideResults,
+    TaskError,
+)
 
 TaskKey = tuple[int, int]
 """A task's stage and its number within the stage."""
 
 LOSSES_MAX = 32
-"""How often attempts of one task may vanish: beyond it the task itself kills its nodes."""
+"""How often attempts of one task may be lost: beyond it, the task seems to kill its nodes."""
 STARVED_MAX = 300
-"""How often a task may find its inputs out of reach: minutes of nodes that come and go."""
+"""How often a task may find its inputs unreachable: for minutes while nodes keep failing, or hours
+while another job recomputes them."""
 
+PAST_MAX = 8
+"""Ended attempts that a task remembers."""
+REASON_CHARACTERS_MAX = 300
+"""Length of the reason why an attempt ended; the events have the full text."""
+
+BY_NODE = (Grouping.GROUP_NODE, Grouping.GROUP_NODE_LABEL)
 READING_ALL = (Grouping.GROUP_LABEL, Grouping.GROUP_ALL)
 """Their tasks read from all tasks of the stage before: a function that is not deterministic may
-write other labels when it runs again. What it writes then under a label that nobody had is lost."""
+write other labels when it runs again. What it writes then under a new label is lost."""
 
 SEGMENT = "segment:"
 """Scheme of outputs that live on one node only and are lost with it."""
@@ -38,11 +58,11 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True):
     Attributes:
         stage: Stage of the task.
         task: Number of the task within it.
-        node: Who runs it.
+        node: The node that runs it.
         at: Wall time of the assignment.
-        version: The job's version at the assignment: what it was told to read is as old as this.
+        version: The job's version at the assignment, and so of the inputs that it was given.
         backup: Whether it is a second copy of a slow attempt.
-        printed: How many lines of it were told, or left out.
+        printed: How many of its lines were recorded or omitted.
     """
 
     stage: int
@@ -53,51 +73,79 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True):
     backup: bool
     printed: int = 0
 
+    def ended(
+        self, number: int, until: float, ending: AttemptState, why: str = "", *, since: float
+    ) -> TaskAttempt:
+        """The details of this attempt for users; `since` is its actual start, if known."""
+        began, why = since or self.at, why[:REASON_CHARACTERS_MAX]
+        return TaskAttempt(number, self.node, began, until, ending, why, self.backup)
 
-class Task(msgspec.Struct, array_like=True):
+
+class Task(msgspec.Struct, frozen=True, array_like=True):
     """One task. Invariant: `done` implies that `outputs` are what its consumers read.
 
     Attributes:
         label: Label of its group.
         node: Node of its group, empty when the grouping ignores nodes.
         sources: (producer, label) of what it reads: tasks of the stage before, or job inputs.
+            Unused where `READING_ALL` applies.
         running: Numbers of its attempts that run now; all but the first are backups.
-        done: It succeeded, and no consumer has asked for its outputs again.
-        available: Its outputs can be read. A done task whose outputs are gone is re-opened when,
-            and only when, somebody needs them.
-        outputs: What the first success left behind, in label order.
-        home: Node that holds the outputs.
+        done: It succeeded, and its outputs need not be recomputed.
+        available: Its outputs can be read. A done task whose outputs are lost is re-opened only
+            when they are needed.
+        outputs: The outputs of the first success, in label order.
+        holder: Node that holds the outputs.
         finished_version: The job's version at that success.
         failures: How often it failed, by kind.
         failed_on: Nodes on which it failed, in order.
-        user_errors: Messages of the user's exceptions.
-        losses: How often an attempt went away.
-        starved: How often an attempt could not read what its producers had made.
+        user_errors: Messages of the user's exceptions, in jobs of wire version 1.
+        losses: How often an attempt was lost.
+        starved: How often an attempt could not read its inputs.
         out_of_memory: For each attempt that ran out of memory, the node's id and its name.
+        side_results: What its functions stored with `put`.
+        passed_on: Whether a concurrent stage has tasks for its outputs.
+        attempts: How many it has had.
+        past: The last of them that have ended, for people.
+        bytes_in: Size of what it read.
     """
 
     label: int
     node: str
     sources: tuple[tuple[int, int], ...]
-    running: list[int] = []
+    running: tuple[int, ...] = ()
     done: bool = False
     available: bool = False
     outputs: tuple[Output, ...] = ()
-    home: str = ""
+    holder: str = ""
     finished_version: int = 0
     failures: dict[ErrorKind, int] = {}
-    failed_on: list[str] = []
-    user_errors: list[str] = []
+    failed_on: tuple[str, ...] = ()
+    user_errors: tuple[str, ...] = ()
     losses: int = 0
     records_in: int = 0
     records_out: int = 0
     cpu_s: float = 0.0
     starved: int = 0
-    out_of_memory: list[tuple[str, str]] = []
+    out_of_memory: tuple[tuple[str, str], ...] = ()
+    side_results: SideResults | None = None
+    passed_on: bool = False
+    attempts: int = 0
+    past: tuple[TaskAttempt, ...] = ()
+    bytes_in: int = 0
+
+    @property
+    def labels(self) -> Iterable[int]:
+        """Those of its outputs: each once, though a worker in another language may write more."""
+        return dict.fromkeys(output.label for output in self.outputs)
+
+    @property
+    def is_untried(self) -> bool:
+        """Whether no attempt of it has ended in any way."""
+        return not (self.done or self.failures or self.losses or self.starved)
 
     @property
     def lost_too_often(self) -> bool:
-        """Whether trying it again makes no sense."""
+        """Whether it should not be retried."""
         return self.losses >= LOSSES_MAX or self.starved >= STARVED_MAX
 
 
@@ -105,25 +153,76 @@ class Stage(msgspec.Struct, array_like=True):
     """An opened stage.
 
     Attributes:
-        tasks: All its tasks; their number never changes.
+        tasks: All its tasks; more may be added while it runs concurrently with the stage before.
         opened_at: Wall time.
         done: How many tasks are done.
         failed: How many attempts failed.
+        is_growing: Whether more tasks may be added, or inputs to its tasks: the job's inputs are
+            still being listed, or the stage is concurrent and the one before is not complete yet.
     """
 
     tasks: list[Task]
     opened_at: float
     done: int = 0
     failed: int = 0
+    is_growing: bool = False
 
     @property
     def complete(self) -> bool:
         """Whether every task is done."""
-        return self.done == len(self.tasks)
+        return self.done == len(self.tasks) and not self.is_growing
+
+
+@dataclass(slots=True)
+class Totals:
+    """What the done tasks of a stage have processed."""
+
+    records_in: int = 0
+    records_out: int = 0
+    cpu_s: float = 0.0
+
+    def add(self, task: Task) -> None:
+        """Another task is done."""
+        self.records_in += task.records_in
+        self.records_out += task.records_out
+        self.cpu_s += task.cpu_s
+
+
+class Idle:
+    """The tasks of a stage that neither run nor are done.
+
+    Attributes:
+        untried: Those that never ran, in their order.
+        again: The others, in the order in which they came back.
+        pausing: Those of the others that the scheduler retries only after a pause.
+    """
+
+    __slots__ = ("again", "pausing", "untried")
+
+    def __init__(self, untried: Iterable[int], again: Iterable[int] = ()) -> None:
+        self.untried = dict.fromkeys(untried)
+        self.again = dict.fromkeys(again)
+        self.pausing: dict[int, None] = {}
+
+    def __len__(self) -> int:
+        return len(self.untried) + len(self.again) + len(self.pausing)
+
+    def __iter__(self) -> Iterator[int]:
+        return chain(self.untried, self.again, self.pausing)
+
+    def take(self, number: int) -> None:
+        """A task runs or is done, so it is not idle any more."""
+        self.untried.pop(number, None)
+        self.again.pop(number, None)
+        self.pausing.pop(number, None)
+
+    def put_back(self, number: int) -> None:
+        """A task has to run again."""
+        self.again[number] = None
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True):
-    """All of a state that is not derived, in the form in which it lies in the store."""
+    """All of a state that cannot be derived, as stored on disk."""
 
     spec: JobSpec | None
     pack: str
@@ -132,70 +231,66 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     input_nodes: tuple[str, ...]
     stages: list[Stage]
     attempts: dict[int, Attempt]
-    strays: dict[int, Attempt]
+    lost_attempts: dict[int, Attempt]
     attempts_given: int
     phase: JobPhase
     results: tuple[tuple[str, ...], ...]
     error: TaskError | None
-    doom: TaskError | None
+    fatal_error: TaskError | None
     ended_at: float
     events: list[Event]
-    events_told: int
+    events_total: int
     coordinator: str
     version: int
     wire: int = 1
     printed: list[Event] = []
     warnings: list[Event] = []
+    ready_at: float = 0.0
+    listed: list[tuple[bytes, int]] | None = None
+    lacks_inputs: bool = False
+    blocks: list[list[bytes]] | None = None
+    coordinators: list[tuple[float, str]] = []
+    failed_inputs: int = 0
+    input_error: TaskError | None = None
 
 
-def copied(stages: Sequence[Stage]) -> list[Stage]:
-    """Stages whose tasks can change without these; what never changes is shared."""
-    fields = msgspec.structs.astuple
-    return [
-        msgspec.structs.replace(
-            stage, tasks=[Task(*map(copy, fields(task))) for task in stage.tasks]
-        )
-        for stage in stages
-    ]
+def input_task(number: int) -> Task:
+    """A new task that reads one of the job's inputs."""
+    return Task(0, "", ((number, 0),))
+
+
+def ending_of(outcome: Outcome) -> tuple[AttemptState, str]:
+    """How an attempt with this outcome ended, and why."""
+    if outcome == GAVE_WAY:
+        return AttemptState.STOPPED, "it waited for inputs, and others needed its slot"
+    match outcome:
+        case Finished():
+            return AttemptState.DONE, ""
+        case Failed(error):
+            return AttemptState.FAILED, error.message
+        case InputsLost():
+            return AttemptState.LOST, "its inputs were lost"
 
 
 def holds_segments(task: Task) -> bool:
-    """Whether some output of a task lives on its node only."""
+    """Whether some output of a task exists only on its node."""
     return any(output.url.startswith(SEGMENT) for output in task.outputs)
 
 
 def sources_of(
-    task: Task, grouping: Grouping, producers: Sequence[Task]
+    task: Task, grouping: Grouping, producers: Sequence[Task], numbers: Collection[int]
 ) -> Iterable[tuple[int, int]]:
-    """(producer, label) of all that a task reads now, in order; some labels may be empty."""
+    """(producer, label) of the inputs that a task has from some producers; labels may be empty."""
     match grouping:
         case Grouping.GROUP_LABEL:
-            return ((number, task.label) for number in range(len(producers)))
+            return ((number, task.label) for number in numbers)
         case Grouping.GROUP_ALL:
-            return (
-                (number, output.label)
-                for number, producer in enumerate(producers)
-                for output in producer.outputs
-            )
-    return task.sources
-
-
-def wanted_by(readers: Sequence[Task], grouping: Grouping, producers: Sequence[Task]) -> list[int]:
-    """Producers of which some reader that is not done reads anything, each once."""
-    waiting = [task for task in readers if not task.done]
-    if grouping not in READING_ALL:
-        return list(dict.fromkeys(number for task in waiting for number, _ in task.sources))
-    labels = dict.fromkeys(task.label for task in waiting)
-    every = bool(waiting) and grouping is Grouping.GROUP_ALL
-    return [
-        number
-        for number, producer in enumerate(producers)
-        if any(every or output.label in labels for output in producer.outputs)
-    ]
+            return ((number, label) for number in numbers for label in producers[number].labels)
+    return (source for source in task.sources if source[0] in numbers)
 
 
 def output_as_inputs(task: Task, producer: int, label: int) -> list[Input]:
-    """What a consumer of one label of a task reads; nothing when the label is empty."""
+    """The outputs of a task under one label, as inputs; none when the label is empty."""
     outputs = task.outputs
     position = bisect_left(outputs, label, key=lambda output: output.label)
     found = []

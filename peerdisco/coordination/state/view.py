@@ -1,12 +1,18 @@
-"""A job's state as people see it. Pure; the archive keeps the last such view."""
+"""The status of a job, made from its state. Pure; the archive stores the last one."""
 
 from __future__ import annotations
 
 from itertools import islice
 
-from peerdisco.coordination.state.facts import JobPhase
 from peerdisco.coordination.state.history import all_events
-from peerdisco.coordination.state.messages import JobStatus, JobSummary, RunningAttempt, StageStatus
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.coordination.state.messages import (
+    JobStatus,
+    JobSummary,
+    ResultSource,
+    RunningAttempt,
+    StageStatus,
+)
 from peerdisco.coordination.state.state import JobState
 
 RUNNING_SHOWN_MAX = 100
@@ -17,10 +23,13 @@ def job_status(
 ) -> JobStatus:
     """The status of a job."""
     stages = _stages(state)
+    is_ready = state.keeps_results
+    done = [state.task(key) for key in state.with_side_results]
+    done.sort(key=lambda task: task.finished_version)
     return JobStatus(
         name=name,
         owner=state.spec.owner if state.spec else "",
-        status=state.phase,
+        status=JobPhase.READY if is_ready else state.phase,
         version=state.version,
         stages=stages,
         records=stages[0].records_in if stages else 0,
@@ -28,13 +37,17 @@ def job_status(
         term=term,
         voters=voters,
         submitted=state.submitted_at,
-        ended=state.ended_at,
+        ended=state.ready_at if is_ready else state.ended_at,
         error=state.error,
         results=state.results,
         events=all_events(state),
-        events_told=state.events_told,
+        events_total=state.events_total,
         running=_running(state),
         inputs=len(state.inputs or ()),
+        side_results=tuple(task.side_results for task in done if task.side_results),
+        pack=state.pack,
+        saved=bool(state.spec and state.spec.save_results),
+        sources=_sources(state),
     )
 
 
@@ -54,6 +67,16 @@ def job_summary(status: JobStatus) -> JobSummary:
     )
 
 
+def _sources(state: JobState) -> tuple[ResultSource, ...]:
+    if not state.results or state.spec is None or not state.spec.worker:
+        return ()
+    return tuple(
+        ResultSource(number, output.label, output.size, output.by_url)
+        for number, task in enumerate(state.stages[-1].tasks)
+        for output in task.outputs
+    )
+
+
 def _stages(state: JobState) -> tuple[StageStatus, ...]:
     if state.spec is None:
         return ()
@@ -68,20 +91,23 @@ def _stages(state: JobState) -> tuple[StageStatus, ...]:
 
 def _stage(state: JobState, number: int) -> StageStatus:
     assert state.spec is not None
-    stage, idle = state.stages[number], state.idle[number]
-    # A job that has ended waits for nothing, whatever it left undone.
-    ready = 0 if state.ended else sum(state.ready((number, task)) for task in idle)
-    done = [task for task in stage.tasks if task.done]
+    stage, idle, totals = state.stages[number], state.idle[number], state.totals(number)
+    if state.ended:
+        ready = 0  # a job that has ended waits for nothing, whatever it left undone
+    elif state.has_all_inputs(number):
+        ready = len(idle)
+    else:
+        ready = sum(state.may_begin((number, task)) for task in idle)
     return StageStatus(
         name=state.spec.stages[number].name,
         pending=len(idle) - ready,
         waiting=ready,
-        running=sum(bool(task.running) for task in stage.tasks),
+        running=len(stage.tasks) - stage.done - len(idle),
         done=stage.done,
         failed=stage.failed,
-        records_in=sum(task.records_in for task in done),
-        records_out=sum(task.records_out for task in done),
-        cpu_s=sum(task.cpu_s for task in done),
+        records_in=totals.records_in,
+        records_out=totals.records_out,
+        cpu_s=totals.cpu_s,
         opened=True,
     )
 

@@ -28,7 +28,7 @@ DAMAGES = (EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, CorruptReco
 """What decompressing raises, beside OSErrors that have no number."""
 
 HEAD_BYTES = 512
-"""So much of a file tells whether it is one."""
+"""This many bytes at the start of a file identify its format."""
 
 LAYERS_MAX = 4
 """A file may be compressed so many times over, as downloads sometimes are twice."""

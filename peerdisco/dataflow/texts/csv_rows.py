@@ -11,6 +11,7 @@ import io
 import re
 import warnings
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain, islice
 from typing import Any, BinaryIO
 
@@ -33,6 +34,9 @@ _SEPARATOR = re.compile(r"sep=(.)\s", re.IGNORECASE)
 """A first line by which spreadsheets are told what separates the fields."""
 
 _COMMAS = bytes.maketrans(DELIMITERS.encode() + b"\r", b",,,,,")
+
+_ON_ONE_LINE = re.compile(rb'"(?<=[,\n]")[^"\n]*"(?=[,\n]|\Z)')
+"""A quoted field without a line end. It begins with the quote, since that is found fast."""
 
 _MEANINGS = {
     "unexpected end": "a quote in the row that starts here is never closed",
@@ -116,23 +120,56 @@ def beginning_of(block: bytes) -> bytes:
     return block[: end or block.find(b"\n", 0, START_BYTES_MAX) + 1]
 
 
+def header_of(beginning: bytes) -> tuple[bytes, bool]:
+    """The lines of a table up to its header, out of its first lines, and whether that is sure.
+
+    A first row is data if it has numbers where the others do; then there is no header. Without
+    numbers nothing tells a header from data: the first row counts as one.
+    """
+    table = _Table("", _split(io.BytesIO(beginning), None))
+    rows: list[list[str]] = []
+    lines = 0
+    with suppress(BadRow):  # the last row may be cut short
+        table.begin(0, None)
+        for row in table.rows():
+            lines = lines or table.passed
+            rows.append(row)
+    votes = 0
+    for name, *values in zip(*rows, strict=False):
+        if values and all(map(_is_number, values)):
+            votes += -1 if _is_number(name) else 1
+    header = b"".join(islice(io.BytesIO(beginning), lines)) if votes >= 0 else b""
+    return header, votes != 0
+
+
+def _is_number(text: str) -> bool:
+    try:
+        return bool(text) and float(text) is not None
+    except ValueError:
+        return False
+
+
 class _Table:
-    """The lines of a table, and what separates its fields."""
+    """The lines of a table, and what separates its fields.
+
+    Attributes:
+        passed: Lines read so far.
+    """
 
     def __init__(self, name: str, text: Iterable[str]) -> None:
         self._name = name
         self._text = iter(text)
-        self._begin = self._passed = 0  # lines before the row at hand, and all that were read
+        self._begin = self.passed = 0  # the former: lines before the row at hand
         self.delimiter = ","
         self.spaced = False
 
     def begin(self, skip: int, delimiter: str | None) -> None:
         """Go to the first row, and find out what separates the fields."""
-        self._passed += sum(1 for _ in islice(self._text, skip))
+        self.passed += sum(1 for _ in islice(self._text, skip))
         first_line = next(self._text, "")
         if told := _SEPARATOR.fullmatch(first_line):
             delimiter = delimiter or told[1]
-            self._passed += 1
+            self.passed += 1
         else:
             self._text = chain([first_line], self._text)
         ahead: list[str] = []
@@ -140,8 +177,8 @@ class _Table:
             if line.strip():
                 ahead = [line, *islice(self._text, LINES_AHEAD - 1)]
                 break
-            self._passed += 1
-        self._begin = self._passed
+            self.passed += 1
+        self._begin = self.passed
         self._text = chain(ahead, self._text)
         first, *later = [_QUOTED.sub("", line) for line in ahead] or [""]
         found = [each for each in DELIMITERS if each in first]
@@ -193,14 +230,14 @@ class _Table:
         parser = csv.reader(
             self._text, delimiter=self.delimiter, skipinitialspace=self.spaced, strict=True
         )
-        above = self._passed
+        above = self.passed
         try:
             for fields in parser:
-                self._begin, self._passed = self._passed, above + parser.line_num
+                self._begin, self.passed = self.passed, above + parser.line_num
                 if any(map(str.strip, fields)):
                     yield fields
         except csv.Error as error:
-            self._begin = self._passed
+            self._begin = self.passed
             meanings = (words for part, words in _MEANINGS.items() if part in str(error))
             raise self._bad(next(meanings, str(error))) from error
 
@@ -230,7 +267,10 @@ def _text(file: BinaryIO, name: str) -> BinaryIO:
 def _end_of_rows(block: bytes) -> int:
     """Where the last whole row in a block of lines ends."""
     csv.field_size_limit(max(csv.field_size_limit(), FRAME_BYTES_MAX))
-    text = block.translate(_COMMAS).decode("latin-1")
+    fields = block.translate(_COMMAS)
+    if 2 * _ON_ONE_LINE.subn(b"", b"\n" + fields)[1] == fields.count(b'"'):
+        return len(block)  # all quotes are around fields that end where they began
+    text = fields.decode("latin-1")
     # The line that is added becomes a row of its own, or the end of one that is not whole.
     parser = csv.reader(chain(io.StringIO(text, newline="\n"), [""]), skipinitialspace=True)
     whole = lines = 0

@@ -4,7 +4,7 @@ r"""From the bytes of a text to its lines, in one way for all paths by which tex
   it; or what its user says.
 - A line ends at `\n` alone. `\r\n` reads as `\n`; any other `\r` is text.
 - A byte that does not decode reads as `\xNN`, so that different words stay different and can be
-  printed, sorted and stored like any others. Who reads is told of the first in each file.
+  printed, sorted and stored like any others. Readers get a warning about the first in each file.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ seekable format (a table of the frames stands at its end), which every zstd tool
     frames           zstd level 1, at most FRAME_BYTES_MAX each
     table            a skippable frame: sizes of all frames, then their number and SEEKABLE
 
-The head tells such a chunk from a `.zst` file that somebody stored as it is: that one stays as it
+The head tells such a chunk from a `.zst` file that a user stored as it is: that one stays as it
 is. Records that are no lines are in `format.py`.
 """
 
@@ -156,16 +156,22 @@ class LinesFile(io.RawIOBase):
         self._frames = Frames(partial(_read_at, file), file.seek(0, io.SEEK_END))
         self._position = 0
         self._begin, self._text = 0, b""
+        self._header = b""
+
+    def repeat_header(self, header_of: Callable[[bytes], bytes]) -> None:
+        """Begin like the table of which this is a later part, for readers that know no parts."""
+        if self._frames.beginning:
+            self._header = header_of(self._frames.beginning)
 
     @property
     def size(self) -> int:
         """Bytes of text."""
-        return self._frames.size
+        return len(self._header) + self._frames.size
 
     @property
     def beginning(self) -> bytes:
-        """As LinesWriter got it."""
-        return self._frames.beginning
+        """As LinesWriter got it; nothing if it stands in the text."""
+        return b"" if self._header else self._frames.beginning
 
     def readable(self) -> bool:
         """It is."""
@@ -193,7 +199,13 @@ class LinesFile(io.RawIOBase):
         if self._position >= self.size or not view:
             return 0
         if not self._begin <= self._position < self._begin + len(self._text):
-            self._begin, self._text = self._frames.text(self._position, self._position + 1)
+            header = len(self._header)
+            if self._position < header:
+                self._begin, self._text = 0, self._header
+            else:
+                place = self._position - header
+                begin, self._text = self._frames.text(place, place + 1)
+                self._begin = header + begin
         start = self._position - self._begin
         part = memoryview(self._text)[start : start + len(view)]
         view[: len(part)] = part
@@ -206,10 +218,13 @@ class LinesFile(io.RawIOBase):
         super().close()
 
 
-def decoded(file: BinaryIO) -> tuple[BinaryIO, int]:
+def decoded(
+    file: BinaryIO, header_of: Callable[[bytes], bytes] | None = None
+) -> tuple[BinaryIO, int]:
     """A seekable file, or the text in it when it is a chunk of lines; and the size of either.
 
-    Both stand at their beginning. Raises CorruptRecords.
+    Both stand at their beginning. `header_of` is that of `csv_rows`, if the later parts of a table
+    shall have its header. Raises CorruptRecords.
     """
     size = file.seek(0, io.SEEK_END)
     file.seek(0)
@@ -218,6 +233,8 @@ def decoded(file: BinaryIO) -> tuple[BinaryIO, int]:
     if not is_lines(head):
         return file, size
     lines = LinesFile(file)
+    if header_of is not None:
+        lines.repeat_header(header_of)
     return io.BufferedReader(lines, FRAME_BYTES), lines.size
 
 

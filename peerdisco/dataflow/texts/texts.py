@@ -21,7 +21,7 @@ from peerdisco.dataflow.texts.disco_format import is_disco_stream, read_hunks
 from peerdisco.dataflow.texts.streams import buffered, joined, rewound
 
 HEAD_BYTES = compression.HEAD_BYTES
-"""So much of a file tells what it is."""
+"""This many bytes at the start of a file identify its format."""
 
 
 def text_in(file: BinaryIO) -> BinaryIO:
@@ -59,7 +59,7 @@ class RecordsText:
     def __init__(self, file: BinaryIO, read_at: lines.ReadAt) -> None:
         self._read_at = read_at
         head = file.read(HEAD_BYTES)
-        self._head = MAGIC if is_record_stream(head) else b""
+        self._head = head[: len(MAGIC)] if is_record_stream(head) else b""
         whole = rewound(head, file)
         self._stored, self._text = [len(self._head)], [0]
         for text in _texts(head, whole):

@@ -21,7 +21,7 @@ SKIPPABLE = 0x184D2A50
 WINDOW_BYTES_MAX = 1 << 28
 """So far back may compressed text refer to what was before, which is kept in memory."""
 NOTE_BYTES_MAX = 1 << 16
-"""So much of a skippable frame is of interest to anybody here."""
+"""At most this much of a skippable frame is read."""
 
 _RUN = 1
 """The kind of block that holds a single byte, to be repeated."""

@@ -1,6 +1,6 @@
 """Recipes for columns of pyarrow, in which pandas keeps text. Imported only where it is installed.
 
-pyarrow believes what it is told about a column's bytes until somebody has it validate the column.
+pyarrow does not check a column's buffers until it is asked to validate the column.
 Next: `pandas_values.py`.
 """
 

@@ -2,7 +2,7 @@
 
 A pickle is a program: its orders build texts and lists, and call whatever they name. This machine
 leaves the orders that only build to Python's own one, and looks up every call in `recipes.py` and
-`program_values.py`. What is not there is refused by name, or becomes a portrait for somebody who
+`program_values.py`. What is not there is refused by name, or becomes a portrait for a reader who
 only wants to look. It runs in Python, several times slower than the one in `trust.py`, which hands
 over what it cannot do itself.
 
@@ -168,7 +168,7 @@ class CarefulUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes are 
         return Portrait(function, arguments)
 
     def _is_inert(self, value: Any) -> bool:
-        """Whether whoever reads a value will meet no method of the program's."""
+        """Whether a reader of the value will meet no method of the program's."""
         if type(value) in _COLLECTIONS:
             return all(map(self._is_inert, value)) and (
                 not isinstance(value, dict) or all(map(self._is_inert, value.values()))

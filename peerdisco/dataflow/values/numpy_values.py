@@ -53,7 +53,7 @@ def _described(dtype: Any, state: tuple[Any, ...]) -> Any:
     if dtype.kind in "mM" and units and units[0] is not None:
         unit, count, *_ = units[0][1]
         if _UNIT.fullmatch(unit) is None:
-            raise ValueError(f"numpy knows no times in {unit}")
+            raise ValueError(f"numpy has no time unit {unit}")
         made = numpy.dtype(f"{dtype.kind}8[{int(count)}{unit.decode()}]")
     elif dtype.kind == "V" and base is not None:
         made = numpy.dtype((_complete(base[0]), base[1]))
@@ -112,7 +112,7 @@ def _set_array(array: Any, state: tuple[Any, ...]) -> None:
 
 
 def _check_size(dtype: Any, shape: tuple[int, ...], data: Any) -> None:
-    """Bytes are no addresses, they are as many as the array has, and nobody else frees them."""
+    """Bytes are no addresses, they are as many as the array has, and no other object frees them."""
     size = prod(shape) * _complete(dtype).itemsize
     is_bytes = type(data) in (bytes, bytearray)
     if dtype.hasobject or not is_bytes or len(data) != size or min(shape, default=0) < 0:

@@ -1,4 +1,4 @@
-"""Modules that belong to the user's program: nobody else has them, so what they define travels."""
+"""Modules that belong to the user's program: the nodes lack them, so what they define is sent."""
 
 from __future__ import annotations
 

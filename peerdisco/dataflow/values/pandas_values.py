@@ -2,7 +2,7 @@
 
 pandas believes the state of its objects. A code without a category, or a block beyond the last
 column, would have it read and write memory that is not its own. So a twin of each object is made by
-what everybody calls, which checks its arguments, and the object takes over the twin's state.
+the public one, which checks its arguments, and the object takes over the twin's state.
 Next: `recipes.py`.
 """
 

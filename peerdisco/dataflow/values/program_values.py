@@ -33,7 +33,7 @@ def recipe_for(found: Any) -> Recipe | None:
     if isinstance(found, Enum):
         return Recipe(value=found)
     # At the end of an object, `__del__` would do to its fields whatever it does.
-    if not isinstance(found, type) or _lookup(found, "__del__") is not None:
+    if not isinstance(found, type) or lookup(found, "__del__") is not None:
         return None
     if issubclass(found, Enum):
         return Recipe(_Members(found).find, found, takes_objects=True)
@@ -46,7 +46,7 @@ def recipe_for(found: Any) -> Recipe | None:
     return None
 
 
-def _lookup(kind: type, name: str) -> Any:
+def lookup(kind: type, name: str) -> Any:
     """An attribute as it stands in a class: what it would do when it is asked for, it does not."""
     return next((vars(base)[name] for base in kind.__mro__ if name in vars(base)), None)
 
@@ -80,10 +80,10 @@ class _Fields:
         fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
         self._names = [field.name for field in fields]
         self._needed = {field.name for field in fields if field.init}
-        setstate = _lookup(kind, "__setstate__")
+        setstate = lookup(kind, "__setstate__")
         self._is_plain = setstate is None or setstate.__module__ == dataclasses.__name__
         has_slots = any(
-            isinstance(_lookup(kind, name), MemberDescriptorType) for name in self._names
+            isinstance(lookup(kind, name), MemberDescriptorType) for name in self._names
         )
         self._simple = None if has_slots or not self._is_plain else set(self._names)
 
@@ -130,7 +130,7 @@ class _Fields:
         return dict(zip(names, values, strict=True))
 
     def _set(self, instance: Any, name: str, value: Any) -> None:
-        there = _lookup(self._kind, name)
+        there = lookup(self._kind, name)
         if isinstance(there, MemberDescriptorType):
             there.__set__(instance, value)
         elif name in self._names or not hasattr(there, "__get__"):

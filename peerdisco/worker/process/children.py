@@ -1,4 +1,4 @@
-"""Child processes: their ends are told to the node, and what they leave behind ends with them.
+"""Child processes: the node learns when they end, and processes that they started end with them.
 
 A task may start programs in sessions of their own, which no signal to its group reaches. On Linux
 such a program falls to the nearest living *subreaper* above it once its parent is gone: to the task
@@ -25,6 +25,8 @@ LOOK_S = 1.0
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
+_PR_SET_NO_NEW_PRIVS = 38
+_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL = 47, 4
 
 
 def die_with_parent(number: signal.Signals = signal.SIGKILL) -> bool:
@@ -35,6 +37,12 @@ def die_with_parent(number: signal.Signals = signal.SIGKILL) -> bool:
 def adopt_orphans() -> bool:
     """Become the parent of whatever our descendants leave behind."""
     return _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+
+
+def withhold_privileges() -> None:
+    """Let no program that is started from now on get more rights than its user has."""
+    _prctl(_PR_SET_NO_NEW_PRIVS, 1)
+    _prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL)
 
 
 def children() -> list[int]:
@@ -65,7 +73,7 @@ class Children:
         signal.set_wakeup_fd(self._waker, warn_on_full_buffer=False)
 
     def requests(self, idle_s: float | None = None) -> Iterator[tuple[Request, Descriptors | None]]:
-        """Requests as they come, reaping meanwhile, until nobody will ask any more.
+        """Requests as they come, reaping meanwhile, until there are no more.
 
         With `idle_s` it ends after so long without a request or a child, too.
         """

@@ -20,6 +20,8 @@ from typing import NamedTuple
 from peerdisco.codec import Message, decode, encode
 
 REQUEST_BYTES_MAX = 1 << 20
+OWNER_VARIABLE = "PEERDISCO_TASKS_OF"
+"""Marks all that tasks start, so that the node finds and ends it; see `host/leftovers.py`."""
 _LENGTH = struct.Struct(">I")
 
 
@@ -59,7 +61,7 @@ def send(control: socket.socket, request: Request, descriptors: Descriptors | No
 
 
 def receive(control: socket.socket) -> tuple[Request, Descriptors | None] | None:
-    """The next request; None when nobody will ask any more."""
+    """The next request; None when there will be no more."""
     # Descriptors come with the first byte, and no further than to the end of the length.
     head, descriptors, _, _ = socket.recv_fds(control, _LENGTH.size, len(Descriptors._fields))
     if not head:

@@ -9,15 +9,21 @@ from __future__ import annotations
 
 import dis
 import importlib
+import sys
 from collections.abc import Iterable, Iterator
 from types import CodeType, FunctionType
 
 ENVIRONMENT = frozenset({"environ", "environb", "putenv", "unsetenv"})
 
+LATER = {"pyarrow.compute": "pyarrow.acero"}
+"""Libraries whose first use imports another one, which takes longer than all else."""
+
 
 def import_ahead(functions: Iterable[FunctionType]) -> None:
     """Import what functions will; what cannot be imported is for the task to find out."""
-    for name in dict.fromkeys(name for one in functions for name in _imports(one)):
+    named = [name for one in functions for name in _imports(one)]
+    named += [later for name, later in LATER.items() if name in sys.modules]
+    for name in dict.fromkeys(named):
         try:
             importlib.import_module(name)
         except BaseException:  # noqa: S112 - it is raised again where the user can see it

@@ -1,7 +1,7 @@
 """The parent of a node's workers: it has loaded peerdisco, and nothing of any job.
 
-It forks a template for each job that the node asks a process for, and passes such requests on. A
-process that may not be forked it starts as a fresh interpreter.
+It forks the first task process of each job, and a template when the node asks for another, to which
+it passes all further requests. A process that may not be forked it starts as a fresh interpreter.
 """
 
 from __future__ import annotations
@@ -15,8 +15,20 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from peerdisco import jobpack
 from peerdisco.codec import encode
-from peerdisco.messages import Assignment, ErrorKind, Failed, Finished, Input, Output, TaskError
+from peerdisco.messages import (
+    Assignment,
+    ErrorKind,
+    Failed,
+    Finished,
+    Grouping,
+    Input,
+    JobSpec,
+    Output,
+    Stage,
+    TaskError,
+)
 from peerdisco.worker.messages import (
     Completed,
     InputKind,
@@ -26,7 +38,13 @@ from peerdisco.worker.messages import (
 )
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.handover import Descriptors, Request, send
-from peerdisco.worker.process.template import run_template
+from peerdisco.worker.process.template import run_alone, run_template
+
+SLOW_LIBRARIES = (b"numpy", b"pandas", b"polars", b"pyarrow", b"peerdisco.dataflow.columns")
+"""Loading these takes longer than a fork: jobs that name them begin with a template."""
+
+SEARCHED_BYTES = 1 << 20
+"""Of a job pack; most are much smaller."""
 
 TASK_ROLE = "task"
 """The first argument of `python -m peerdisco.worker` in a fresh interpreter."""
@@ -50,6 +68,8 @@ class Parent:
         self._root = root
         self._children = Children(control)
         self._templates: dict[str, _Template] = {}
+        self._begun: dict[str, None] = {}
+        """Jobs that have had a process, by their packs."""
 
     def run(self) -> None:
         """Serve until the node is gone, and end with everything below."""
@@ -65,13 +85,26 @@ class Parent:
     def _serve(self) -> None:
         for request, descriptors in self._children.requests():
             if descriptors is None:
+                self._begun.pop(request.pack, None)
                 self._end(request.pack)
                 continue
             if request.fresh:
                 self._start_fresh(request, descriptors)
+            elif request.pack not in self._begun and not self._loads_slowly(request):
+                self._begun[request.pack] = None
+                self._start_first(descriptors)
             else:
                 self._pass_on(request, descriptors)
                 descriptors.close()
+
+    def _loads_slowly(self, request: Request) -> bool:
+        """Whether a job names libraries that should be loaded only once."""
+        try:
+            with (self._root / request.path).open("rb") as pack:
+                searched = pack.read(SEARCHED_BYTES)
+        except OSError:
+            return False
+        return any(name in searched for name in SLOW_LIBRARIES)
 
     def _pass_on(self, request: Request, descriptors: Descriptors) -> None:
         """To the template of the job, a new one if the last has ended."""
@@ -94,6 +127,14 @@ class Parent:
         theirs.close()
         template = self._templates[request.pack] = _Template(process, ours)
         return template
+
+    def _start_first(self, descriptors: Descriptors) -> None:
+        if self._children.fork(descriptors.status) is None:
+            for template in self._templates.values():
+                template.control.close()  # or they would not see the parent end
+            run_alone(self._root, descriptors)
+        os.close(descriptors.frames)
+        os.close(descriptors.output)
 
     def _start_fresh(self, request: Request, descriptors: Descriptors) -> None:
         if self._children.fork(descriptors.status) is not None:
@@ -121,5 +162,8 @@ def _rehearse() -> None:
     decode_request(encode(RunTask(assignment, "", (text,), "", 0)))
     for outcome in (Finished((Output(0, "", 0, 0),)), Failed(TaskError(ErrorKind.USER, ""))):
         encode(Completed(outcome))
+    job = JobSpec("rehearsal", "", (Stage("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
+    pack = jobpack.build(job, {})
+    jobpack.payload(pack, jobpack.parse(pack))
     gc.collect()
     gc.freeze()  # a collection in a child would copy every page that it looks at

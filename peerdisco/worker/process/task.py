@@ -6,10 +6,12 @@ with the task. The node ends it when it has what it wants; all that it started e
 
 from __future__ import annotations
 
+import builtins
 import io
 import multiprocessing.process
 import os
 import random
+import resource
 import shutil
 import socket
 import struct
@@ -17,17 +19,33 @@ import sys
 import threading
 import time
 from contextlib import suppress
+from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO, NoReturn
 
 import msgspec
 
+from peerdisco import functions as ready
+from peerdisco.codec import decode
+from peerdisco.dataflow import read_records
 from peerdisco.private import make_private
 from peerdisco.worker.functions import FunctionCache
 from peerdisco.worker.local_files import LocalFiles
-from peerdisco.worker.messages import Completed, Response, RunTask, decode_request, encode
+from peerdisco.worker.messages import (
+    Completed,
+    Found,
+    InputsBrought,
+    InputsWanted,
+    Response,
+    RunTask,
+    Wanted,
+    decode_request,
+    encode,
+)
 from peerdisco.worker.process.children import adopt_orphans
+from peerdisco.worker.process.foreign_task import ForeignTask
 from peerdisco.worker.process.program import PACK_VARIABLE
+from peerdisco.worker.process.programs import pipe
 from peerdisco.worker.service import Service
 
 FRAME_BYTES_MAX = 64 << 20
@@ -38,6 +56,9 @@ SHORT_TASK_S = 0.01
 
 RANDOM_STATES = {"numpy.random": "seed", "torch": "seed"}
 """Functions that give the random state of a library a seed of its own, by module."""
+
+CLUSTER_VARIABLE = "PEERDISCO"
+"""Names the cluster for clients: those in a task use the node that runs it."""
 
 OOM_SCORE = "500"
 """As if a task held half of the machine's memory more than it does."""
@@ -53,6 +74,10 @@ def run_tasks(
     _go_first()
     print_to(output)
     _stir_random_states()
+    # Where Disco's programs look for them, which import none of these. A template of such a program
+    # has others there.
+    for name in ready.__all__:
+        vars(builtins).setdefault(name, getattr(ready, name))
     os.set_inheritable(frames, False)  # a program of the user's would keep the conversation open
     with socket.socket(fileno=frames) as connection:
         _TaskProcess(root, functions, connection, warnings).run()
@@ -92,6 +117,14 @@ def _stir_random_states() -> None:
             getattr(sys.modules[module], function)()
 
 
+def _limit_memory(allowed: int) -> None:
+    """Let allocations beyond a job's limit fail, where the system counts them (Linux)."""
+    if allowed:
+        _, most = resource.getrlimit(resource.RLIMIT_DATA)
+        limit = allowed if most == resource.RLIM_INFINITY else min(allowed, most)
+        resource.setrlimit(resource.RLIMIT_DATA, (limit, most))
+
+
 class _TaskProcess:
     """The conversation with the node."""
 
@@ -102,8 +135,11 @@ class _TaskProcess:
         connection: socket.socket,
         warnings: tuple[str, ...],
     ) -> None:
-        self._root = root
+        self._root = str(root)
+        self._home = ""
+        """The working directory of the last task, if it may become that of the next one."""
         self._connection = connection
+        self._source = connection.makefile("rb")
         self._service = Service(
             LocalFiles(root),
             functions,
@@ -111,21 +147,37 @@ class _TaskProcess:
             clock=time.monotonic,
             cpu_clock=time.process_time,
             warnings=warnings,
+            foreign=ForeignTask,
         )
 
     def run(self) -> None:
-        source = self._connection.makefile("rb")
-        while (frame := _read_frame(source)) is not None:
-            began = _own_time()
+        ready.Task.ask = self._ask
+        ready.Task.pipe = pipe
+        clock = _OwnTime()
+        is_fresh = True
+        while (frame := _read_frame(self._source)) is not None:
+            began = clock.now()
             request = decode_request(frame)
-            home = self._move_in(request)
-            for response in self._service.run(request):
+            self._move_in(request)
+            _limit_memory(request.assignment.memory_bytes)
+            responses = self._service.run(request)
+            if not is_fresh:  # a process that has done a task is known to work
+                next(responses)
+            response = next(responses, None)
+            while response is not None:
                 if isinstance(response, Completed):
-                    self._move_out(home)
-                    is_short = _own_time() - began < SHORT_TASK_S
+                    self._move_out()
+                    is_short = clock.now() - began < SHORT_TASK_S
                     again = response.again and is_short and not _left_something()
                     response = msgspec.structs.replace(response, again=again)
                 self._answer(response)
+                if not isinstance(response, InputsWanted):
+                    response = next(responses, None)
+                elif (frame := _read_frame(self._source)) is None:
+                    return
+                else:
+                    response = responses.send(decode(frame, InputsBrought))
+            is_fresh = False
 
     def _answer(self, response: Response) -> None:
         """What was printed goes first: the node has it when it has the answer."""
@@ -135,32 +187,59 @@ class _TaskProcess:
         frame = encode(response)
         self._connection.sendall(_LENGTH.pack(len(frame)) + frame)
 
-    def _move_in(self, request: RunTask) -> Path:
+    def _ask(self, key: str) -> bytes | None:
+        """The node's answer to a question of the user's code."""
+        self._answer(Wanted(key))
+        found = decode(_read_frame(self._source) or b"", Found)
+        if found.error:
+            raise ConnectionError(found.error)
+        if found.records is None:
+            return None
+        return dict(read_records(BytesIO(found.records))).get(key)
+
+    def _move_in(self, request: RunTask) -> None:
         """Go to a working directory for this task alone."""
-        home = self._root / request.work_directory
-        make_private(home.parent)
-        home.mkdir(exist_ok=True)
+        home = f"{self._root}/{request.work_directory}"
+        if self._home:
+            os.rename(self._home, home)
+        else:
+            make_private(Path(home).parent)
+            Path(home).mkdir(exist_ok=True)
+        self._home = home
         os.chdir(home)
         # Where children that `multiprocessing` does not fork begin, and what they load.
-        multiprocessing.process.ORIGINAL_DIR = str(home)  # type: ignore[attr-defined]
-        os.environ[PACK_VARIABLE] = str(self._root / request.pack_path)
-        return home
+        multiprocessing.process.ORIGINAL_DIR = home  # type: ignore[attr-defined]
+        os.environ[PACK_VARIABLE] = f"{self._root}/{request.pack_path}"
+        if request.client:
+            os.environ[CLUSTER_VARIABLE] = request.client
 
-    def _move_out(self, home: Path) -> None:
+    def _move_out(self) -> None:
+        """Leave the directory, which the next task gets if nothing was left there."""
         os.chdir(self._root)
         try:
-            home.rmdir()  # nearly always empty
-        except OSError:
-            shutil.rmtree(home, ignore_errors=True)
+            is_empty = not os.listdir(self._home)
+        except OSError:  # the task has removed it
+            is_empty = False
+        if not is_empty:
+            shutil.rmtree(self._home, ignore_errors=True)
+            self._home = ""
 
 
-def _own_time() -> float:
-    """Seconds of any origin, without those in which this process waited for a processor."""
-    try:
-        waited_ns = int(Path("/proc/self/schedstat").read_text().split()[1])
-    except (OSError, IndexError):  # not every system tells
-        waited_ns = 0
-    return time.monotonic() - waited_ns / 1e9
+class _OwnTime:
+    """A clock that stands still while this process waits for a processor."""
+
+    def __init__(self) -> None:
+        self._file = -1
+        with suppress(OSError):  # not every system tells
+            self._file = os.open("/proc/self/schedstat", os.O_RDONLY | os.O_CLOEXEC)
+
+    def now(self) -> float:
+        """Seconds of any origin."""
+        try:
+            waited_ns = int(os.pread(self._file, 64, 0).split()[1])
+        except (OSError, IndexError, ValueError):  # the task may have closed the file
+            waited_ns = 0
+        return time.monotonic() - waited_ns / 1e9
 
 
 def _left_something() -> bool:

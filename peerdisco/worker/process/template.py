@@ -1,5 +1,7 @@
 """The template of a job's tasks: a process with its functions and their imports, which it forks.
 
+The first task process of a job does without one, as most small jobs need no second process.
+
 Some imports cannot be forked: they have started threads, whose locks would stay taken in the child,
 or they hold a GPU. Then the template says so and ends; the job's tasks start in fresh interpreters.
 """
@@ -9,6 +11,8 @@ from __future__ import annotations
 import gc
 import os
 import socket
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
@@ -22,6 +26,11 @@ from peerdisco.worker.process.task import print_to, run_tasks
 
 IDLE_S = 20.0
 """A template without tasks ends after this long; its job may have ended without a word."""
+
+SPARE_THREADS = frozenset({"jemalloc_bg_thd", "polars-ooc-clea"})
+"""Threads that pyarrow and polars start when they are imported, and that a child can do without.
+
+jemalloc starts its own again, and that of polars removes files of processes that are gone."""
 
 ACCELERATORS = ("/dev/nvidia", "/dev/kfd", "/dev/dri/")
 
@@ -51,6 +60,12 @@ def run_template(root: Path, control: socket.socket, request: Request) -> NoRetu
     os._exit(0)
 
 
+def run_alone(root: Path, descriptors: Descriptors) -> NoReturn:
+    """Be the first task process of a job, which loads the job's functions by itself."""
+    functions = FunctionCache(LocalFiles(root), Definitions)
+    run_tasks(root, functions, descriptors.frames, descriptors.output)
+
+
 def _start(root: Path, tasks: Children, functions: FunctionCache, descriptors: Descriptors) -> None:
     is_parent = tasks.fork(descriptors.status) is not None
     if not is_parent:
@@ -61,7 +76,7 @@ def _start(root: Path, tasks: Children, functions: FunctionCache, descriptors: D
 
 def why_not_forked() -> str:
     """What keeps this process from being forked, for people; empty when nothing does."""
-    if len(os.listdir("/proc/self/task")) > 1:
+    if len(list(_threads())) > 1:
         return "a module that the job imports has started threads"
     for descriptor in os.listdir("/proc/self/fd"):
         try:
@@ -71,3 +86,12 @@ def why_not_forked() -> str:
         if target.startswith(ACCELERATORS):
             return "a module that the job imports uses a GPU"
     return ""
+
+
+def _threads() -> Iterator[str]:
+    """The names of the threads that no child has."""
+    for thread in Path("/proc/self/task").iterdir():
+        with suppress(OSError):  # it has just ended
+            name = (thread / "comm").read_text().strip()
+            if name not in SPARE_THREADS:
+                yield name

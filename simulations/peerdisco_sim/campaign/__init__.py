@@ -1,1 +1,1 @@
-"""Playing schedules, one or many, and telling what they came to."""
+"""Running schedules, one or many, and reporting their results."""

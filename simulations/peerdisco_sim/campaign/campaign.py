@@ -1,6 +1,6 @@
 """A campaign: many seeds, or many kept schedules, judged as a whole.
 
-A campaign fails when any play does, when a second play of the same schedule in another process
+A campaign fails when any run does, when a second run of the same schedule in another process
 under another hash seed gives another digest, and, when it is large enough to expect it, when a
 kind of fault or a knob was never used, a rare branch never reached, or a hundredth of all
 histories not decided.
@@ -20,14 +20,14 @@ from pathlib import Path
 import msgspec
 
 from peerdisco.host.allowance import allowed_cores
-from peerdisco_sim.campaign.play import check
+from peerdisco_sim.campaign.execute import check
 from peerdisco_sim.campaign.result import Result, undecided, unreached, untrusting, unused
 from peerdisco_sim.campaign.runner import Job, differing, run_all
 from peerdisco_sim.campaign.swarm import DURATION_S, generate
-from peerdisco_sim.play.schedule import BadSchedule, Schedule, read_schedule
+from peerdisco_sim.run.schedule import BadSchedule, Schedule, read_schedule
+from peerdisco_sim.scenarios import SCENARIOS
 from peerdisco_sim.workloads import WORKLOADS
 
-REPEAT_SHARE = 0.02
 UNUSED_SEEDS_MIN, UNREACHED_SEEDS_MIN = 60, 200
 """From so many seeds on, a fault or a knob that was never used, and a rare branch that was never
 reached, cannot be chance."""
@@ -39,19 +39,21 @@ CORPUS = _PACKED if _PACKED.is_dir() else Path(__file__).parents[2] / "corpus"
 
 @dataclass(slots=True)
 class Campaign:
-    """What a campaign came to.
+    """The result of a campaign.
 
     Attributes:
-        results: Of all plays, as they ended.
-        repeated: How many were played a second time elsewhere.
-        complaints: What is wrong with the campaign as a whole, a line each.
+        results: Of all runs, in the order in which they ended.
+        repeated: How many were run a second time elsewhere.
+        complaints: Problems of the campaign as a whole, a line each.
         wall_s: How long it took.
+        is_drawn: Whether the schedules were drawn by the swarm, which must use everything.
     """
 
     results: list[Result] = field(default_factory=list)
     repeated: int = 0
     complaints: Sequence[str] = ()
     wall_s: float = 0.0
+    is_drawn: bool = True
 
     @property
     def failed(self) -> bool:
@@ -59,19 +61,19 @@ class Campaign:
         return bool(self.complaints) or any(result.violations for result in self.results)
 
     def uncovered(self) -> list[str]:
-        """What so many plays should have used, reached and decided, and did not."""
+        """What so many runs should have used, reached and decided, and did not."""
         if not self.results:
-            return ["nothing was played"]
+            return ["no run has finished"]
         lines = []
-        if len(self.results) >= UNUSED_SEEDS_MIN:
-            lines = unused(self.results) + untrusting(self.results)
-        enough = len(self.results) >= UNREACHED_SEEDS_MIN
-        lines += unreached(self.results) if enough else []
+        if self.is_drawn and len(self.results) >= UNUSED_SEEDS_MIN:
+            lines += unused(self.results) + untrusting(self.results)
+        if self.is_drawn and len(self.results) >= UNREACHED_SEEDS_MIN:
+            lines += unreached(self.results)
         return lines + undecided(self.results)
 
 
 def swarm_job(seed: int, *, duration_s: float = DURATION_S, nodes: int | None = None) -> Job:
-    """The play of a seed."""
+    """The run of a seed."""
     schedule = generate(seed, WORKLOADS, duration_s=duration_s, nodes=nodes)
     replay = f"peerdisco simulate run --swarm --seed {seed}"
     if duration_s != DURATION_S:
@@ -81,8 +83,18 @@ def swarm_job(seed: int, *, duration_s: float = DURATION_S, nodes: int | None = 
     return Job(schedule, f"seed {seed}", replay)
 
 
+def scenario_jobs(name: str, first: int, number: int, nodes: int | None = None) -> Iterator[Job]:
+    """The runs of a scenario under that many seeds, counting up."""
+    scenario = SCENARIOS[name]
+    size = nodes or scenario.nodes
+    for seed in range(first, first + number):
+        replay = f"peerdisco simulate run --scenario {name} --nodes {size} --seed {seed}"
+        schedule = msgspec.structs.replace(scenario, seed=seed, nodes=size)
+        yield Job(schedule, f"{name}, seed {seed}", replay)
+
+
 def file_job(path: Path) -> Job:
-    """The play of a file. Raises BadSchedule or OSError."""
+    """The run of a file. Raises BadSchedule or OSError."""
     try:
         schedule = read_schedule(path)
         check(schedule)
@@ -92,7 +104,7 @@ def file_job(path: Path) -> Job:
 
 
 def corpus_jobs(directory: Path = CORPUS) -> list[Job]:
-    """The plays of all kept schedules. Raises BadSchedule or OSError."""
+    """The runs of all kept schedules. Raises BadSchedule or OSError."""
     return [file_job(path) for path in sorted(directory.glob("*.json"))]
 
 
@@ -104,23 +116,25 @@ def run_campaign(
     until: float | None = None,
     show: Callable[[Result], None] = lambda _: None,
     keep: Path | None = None,
+    is_drawn: bool = False,
 ) -> Campaign:
-    """Play all jobs and judge them.
+    """Run all jobs and judge them.
 
     Args:
-        jobs: What to play; may be endless when `until` is given.
+        jobs: What to run; may be endless when `until` is given.
         processes: How many at a time.
-        repeat_share: Which share is played a second time elsewhere; at least one if not 0.
+        repeat_share: Which share is run a second time elsewhere; at least one if not 0.
         until: A time of `time.monotonic` after which nothing new begins.
-        show: Told of each result.
-        keep: A directory for the schedules of plays that failed.
+        show: Called with each result.
+        keep: A directory for the schedules of runs that failed.
+        is_drawn: See Campaign.
 
-    Raises OSError when there can be no such directory, before anything is played.
+    Raises OSError before the first run when the directory cannot be made.
     """
     began = time.monotonic()
     if keep is not None:
         keep.mkdir(parents=True, exist_ok=True)
-    campaign = Campaign()
+    campaign = Campaign(is_drawn=is_drawn)
     begun: dict[str, Job] = {}
 
     def noted() -> Iterator[Job]:
@@ -148,18 +162,18 @@ def run_campaign(
 def swarm_jobs(
     first: int, number: int | None, *, duration_s: float = DURATION_S, nodes: int | None = None
 ) -> Iterator[Job]:
-    """The plays of that many seeds, counting up; without end when `number` is None."""
+    """The runs of that many seeds, counting up; without end when `number` is None."""
     seeds = itertools.count(first) if number is None else range(first, first + number)
     return (swarm_job(seed, duration_s=duration_s, nodes=nodes) for seed in seeds)
 
 
 def any_seed() -> int:
-    """A seed that nobody has chosen."""
+    """A random seed."""
     return secrets.randbelow(1 << 40)
 
 
 def processors() -> int:
-    """How many plays may run at a time on this machine."""
+    """How many runs may run at a time on this machine."""
     return allowed_cores()
 
 

@@ -23,12 +23,12 @@ from peerdisco_sim.campaign.campaign import (
     swarm_job,
     swarm_jobs,
 )
+from peerdisco_sim.campaign.execute import check, execute
 from peerdisco_sim.campaign.options import KEEP, LEVELS, OUTPUT
-from peerdisco_sim.campaign.play import check, play
 from peerdisco_sim.campaign.result import Result, result_of, summary
 from peerdisco_sim.campaign.runner import Job
 from peerdisco_sim.campaign.shrink import RUNS_MAX, NotFailing, Shrinker
-from peerdisco_sim.play.schedule import BadSchedule, decode_schedule
+from peerdisco_sim.run.schedule import BadSchedule, decode_schedule
 from peerdisco_sim.world.recorder import TimedEvent
 
 
@@ -39,10 +39,10 @@ from peerdisco_sim.world.recorder import TimedEvent
 @click.option("--digest", is_flag=True, help="Print the digest only.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def replay(file: Path, events: bool, log_level: str, digest: bool, as_json: bool) -> None:
-    """Play the schedule in FILE again. `-` reads it from standard input."""
+    """Run the schedule in FILE again. `-` reads it from standard input."""
     job = _job_of(file)
     began = time.monotonic()
-    outcome = play(job.schedule, log_level=logging.getLevelName(log_level))
+    outcome = execute(job.schedule, log_level=logging.getLevelName(log_level))
     result = result_of(outcome, job.label, job.replay, time.monotonic() - began)
     if digest:
         click.echo(result.digest)
@@ -60,7 +60,7 @@ def replay(file: Path, events: bool, log_level: str, digest: bool, as_json: bool
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path), required=False)
 @click.option("--seed", type=int, help="Shrink the schedule of this seed instead of a file.")
-@click.option("--jobs", type=click.IntRange(min=1), default=None, help="Plays at a time.")
+@click.option("--jobs", type=click.IntRange(min=1), default=None, help="Number of concurrent runs.")
 @click.option("--runs", type=click.IntRange(min=1), default=RUNS_MAX, show_default=True)
 @click.option("-o", "--output", type=OUTPUT, help="Where to write the result.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
@@ -72,9 +72,9 @@ def shrink(
     output: Path | None,
     as_json: bool,
 ) -> None:
-    """Reduce a failing schedule to what it takes, and write it down."""
+    """Save the smallest schedule that fails like this one."""
     if (file is None) == (seed is None):
-        raise click.UsageError("name a FILE or a --seed")
+        raise click.UsageError("pass a FILE or --seed")
     job = swarm_job(seed) if seed is not None else _job_of(file or Path())
     shrinker = Shrinker(processes=jobs or processors(), runs_max=runs, say=_to_stderr)
     try:
@@ -96,28 +96,28 @@ def shrink(
 
 @click.command()
 @click.argument("directory", type=click.Path(path_type=Path, exists=True), default=CORPUS)
-@click.option("--jobs", type=click.IntRange(min=1), default=None, help="Plays at a time.")
+@click.option("--jobs", type=click.IntRange(min=1), default=None, help="Number of concurrent runs.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def corpus(directory: Path, jobs: int | None, as_json: bool) -> None:
-    """Play every schedule that is kept in DIRECTORY; none may fail."""
+    """Run every schedule that is kept in DIRECTORY; none may fail."""
     try:
-        plays = corpus_jobs(directory)
+        runs = corpus_jobs(directory)
     except BadSchedule as error:
         raise click.ClickException(str(error)) from None
-    campaign = run_campaign(plays, processes=jobs or processors(), show=shown(False))
+    campaign = run_campaign(runs, processes=jobs or processors(), show=shown(False))
     conclude(campaign, as_json)
 
 
 @click.command()
 @click.option("--minutes", type=click.FloatRange(min=0.0), default=30.0, show_default=True)
-@click.option("--seed", type=int, default=None, help="The first seed; any when left out.")
-@click.option("--jobs", type=click.IntRange(min=1), default=None, help="Plays at a time.")
+@click.option("--seed", type=int, default=None, help="The first seed [random].")
+@click.option("--jobs", type=click.IntRange(min=1), default=None, help="Number of concurrent runs.")
 @click.option("--keep", type=KEEP, help="Directory for what failed.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def soak(
     minutes: float, seed: int | None, jobs: int | None, keep: Path | None, as_json: bool
 ) -> None:
-    """Play fresh seeds for as long as told."""
+    """Run new seeds for a given time."""
     first = any_seed() if seed is None else seed
     _to_stderr(f"seeds from {first}")
     campaign = run_campaign(
@@ -127,6 +127,7 @@ def soak(
         repeat_share=0.0,
         show=shown(True),
         keep=keep,
+        is_drawn=True,
     )
     conclude(campaign, as_json)
 
@@ -141,19 +142,19 @@ def shown(only_failures: bool) -> Callable[[Result], None]:
     return show
 
 
-def conclude(campaign: Campaign, as_json: bool) -> None:
-    """Print what a campaign came to; ends the program with 1 when it failed."""
+def conclude(campaign: Campaign, as_json: bool, **more: object) -> None:
+    """Print the result of a campaign; ends the program with 1 when it failed."""
     for line in campaign.complaints:
         click.echo(f"FAILED: {line}")
     results = campaign.results
     if as_json:
-        more = {"repeated": campaign.repeated, "wall_s": round(campaign.wall_s, 1)}
+        more |= {"repeated": campaign.repeated, "wall_s": round(campaign.wall_s, 1)}
         click.echo(summary(results, complaints=list(campaign.complaints), **more))
-    else:
+    elif len(results) > 1:
         hours = sum(result.virtual_s for result in results) / 3600
         failed = sum(bool(result.violations) for result in results)
         click.echo(
-            f"{len(results)} plays, {hours:.2f} cluster-hours in {campaign.wall_s:.0f} s, "
+            f"{len(results)} runs, {hours:.2f} cluster-hours in {campaign.wall_s:.0f} s, "
             f"{failed} failed, {campaign.repeated} repeated elsewhere"
         )
     if campaign.failed:

@@ -1,4 +1,4 @@
-"""Kinds of options that several commands share: what cannot be is refused before anything runs."""
+"""Kinds of options that several commands share: invalid values are refused before anything runs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from peerdisco_sim.play.schedule import DURATION_S_MAX
+from peerdisco_sim.run.schedule import DURATION_S_MAX
 
 LEVELS = click.Choice(("DEBUG", "INFO", "WARNING", "ERROR"))
 
@@ -22,7 +22,7 @@ class _Seconds(click.FloatRange):
     ) -> float:
         seconds: float = super().convert(value, param, ctx)
         if math.isnan(seconds):
-            self.fail(f"{value!r} is no length of time", param, ctx)
+            self.fail(f"{value!r} is not a valid duration", param, ctx)
         return seconds
 
 
@@ -34,7 +34,7 @@ class _NewFile(click.Path):
     ) -> Path:
         path: Path = super().convert(value, param, ctx)  # type: ignore[assignment]  # likewise
         if not os.access(path.parent, os.W_OK):
-            self.fail(f"{str(path.parent)!r} is no directory in which you may write", param, ctx)
+            self.fail(f"{str(path.parent)!r} is not a writable directory", param, ctx)
         return path
 
 

@@ -1,4 +1,4 @@
-"""What one play came to, small enough to travel between processes, and what many came to."""
+"""The result of one run, small enough to be sent between processes, and of many."""
 
 from __future__ import annotations
 
@@ -9,22 +9,22 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from peerdisco_sim.campaign.play import Outcome
+from peerdisco_sim.campaign.execute import Outcome
 from peerdisco_sim.checkers.marks import MARKS
-from peerdisco_sim.play.faults import FAULTS
-from peerdisco_sim.play.knobs import KNOBS
-from peerdisco_sim.play.schedule import Schedule
+from peerdisco_sim.run.faults import FAULTS
+from peerdisco_sim.run.knobs import KNOBS
+from peerdisco_sim.run.schedule import Schedule
 from peerdisco_sim.version import code_version
 
 DETAIL_CHARACTERS_MAX = 20_000
 LOST, LOST_SHARE = "machine.lost", 1 / 3
-"""So many plays must lose a machine at the cluster's own word."""
+"""So many runs must lose a machine at the cluster's own word."""
 HISTORIES_MIN, UNDECIDED_SHARE = 200, 0.01
-"""From so many histories on, such a share that took too long to judge cannot be chance."""
+"""From so many histories on, such a share that took too long to check cannot be chance."""
 
 
 class Violation(msgspec.Struct, frozen=True):
-    """One thing that must not happen; see `failures.Failure`."""
+    """A violation; see `failures.Failure`."""
 
     at: float
     name: str
@@ -39,11 +39,11 @@ class Violation(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """One play; the fields are those of `play.Outcome`, and what it took.
+    """One run; the fields are those of `execute.Outcome`, and what it took.
 
     Attributes:
-        label: What was played, for people: `seed 17` or the name of a file.
-        replay: The command that plays it again.
+        label: What was run, for people: `seed 17` or the name of a file.
+        replay: The command that runs it again.
     """
 
     label: str
@@ -51,7 +51,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     seed: int = 0
     nodes: int = 0
     virtual_s: float = 0.0
-    calm_s: float = 0.0
+    recovery_s: float = 0.0
     steps: int = 0
     digest: str = ""
     cpu_s: float = 0.0
@@ -92,7 +92,7 @@ def result_of(outcome: Outcome, label: str, replay: str, wall_s: float) -> Resul
         seed=schedule.seed,
         nodes=schedule.nodes,
         virtual_s=round(outcome.virtual_s, 6),
-        calm_s=round(outcome.calm_s, 3),
+        recovery_s=round(outcome.recovery_s, 3),
         steps=outcome.steps,
         digest=outcome.digest,
         cpu_s=round(outcome.cpu_s, 4),
@@ -115,7 +115,7 @@ def result_of(outcome: Outcome, label: str, replay: str, wall_s: float) -> Resul
 
 
 def broken(schedule: Schedule, label: str, replay: str, name: str, detail: str) -> Result:
-    """The result of a play that came to no end."""
+    """The result of a run that did not end."""
     return Result(
         label=label,
         replay=replay,
@@ -126,7 +126,7 @@ def broken(schedule: Schedule, label: str, replay: str, name: str, detail: str) 
 
 
 def unused(results: Iterable[Result]) -> list[str]:
-    """Kinds of faults and knobs that no play used, each in words."""
+    """Kinds of faults and knobs that no run used, each in words."""
     kinds: dict[str, None] = {}
     knobs: dict[str, None] = {}
     for result in results:
@@ -137,7 +137,7 @@ def unused(results: Iterable[Result]) -> list[str]:
 
 
 def unreached(results: Iterable[Result]) -> list[str]:
-    """Rare branches that no play reached, each in words."""
+    """Rare branches that no run reached, each in words."""
     marks: dict[str, None] = {}
     for result in results:
         marks |= dict.fromkeys(name for name, count in result.marks.items() if count)
@@ -145,15 +145,15 @@ def unreached(results: Iterable[Result]) -> list[str]:
 
 
 def untrusting(results: Sequence[Result]) -> list[str]:
-    """That the cluster was taken at its word too seldom, in words."""
+    """A complaint when too few runs tested the cluster's own status."""
     taken = sum(bool(result.marks.get(LOST)) for result in results)
     if taken >= LOST_SHARE * len(results):
         return []
-    return [f"only {taken} of {len(results)} plays lost a machine because the verdict allowed it"]
+    return [f"only {taken} of {len(results)} runs lost a machine because the verdict allowed it"]
 
 
 def undecided(results: Sequence[Result]) -> list[str]:
-    """That too many histories were not judged, in words: what nobody judges, nobody has tested."""
+    """That too many histories were left undecided, in words: those have not been tested."""
     histories = sum(result.histories for result in results)
     count = sum(result.undecided for result in results)
     if histories < HISTORIES_MIN or count < UNDECIDED_SHARE * histories:
@@ -162,7 +162,7 @@ def undecided(results: Sequence[Result]) -> list[str]:
 
 
 def summary(results: Sequence[Result], **more: object) -> str:
-    """One JSON object about many plays."""
+    """One JSON object about many runs."""
     kinds: collections.Counter[str] = collections.Counter()
     knobs: collections.Counter[str] = collections.Counter()
     for result in results:

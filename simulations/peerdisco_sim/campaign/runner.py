@@ -1,8 +1,8 @@
-"""Many plays on several processors: import once, fork for each, collect lines.
+"""Many runs on several processors: import once, fork for each, collect lines.
 
-Every play begins in the same fresh state, a copy of this process, and whatever it does ends with
-it. A play that takes too long or too much memory is ended and counts as a violation. Some are
-played a second time by another interpreter under another hash seed: the digests must be equal.
+Every run begins in the same fresh state, a copy of this process, and whatever it does ends with
+it. A run that takes too long or too much memory is ended and counts as a violation. Some are
+run a second time by another interpreter under another hash seed: the digests must be equal.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from peerdisco_sim.campaign.play import Factory, Watcher, play
+from peerdisco_sim.campaign.execute import Factory, Watcher, execute
 from peerdisco_sim.campaign.result import Result, broken, result_of
-from peerdisco_sim.play.schedule import Schedule
+from peerdisco_sim.run.schedule import Schedule
 from peerdisco_sim.version import code_version
 
 WALL_S_MAX = 300.0
@@ -35,15 +35,15 @@ OTHER_HASH_SEED = "1729"
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """One thing to play.
+    """One thing to run.
 
     Attributes:
         schedule: What.
         label: Its name for people.
-        replay: The command that plays it again.
-        more_workloads: See `play.play`.
-        prepare: Called before the play in its process, which ends with it.
-        watchers: See `play.play`.
+        replay: The command that runs it again.
+        more_workloads: See `execute.execute`.
+        prepare: Called before the run in its process, which ends with it.
+        watchers: See `execute.execute`.
     """
 
     schedule: Schedule
@@ -56,7 +56,7 @@ class Job:
 
 @dataclass(slots=True)
 class _Child:
-    """A process that plays."""
+    """A process that runs."""
 
     job: Job
     pid: int
@@ -71,7 +71,7 @@ def run_all(
     wall_s_max: float = WALL_S_MAX,
     memory_bytes_max: int = MEMORY_BYTES_MAX,
 ) -> Generator[Result, None, None]:
-    """Play all, each in a process of its own; results come as they are ready.
+    """Run all, each in a process of its own; results come as they are ready.
 
     Closing the iterator ends what still runs.
     """
@@ -116,7 +116,7 @@ def _fill(
         sys.stderr.flush()
         with warnings.catch_warnings():
             # From Python 3.12 on, forking beside threads warns. Those of a test runner hold no
-            # lock that a play needs.
+            # lock that a run needs.
             warnings.simplefilter("ignore", DeprecationWarning)
             pid = os.fork()
         if pid == 0:
@@ -128,12 +128,12 @@ def _fill(
 
 
 def _be_child(job: Job, writer: int, memory_bytes_max: int) -> None:
-    """Play and say what it came to; never returns."""
+    """Run and report the result; never returns."""
     try:
         resource.setrlimit(resource.RLIMIT_AS, (memory_bytes_max, memory_bytes_max))
         if job.prepare is not None:
             job.prepare()
-        result = _play_here(job)
+        result = _run_here(job)
     except BaseException:
         result = broken(job.schedule, job.label, job.replay, "harness", traceback.format_exc())
     try:
@@ -144,10 +144,10 @@ def _be_child(job: Job, writer: int, memory_bytes_max: int) -> None:
         os._exit(0)
 
 
-def _play_here(job: Job) -> Result:
-    """Play in this process, which must end then."""
+def _run_here(job: Job) -> Result:
+    """Run in this process, which must end then."""
     began = time.monotonic()
-    outcome = play(
+    outcome = execute(
         job.schedule, more_workloads=job.more_workloads, watchers=job.watchers, is_last=True
     )
     return result_of(outcome, job.label, job.replay, time.monotonic() - began)
@@ -167,11 +167,11 @@ def _finish(child: _Child, wall_s_max: float) -> Result:
     except msgspec.MsgspecError:
         late = time.monotonic() - child.began > wall_s_max
         detail = f"over {wall_s_max:.0f} s" if late else f"wait status {status}"
-        return broken(job.schedule, job.label, job.replay, "the play was ended", detail)
+        return broken(job.schedule, job.label, job.replay, "the run was ended", detail)
 
 
 def digest_elsewhere(schedule: Schedule) -> str:
-    """The digest of a play by a fresh interpreter under another hash seed."""
+    """The digest of a run by a fresh interpreter under another hash seed."""
     command = [sys.executable, "-m", "peerdisco_sim", "replay", "-", "--digest"]
     environment = {
         **os.environ,
@@ -185,7 +185,7 @@ def digest_elsewhere(schedule: Schedule) -> str:
 
 
 def differing(pairs: Iterable[tuple[Job, Result]]) -> Sequence[str]:
-    """Play these again elsewhere; one line for each whose digest is another, and how to get it."""
+    """Run these again elsewhere; one line for each whose digest is another, and how to get it."""
     lines = []
     for job, result in pairs:
         digest = digest_elsewhere(job.schedule)

@@ -1,9 +1,9 @@
-"""Making a failing schedule small: what is left is what it takes.
+"""Making a failing schedule small: only what is needed to fail is left.
 
-Faults first, by delta debugging; then what the cluster is asked to do and how long, then nodes,
-knobs and the network. A smaller schedule counts when the same rule is broken again: another
-failure may be another bug. Every candidate is a play of its own process, so no run disturbs the
-next, and a few are tried at once.
+Faults first, by delta debugging; then the workloads and their duration, then nodes, knobs and the
+network. A smaller schedule counts when the same rule is broken again: another failure may be
+another bug. Every candidate is a run of its own process, so no run disturbs the next, and a few are
+tried at once.
 """
 
 from __future__ import annotations
@@ -17,27 +17,27 @@ import msgspec
 
 from peerdisco_sim.campaign.result import Result
 from peerdisco_sim.campaign.runner import Job, run_all
-from peerdisco_sim.play.schedule import Fault, Schedule, Value, WorkloadSpec
+from peerdisco_sim.run.schedule import Fault, Schedule, Value, WorkloadSpec
 from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_sim.workloads.work import Work
 
 T = TypeVar("T")
 RUNS_MAX = 300
 AFTER_S = 5.0
-"""A storm is cut to this long after its last fault."""
+"""The fault phase is cut to this long after its last fault."""
 
 Judge = Callable[[Sequence[Schedule]], int | None]
-"""Plays candidates; the index of the first that fails in the same way, or None."""
+"""Runs candidates; the index of the first that fails in the same way, or None."""
 
 
 @dataclass(slots=True)
 class Shrunk:
-    """What shrinking came to.
+    """The result of shrinking.
 
     Attributes:
         schedule: The smallest that still fails.
-        result: What it came to.
-        runs: How many plays it took.
+        result: The result of its run.
+        runs: How many runs it took.
     """
 
     schedule: Schedule
@@ -53,9 +53,9 @@ class Shrinker:
     """Shrinks one schedule.
 
     Args:
-        processes: How many plays at a time.
-        runs_max: When to be content.
-        say: Told of progress.
+        processes: How many runs at a time.
+        runs_max: Stop after so many runs.
+        say: Called with progress messages.
     """
 
     def __init__(
@@ -74,7 +74,7 @@ class Shrinker:
 
     def shrink(self, schedule: Schedule) -> Shrunk:
         """The smallest schedule found that breaks the same rule. Raises NotFailing."""
-        (result,) = self._play([schedule])
+        (result,) = self._run([schedule])
         if not result.violations:
             raise NotFailing(f"{schedule.nodes} nodes, {len(schedule.faults)} faults: no violation")
         self._rule, self._last = result.violations[0].name, result
@@ -89,7 +89,7 @@ class Shrinker:
         return Shrunk(schedule, self._last, self._runs)
 
     def _until(self, schedule: Schedule, at: float) -> Schedule:
-        """Without what came after the violation: the storm begins a little after time 0."""
+        """Without what came after the violation: the fault phase begins a little after time 0."""
         faults = tuple(fault for fault in schedule.faults if fault.at <= at)
         shorter = msgspec.structs.replace(schedule, faults=faults)
         if len(faults) == len(schedule.faults) or self._first_failing([shorter]) is None:
@@ -103,13 +103,13 @@ class Shrinker:
         for start in range(0, len(candidates), step):
             if self._runs >= self._runs_max:
                 return None
-            for offset, result in enumerate(self._play(candidates[start : start + step])):
+            for offset, result in enumerate(self._run(candidates[start : start + step])):
                 if result.violations and result.violations[0].name == self._rule:
                     self._last = result
                     return start + offset
         return None
 
-    def _play(self, schedules: Sequence[Schedule]) -> list[Result]:
+    def _run(self, schedules: Sequence[Schedule]) -> list[Result]:
         self._runs += len(schedules)
         jobs = [Job(each, str(index), "shrink") for index, each in enumerate(schedules)]
         results = run_all(jobs, processes=self._processes)
@@ -154,7 +154,7 @@ def _replaced(schedule: Schedule, index: int, spec: WorkloadSpec) -> Schedule:
 
 
 def _shorter(schedule: Schedule, judge: Judge) -> Schedule:
-    """End the storm soon after the last fault."""
+    """End the fault phase soon after the last fault."""
     last = max((fault.at for fault in schedule.faults), default=0.0)
     lengths = [length for length in (last + AFTER_S,) if length < schedule.duration_s]
     candidates = [msgspec.structs.replace(schedule, duration_s=length) for length in lengths]

@@ -1,17 +1,17 @@
-"""A schedule for every seed: how big, what knobs, which work, which mix of disasters.
+"""A schedule for every seed: how big, what knobs, which work, which mix of injector.
 
 Swarm testing: each seed leaves most kinds of faults and most knobs out, because a mix of
 everything all the time is one mix only, and faults hide each other. Everything is drawn up front;
-only the selectors of `nemesis.py` are decided when a fault fires.
+only the selectors of `targets.py` are decided when a fault fires.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from peerdisco_sim.play.faults import FAULTS
-from peerdisco_sim.play.knobs import draw_knobs
-from peerdisco_sim.play.schedule import Fault, Place, Schedule, Value, WorkloadSpec
+from peerdisco_sim.run.faults import FAULTS
+from peerdisco_sim.run.knobs import draw_knobs
+from peerdisco_sim.run.schedule import Fault, Place, Schedule, Value, WorkloadSpec
 from peerdisco_sim.streams import Stream, stream
 from peerdisco_sim.workloads.turnover import SHORT_LIVES
 
@@ -25,9 +25,11 @@ QUIET_START_S = 1.0
 ACCEPTABLE_LOSS = 0.02
 ALIKE_SHARE = 0.6
 TRUSTING_SHARE = 0.65
-"""Of the seeds; in the others a machine stays as broken as the storm left it."""
+"""Of the seeds; in the others a machine stays as broken as the fault phase left it."""
+FOREIGN_SHARE = 0.5
+"""Of the pipelines that have workers in another language."""
 NODES_TO_SPARE = 5
-"""So many nodes can do without the data of one."""
+"""With so many nodes, one may lose its data."""
 
 Draw = Callable[[Stream], Value]
 
@@ -41,7 +43,7 @@ TARGETS: Mapping[str, Sequence[str]] = {
     "clog": ("any", "half", "coordinator", "leader:layout", "writer"),
     "clock_jump": ("any", "all", "coordinator"),
 }
-"""Whom each kind hits, evenly; others hit `_DEFAULT_TARGETS`."""
+"""The targets of each kind of fault, drawn evenly; other kinds use `_DEFAULT_TARGETS`."""
 
 _DEFAULT_TARGETS = (
     "any",
@@ -141,18 +143,26 @@ def generate(
     Args:
         seed: Everything follows from it.
         workloads: The names to choose from.
-        duration_s: Length of the storm.
+        duration_s: Length of the fault phase.
         nodes: How many nodes, unless the seed decides.
     """
     draws = stream(seed, "swarm")
     count = nodes or draws.choice(SIZES)
     knobs = draw_knobs(stream(seed, "swarm", "knobs"), draws.choice(KNOB_SHARES))
-    work = _work(stream(seed, "swarm", "work"), list(workloads))
+    names = [name for name in workloads if name != "foreign"]
+    work = _work(stream(seed, "swarm", "work"), names)
     if any(spec.kind == "turnover" for spec in work):
-        # Alone: other work expects that what it put is left alone for a day.
+        # Alone: other workloads expect that unnamed blobs are kept for a day.
         knobs, work = {**knobs, **SHORT_LIVES}, (WorkloadSpec("turnover"),)
     if any(spec.kind == "upgrade" for spec in work):
         knobs["coordination.wire"] = 1
+    if any(spec.kind == "pipeline" for spec in work):  # which the first version does not know
+        knobs.pop("coordination.wire", None)
+        work = tuple(spec for spec in work if spec.kind != "upgrade")
+        if stream(seed, "swarm", "foreign").random() < FOREIGN_SHARE:
+            work = tuple(
+                WorkloadSpec("foreign") if spec.kind == "pipeline" else spec for spec in work
+            )
     if [spec.kind for spec in work] == ["operator"]:
         # There must be something that a node could take along.
         work = (WorkloadSpec("blobs"), *work)

@@ -1,24 +1,25 @@
-"""Judges: what must hold of a cluster, checked as it happens where that costs O(1), else at rest.
+"""What must hold of a cluster, checked at once where that costs O(1), else in the final checks.
 
-Pure rules (`*_rules.py`, `list_append.py`, `linearizability.py`) are fed with events; the checkers
-here listen to the real nodes from the outside, by `taps.py`, and look at the disks themselves.
-A violation goes to `arena.fail`, never as an exception into a node's code.
+The rules are pure (`rules/`) and are fed with events; the checkers here observe the real nodes from
+outside, by `taps.py`, and read the disks themselves. A violation goes to `arena.fail`, never as an
+exception into a node's code.
 
     membership   M1 M2 M3 M4 M5 M6 M7
     raft         R1 R2 R3 R4 R5 R6 R9 R10
     registers    T1 T2 (acceptors keep their promises, over restarts too)
     tags         B5 R7 R8 of tags
-    blobs        B1 B3 B4 B6 B9; B2 is checked by everybody who reads a blob
-    fullness     B9, that a node without room stays readable
+    blobs        B1 B3 B4 B6 B9; B2 is checked by all clients that read a blob
+    fullness     B9, that a full node stays readable
     lookups      B7
-    jobs         F1 J2 J3 J4 J5 J6 J7 J8, R7 of jobs; J1 by the workloads, which know what is right
+    jobs         F1 J2 J3 J4 J5 J6 J7 J8, R7 of jobs; J1 by the workloads, which know the truth
     traffic      M6 B8
     hygiene      N1 N2 N5; N3 by `crash_points.py`, N4 by the fault `clock_jump` under all others,
                  which nodes that trust the calendar do not survive (tested); N6 by `campaign.py`
-    progress     N6, that clients get on in the calm
+    progress     N6, that clients are served in the recovery phase
 
-`trust.py` beside them loses machines when the cluster allows it (V1: nothing may go with them,
-which all of the above say) and judges V2: when all is calm, nobody withholds the verdict for long.
+`run/trust.py` destroys machines when the cluster reports that it can lose one (V1: no data may be
+lost with them, which all of the above check) and checks V2: the recovered cluster soon reports it
+again.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from peerdisco_sim.checkers.raft import RaftChecker
 from peerdisco_sim.checkers.registers import RegisterChecker
 from peerdisco_sim.checkers.tags import TagChecker
 from peerdisco_sim.checkers.traffic import TrafficChecker
-from peerdisco_sim.play.arena import Checker
+from peerdisco_sim.run.arena import Checker
 
 CHECKERS: Mapping[str, Callable[[], Checker]] = {
     "membership": MembershipChecker,

@@ -1,8 +1,9 @@
-"""Blobs, checked on the disks themselves: see `blob_rules.py` for the rules.
+"""Blobs, checked on the disks themselves: see `rules/blobs.py` for the rules.
 
 An acknowledgement is compared with what a power cut at that very moment would leave, so a missing
-sync, a failed one that counts as done (B9), and an acknowledgement before its quorum show at once.
-Faults that destroy data trigger a count of the copies. What a boot leaves must be whole.
+sync, a failed sync that counts as done (B9), and an acknowledgement before its quorum are found at
+once. Faults that destroy data trigger a count of the copies. After a boot, every copy must be
+complete.
 """
 
 from __future__ import annotations
@@ -21,15 +22,15 @@ from peerdisco_dht.blobs.pins import Pins, owner_of
 from peerdisco_dht.capacity.space import Space, SpaceState
 from peerdisco_dht.tags.tags import BLOB, Tags
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.checkers.losses import Losses
-from peerdisco_sim.play.arena import Arena
-from peerdisco_sim.play.stored import (
+from peerdisco_sim.checkers.lost_disks import LostDisks
+from peerdisco_sim.rules.blobs import BlobRules
+from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.stored import (
     blob_rows,
     has_intact,
     is_in_trash,
     newest_generation,
 )
-from peerdisco_sim.rules.blobs import BlobRules
 from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.recorder import TimedEvent
 
@@ -48,38 +49,39 @@ class BlobChecker:
         lease_s = float(arena.schedule.knobs.get("storage.lease_s", StorageConfig().lease_s))
         self.rules = BlobRules(arena.fail, lambda: arena.world.now, lease_s)
         self.marks: Counter[str] = Counter()
-        self._rotten: dict[tuple[str, str], float] = {}
-        """Copies that chance has damaged, by machine, and when they were dropped: inf at first."""
-        self._losses = Losses(arena)
+        self._corrupt: dict[tuple[str, str], float] = {}
+        """Corrupt copies by machine and blob, and when they were deleted; inf until then."""
+        self._lost_disks = LostDisks(arena)
         self._seen: dict[tuple[str, str], None] = {}
         self._due = False
         arena.observe(self._observe)
         arena.recorder.subscribe(self._happened)
 
     def waiting_for(self) -> str:
-        """B1: until repair has brought every blob to its homes in the core."""
+        """B1: until repair has copied every blob to its replicas in the core."""
         nodes = {name: node for name in self._arena.core if (node := self._arena.node(name))}
         if not nodes:
             return ""
         layouts = max(nodes.values(), key=lambda node: node.storage.layout.epoch).storage._layouts
         if layouts.layout.previous:
             return "B1: a handover"
-        # By id: a machine whose disk was lost is another node now, and its old id a dead home.
+        # By id: a machine whose disk was lost is a new node now, and its old id a dead replica.
         names = {node.identity.node_id: name for name, node in nodes.items()}
         for blob in self.rules.acknowledged:
             if not self.rules.must_live(blob):
                 continue
-            homes = layouts.home(partition_of_blob(blob))[: self._fewest(nodes.values(), blob)]
-            lacking = [names[h] for h in homes if h in names and not self._has(names[h], blob)]
-            # A copy in the trash is carried nowhere; that it is dropped in the end is B6's matter.
+            replica_set = layouts.replica_set(partition_of_blob(blob))
+            replicas = replica_set[: self._fewest(nodes.values(), blob)]
+            lacking = [names[r] for r in replicas if r in names and not self._has(names[r], blob)]
+            # A copy in the trash is not repaired; B6 checks that it is deleted.
             if lacking and any(self._keeps(name, blob) for name in nodes):
-                return f"B1: {blob[:15]} is not on its homes {lacking}"
+                return f"B1: {blob[:15]} is not on its replicas {lacking}"
         return ""
 
     def _fewest(self, nodes: Iterable[Node], blob: str) -> int | None:
-        """How many copies a tag wants that wants few; None for one on every home.
+        """The lowest replication factor that a tag requests; None for the default.
 
-        Who heard of a wish that others missed may let its copy go; the next collection tells all.
+        A node that knows of a lower one may delete its copy before the others learn of it.
         """
         rows = (node.storage._blob_store.row(blob) for node in nodes)
         return min((row.replicas for row in rows if row and row.replicas), default=None)
@@ -93,27 +95,27 @@ class BlobChecker:
             self._inspect(name)
 
     def _keeps(self, name: str, blob: str) -> bool:
-        """Whether a machine has a copy that the garbage collection has not condemned."""
+        """Whether a machine has a copy that is not marked for deletion."""
         return self._has(name, blob) and not is_in_trash(self._arena.cluster.node(name), blob)
 
     def _has(self, name: str, blob: str) -> bool:
-        """Whether a machine has an intact copy; once it has, in the calm, it keeps it."""
+        """Whether a machine has an intact copy; once it has, in the recovery phase, it keeps it."""
         if (name, blob) not in self._seen and has_intact(self._arena.cluster.node(name), blob):
             self._seen[name, blob] = None
-        # Rot is found when the copy is read or scrubbed, which may be two weeks later.
-        return (name, blob) in self._seen or self._has_rotten(name, blob, self._arena.world.now)
+        # Corruption is found when the copy is read or scrubbed, which may be two weeks later.
+        return (name, blob) in self._seen or self._had_corrupt(name, blob, self._arena.world.now)
 
-    def _has_rotten(self, name: str, blob: str, since: float) -> bool:
-        """Whether a machine had a copy after that moment that chance had damaged."""
-        return self._rotten.get((name, blob), 0.0) > since
+    def _had_corrupt(self, name: str, blob: str, since: float) -> bool:
+        """Whether a machine had a corrupt copy after that time."""
+        return self._corrupt.get((name, blob), 0.0) > since
 
     def _copy_gone(self, name: str, blob: str) -> None:
-        """What takes the place of a copy that was dropped has no excuse."""
+        """The copy that replaces a deleted one must be intact."""
         self._seen.pop((name, blob), None)
-        if self._has_rotten(name, blob, self._arena.world.now):
-            self._rotten[name, blob] = self._arena.world.now
+        if self._had_corrupt(name, blob, self._arena.world.now):
+            self._corrupt[name, blob] = self._arena.world.now
 
-    # -- listening ----------------------------------------------------------------------------
+    # -- listening ---------------------------------------------------------------------------
 
     def _observe(self, name: str, node: Node) -> None:
         storage = node.storage
@@ -124,22 +126,26 @@ class BlobChecker:
 
         asked: dict[tuple[str, str], None] = {}
 
-        def spread(blob: str, size: int, pins: Pins, targets: Targets, _: object) -> taps.Observer:
-            del size
+        def spread(
+            blob: str, size: int, pins: Pins, targets: Targets, small: object = None
+        ) -> taps.Observer:
+            del size, small
             self.rules.begun(blob)
-            self.marks["blob.stand_in"] += any(each not in targets.homes for each in targets.now)
-            homes = targets.homes
-            self.marks["blob.shared_zone"] += len(dict.fromkeys(map(zone, homes))) < len(homes)
+            replicas = targets.replica_set
+            self.marks["blob.stand_in"] += any(each not in replicas for each in targets.now)
+            self.marks["blob.shared_zone"] += len(dict.fromkeys(map(zone, replicas))) < len(
+                replicas
+            )
             owner, began = owner_of(pins.live[0]), self._arena.world.now
 
             def acked(_: object) -> None:
                 holders = self._holders(blob)
-                # Who has lost a disk, or a bit of it, may have had the copy when it said so.
+                # A machine whose disk failed since may have had the copy when it acknowledged it.
                 names = self._arena.cluster.names
-                there = [*holders, *(n for n in names if self._has_rotten(n, blob, began))]
+                there = [*holders, *(n for n in names if self._had_corrupt(n, blob, began))]
                 ids = [i for i, m in self._arena.ready.names.items() if m in there]
-                ids += self._losses.ids
-                # One zone will do when everybody elsewhere was asked in vain.
+                ids += self._lost_disks.ids
+                # One zone will do if no node elsewhere could take it.
                 zones = dict.fromkeys(map(zone, ids))
                 elsewhere = [n for n in (*targets.now, *targets.spares) if zone(n) not in zones]
                 in_vain = all((blob, node) in asked for node in elsewhere)
@@ -162,44 +168,48 @@ class BlobChecker:
                 blob_store, method, lambda blob, *_: lambda _: self._copy_gone(name, blob)
             )
         taps.before(storage._repair, "_send", lambda _: self._mark("blob.repaired"))
-        taps.around_async(storage.health._room, "look", lambda: self._see_space)
+        taps.around_async(storage.health._disk_space, "look", lambda: self._see_space)
         taps.before(blob_store, "_remove", lambda blob, *_: self._dropped(name, blob_store, blob))
         self._observe_collection(name, blob_store, storage.tags)
         self._inspect(name)
 
     def _observe_collection(self, name: str, blob_store: BlobStore, tags: Tags) -> None:
-        """B6: what tags name that were only ever appended to, and what is condemned."""
+        """B6: blobs of tags that only grow, and blobs that are marked for deletion."""
 
         def append(tag: str, urls: Sequence[Sequence[str]], **_: object) -> taps.Observer:
-            named = [url[len(BLOB) :] for entry in urls for url in entry if url.startswith(BLOB)]
+            named = _blobs_in(urls)
             return lambda _: self.rules.named(tag, named, self._newest_generation())
+
+        def record(_: str, urls: Sequence[Sequence[str]], *, owner: str) -> taps.Observer:
+            return lambda _: self.rules.archived(owner, _blobs_in(urls))
 
         def judge(blob: str, _: object) -> taps.Observer:
             before = blob_store.row(blob)
 
             def judged(verdict: Verdict) -> None:
                 row = blob_store.row(blob)
-                if verdict is Verdict.REMOVE and before is not None and before.condemned:
+                if verdict is Verdict.REMOVE and before is not None and before.trashed:
                     self._mark("blob.removed")
-                if verdict is Verdict.CONDEMN and row is not None and row.condemned is not None:
-                    self._mark("blob.condemned")
-                    self.rules.condemned(name, blob, row.condemned.generation)
+                if verdict is Verdict.TRASH and row is not None and row.trashed is not None:
+                    self._mark("blob.marked")
+                    self.rules.marked_for_deletion(name, blob, row.trashed.generation)
 
             return judged
 
         taps.around_async(tags, "append", append)
+        taps.around_async(tags, "record", record)
         for change in ("replace", "delete", "undelete"):
             taps.before(tags, change, lambda tag, *_, **__: self.rules.changed(tag))
         taps.around_async(blob_store, "judge", judge)
 
     def _dropped(self, name: str, blob_store: BlobStore, blob: str) -> None:
-        """A cache knows the pins of its own writer only; those of all owners are at the homes."""
+        """A cache has the pins of its own writer only; the replicas have those of all owners."""
         row = blob_store.row(blob)
         if row is not None and row.role is Role.REPLICA:
             self.rules.dropped(name, blob)
 
     def _newest_generation(self) -> int:
-        """The newest collection that has begun anywhere: only later ones must see what is new."""
+        """The newest collection that has begun on any node: only later ones must see new names."""
         return max(map(newest_generation, map(self._arena.cluster.node, self._arena.cluster.names)))
 
     def _mark(self, name: str) -> None:
@@ -222,18 +232,18 @@ class BlobChecker:
         if event.kind != "fault" or kind not in DESTRUCTIVE or self._due:
             return
         if kind == "bit_rot":
-            self._note_rot()
-        # Several faults at one moment are counted after once.
+            self._note_corruption()
+        # After several faults at one time, copies are counted once.
         self._due = True
         self._arena.world.after(0.0, self._count)
 
-    def _note_rot(self) -> None:
-        """Remember which copies chance has damaged: nobody else may be blamed for those."""
+    def _note_corruption(self) -> None:
+        """Note the copies that a fault has corrupted: they are not violations."""
         for name in self._arena.cluster.names:
             machine = self._arena.cluster.node(name)
             for blob, row in blob_rows(machine):
                 if row.where is Where.FILE and not has_intact(machine, blob):
-                    self._rotten[name, blob] = math.inf
+                    self._corrupt[name, blob] = math.inf
 
     def _count(self) -> None:
         self._due = False
@@ -242,14 +252,18 @@ class BlobChecker:
                 self.rules.counted(blob, self._holders(blob))
 
     def _inspect(self, name: str) -> None:
-        """B3, B4: what a machine lists is whole."""
+        """B3, B4: every copy in a machine's index is complete."""
         machine = self._arena.cluster.node(name)
         for blob, row in blob_rows(machine):
             if row.where is not Where.NOWHERE:
-                rotten = self._has_rotten(name, blob, self._arena.world.now)
+                corrupt = self._had_corrupt(name, blob, self._arena.world.now)
                 intact = has_intact(machine, blob)
-                self.rules.on_disk(name, blob, intact=intact, rotten=rotten)
+                self.rules.on_disk(name, blob, intact=intact, corrupt=corrupt)
 
     def _holders(self, blob: str) -> Sequence[str]:
         cluster = self._arena.cluster
         return [name for name in cluster.names if has_intact(cluster.node(name), blob)]
+
+
+def _blobs_in(urls: Sequence[Sequence[str]]) -> list[str]:
+    return [url[len(BLOB) :] for entry in urls for url in entry if url.startswith(BLOB)]

@@ -1,15 +1,15 @@
-"""N3: a crash at any step of the disk leaves what boots again without anybody's help.
+"""N3: a crash at any step of the disk leaves a node that boots again without help.
 
 A busy node makes some hundred steps (write, sync, rename, sync of a directory, commit). `sweep`
 makes one schedule for every so many of them: the process or the power ends right there, and once
-more during the recovery that follows. All checkers judge each play.
+more during the recovery that follows. All checkers judge each run.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from peerdisco_sim.play.schedule import Fault, Schedule, WorkloadSpec
+from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 
 VICTIM = "n2"
 BEGIN_S, RECOVERY_S, DURATION_S, BACK_S = 0.5, 3.5, 6.0, 0.4
@@ -24,7 +24,7 @@ WORK = (
 
 
 def crash_point(seed: int, step: int, *, power: bool) -> Schedule:
-    """A play in which the victim ends at its `step`-th step of the disk, and again soon after."""
+    """A run in which the victim ends at its `step`-th step of the disk, and again soon after."""
     recovery = RECOVERY_STEPS[step % len(RECOVERY_STEPS)]
     crash = {"power": power, "back_s": BACK_S}
     return Schedule(

@@ -1,7 +1,7 @@
-"""Whether a node whose disk is full, or nearly so, still gives out the blobs that it has (B9).
+"""Whether a node with a full disk, or nearly so, still serves its blobs (B9).
 
-Whenever a disk runs out of room, a client asks that node for a blob whose bytes lie there. Only an
-answer counts, and only when nothing else was wrong with the node or its disk meanwhile.
+Whenever a disk fills up, a client reads a blob from that node that is stored there. Only an answer
+counts, and only when nothing else was wrong with the node or its disk meanwhile.
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ from __future__ import annotations
 import functools
 
 from peerdisco.node import Node
-from peerdisco_sim.play.arena import Arena
-from peerdisco_sim.play.client import ClientError, Refused
-from peerdisco_sim.play.stored import blob_rows, has_intact
+from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.client import ClientError, Refused
+from peerdisco_sim.run.stored import blob_rows, has_intact
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.recorder import TimedEvent
@@ -34,7 +34,7 @@ class FullnessChecker:
         arena.recorder.subscribe(self._happened)
 
     def at_rest(self) -> None:
-        """Nothing: disks have room again."""
+        """Nothing: disks have free space again."""
 
     def _happened(self, event: TimedEvent) -> None:
         if event.kind == "fault" and event.data.get("kind") in KINDS:
@@ -55,7 +55,8 @@ class FullnessChecker:
         try:
             await self._arena.client(CLIENT).attempt(name, "GET", f"/api/v1/blobs/{blob}")
         except ClientError as error:
-            # Who does not answer may be cut off; 5xx is told from that by its text only.
+            # A node that does not respond may be cut off; only the text distinguishes that from
+            # 5xx.
             answered = isinstance(error, Refused) or str(error).startswith(f"{name}: 5")
             ending = machine.main is None or machine.main.cancelling()
             same = self._arena.node(name) is node and not ending
@@ -69,5 +70,5 @@ class FullnessChecker:
 
 
 def _has(machine: SimNode, node: Node, blob: str) -> bool:
-    """Whether the node has a good copy, and does not doubt it since the disk refused to read it."""
-    return node.storage._blob_store.vouches(blob) and has_intact(machine, blob)
+    """Whether the node has a good copy, which it has not set aside after a read error."""
+    return node.storage._blob_store.has_good(blob) and has_intact(machine, blob)

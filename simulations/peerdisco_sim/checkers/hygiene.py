@@ -1,7 +1,7 @@
-"""How nodes behave as programs: what they log, what they leave behind, how much they hoard.
+"""How nodes behave as programs: what they log, what they leave open, and how much memory they use.
 
 N1  no node logs an error or an exception; unhandled ones the engine reports itself
-N2  a node that was told to stop leaves no task, no socket and no timer
+N2  a node that was asked to stop leaves no task, no socket and no timer
 N5  heaps and queues stay bounded
 N7  no request of a client ends in a 500 (the client reports that)
 """
@@ -11,17 +11,17 @@ from __future__ import annotations
 import asyncio
 import re
 
-from peerdisco_sim.play.arena import Arena
-from peerdisco_sim.play.daemon import HTTP_PORT, PEER_PORT
+from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT
 from peerdisco_sim.world.disk import TROUBLE, SimDisk
 from peerdisco_sim.world.recorder import TimedEvent
 
 EXPECTED_ERRORS = re.compile(
     r"event=corrupt_copy|: 400, message:|^Unhandled exception: InvalidStateError"
 )
-"""What may be logged as an error: a fault calls for it, or a stranger sent what is no HTTP, or
-aiohttp's server stumbles over its own end; the last two are kept out of the log by the daemon's
-own set-up (`startup._is_about_us`)."""
+"""What may be logged as an error: a fault causes it, an outside host sent invalid HTTP, or
+aiohttp's server fails while it stops; the last two are kept out of the log by the daemon's own
+set-up (`startup._is_worth_logging`)."""
 
 HEAP_MAX = 200_000
 INTERVAL_S = 1.0
@@ -50,7 +50,7 @@ class HygieneChecker:
             self._arena.fail("N1 logged an error", event.detail, event.node)
 
     def _is_disk(self, event: TimedEvent) -> bool:
-        """Whether a node speaks of its disk, which has just failed."""
+        """Whether a message is about the node's disk, which has just failed."""
         machine = self._arena.world.nodes.get(event.node)
         disk = machine.devices.get("disk") if machine is not None else None
         if not isinstance(disk, SimDisk) or not disk.has_just_failed:
@@ -62,8 +62,8 @@ class HygieneChecker:
         machine = self._arena.cluster.node(name)
         loop = asyncio.get_running_loop()
         me = asyncio.current_task()
-        # What was told to end, and what aiohttp has not ended within its patience, gets its turn
-        # from `asyncio.run` on a real machine, and so do their children, whom they will tell.
+        # Cancelled tasks, and what aiohttp has not ended in time, run on in `asyncio.run` on a real
+        # machine, and so do their children.
         tasks = [task for task in asyncio.all_tasks() if task is not me]
         handlers = [task for task in tasks if describe(task).startswith("RequestHandler.")]
         ending = dict.fromkeys([*handlers, *(task for task in tasks if task.cancelling())])
@@ -74,7 +74,7 @@ class HygieneChecker:
             waiting += children
         tasks = [task for task in tasks if task not in ending]
         if tasks:
-            # A set has no order that a replay could rely on.
+            # The order of a set is not reproducible.
             self._arena.fail("N2 tasks left", f"{len(tasks)}: {min(map(describe, tasks))}", name)
         bound = [*machine.udp_ports._bound, *machine.tcp_ports._bound]
         ports = [address for address in bound if address[1] in (PEER_PORT, HTTP_PORT)]

@@ -1,7 +1,7 @@
-"""Jobs, checked from their facts to their answers: see `job_rules.py`.
+"""Jobs, checked from their log entries to their results: see `rules/jobs.py`.
 
-Facts are taken from whichever voter applies an entry first. At rest every acknowledged job has
-ended and is known to the whole core, and nothing of it is left behind.
+Entries are taken from the first voter that applies them. In the end every acknowledged job has
+ended, every node of the core knows it, and none of its files are left.
 """
 
 from __future__ import annotations
@@ -11,39 +11,39 @@ from collections.abc import Mapping
 
 from peerdisco.codec import decode
 from peerdisco.coordination import JobPhase, NoSuchJob
-from peerdisco.coordination.pointers import PREFIX
+from peerdisco.coordination.job_records import PREFIX
 from peerdisco.coordination.replica import JobReplica
 from peerdisco.coordination.state.errors import JobUnreachable
-from peerdisco.coordination.state.facts import (
+from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     AttemptLost,
     Batch,
     CoordinatorElected,
-    Fact,
     InputsResolved,
     JobEnded,
     JobSubmitted,
+    LogEvent,
     NodeLost,
     OutputsLost,
     StageOpened,
 )
 from peerdisco.coordination.state.messages import JobHandle, JobStatus
 from peerdisco.execution.paths import SEGMENTS, SPOOL, job_of
-from peerdisco.messages import Assignment, Finished, InputsLost, Outcome
+from peerdisco.messages import Assignment, Finished, InputsLost, MoreInputs, Outcome
 from peerdisco.node import Node
 from peerdisco.worker.messages import RunTask
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.play.arena import Arena
 from peerdisco_sim.rules.histories import JobHistory
 from peerdisco_sim.rules.job_model import DEAD, READY, End, JobModel
 from peerdisco_sim.rules.jobs import JobRules
 from peerdisco_sim.rules.linearizability import Operation, Verdict, decide
+from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.processes import SimProcesses
 
 OWNER = "simulation"
-"""Jobs of this owner read all that they are given."""
+"""Jobs of this owner read all of their input."""
 
 ANSWER_S_MAX = 60.0
 
@@ -68,9 +68,11 @@ class JobChecker:
         self.marks: Counter[str] = Counter()
         self.histories = self.undecided = 0
         self._coordinators: dict[str, str] = {}
+        self._followed: Counter[tuple[str, int]] = Counter()
+        """Records that were written for an attempt after it had begun."""
         arena.observe(self._observe)
 
-    # -- listening ----------------------------------------------------------------------------
+    # -- listening ---------------------------------------------------------------------------
 
     def _observe(self, _: str, node: Node) -> None:
         me, directory = node.identity.node_id, node.coordination.jobs
@@ -97,6 +99,7 @@ class JobChecker:
 
         taps.before(node.groups, "_admit", admitted)
         taps.around_async(node.runner, "run", lambda assignment: self._runs(node, assignment))
+        taps.around_async(node.runner, "more_inputs", self._waits)
         taps.before(node.runner._pool, "execute", lambda request, *_: self._begins(node, request))
         taps.around_async(directory, "submit", submitted)
         taps.around_async(directory, "wait", waited)
@@ -105,47 +108,48 @@ class JobChecker:
 
     def _applied(self, job: str, index: int, command: bytes) -> None:
         if self.rules.is_news(job, index):
-            for fact in decode(command, Batch).facts:
-                self._fact(job, fact)
+            for event in decode(command, Batch).events:
+                self._event(job, event)
 
-    def _fact(self, job: str, fact: Fact) -> None:
+    def _event(self, job: str, event: LogEvent) -> None:
         rules = self.rules
-        match fact:
+        match event:
             case JobSubmitted():
-                rules.submitted(job, exact=fact.spec.owner == OWNER)
+                exact = event.spec.owner == OWNER
+                rules.submitted(job, exact=exact, temporary=event.spec.temporary)
                 self._note(job, "submitted")
             case CoordinatorElected():
-                before = self._coordinators.setdefault(job, fact.node)
-                self.marks["job.taken_over"] += before != fact.node
-                self._coordinators[job] = fact.node
+                before = self._coordinators.setdefault(job, event.node)
+                self.marks["job.taken_over"] += before != event.node
+                self._coordinators[job] = event.node
             case Assigned():
-                self.marks["job.backup"] += fact.backup
-                key = (fact.stage, fact.task)
+                self.marks["job.backup"] += event.backup
+                key = (event.stage, event.task)
                 now = self._arena.world.now
-                rules.assigned(job, fact.attempt, key, fact.node, now, backup=fact.backup)
+                rules.assigned(job, event.attempt, key, event.node, now, backup=event.backup)
             case AttemptEnded():
-                self.marks["job.inputs_lost"] += isinstance(fact.outcome, InputsLost)
-                if isinstance(fact.outcome, Finished):
-                    self.marks["job.late"] += not rules.is_running(job, fact.attempt)
-                    rules.finished(job, fact.attempt)
+                self.marks["job.inputs_lost"] += isinstance(event.outcome, InputsLost)
+                if isinstance(event.outcome, Finished):
+                    self.marks["job.late"] += not rules.is_running(job, event.attempt)
+                    rules.finished(job, event.attempt)
                 else:
-                    rules.retired(job, fact.attempt)
+                    rules.retired(job, event.attempt)
             case AttemptLost():
                 self.marks["job.attempt_lost"] += 1
-                rules.retired(job, fact.attempt)
+                rules.retired(job, event.attempt)
             case NodeLost():
                 self.marks["job.node_lost"] += 1
-                rules.node_lost(job, fact.node)
+                rules.node_lost(job, event.node)
             case OutputsLost() | InputsResolved():
                 pass
             case StageOpened():
-                self._note(job, f"stage {fact.stage}")
+                self._note(job, f"stage {event.stage}")
             case JobEnded():
-                self.marks["job.killed"] += fact.phase is JobPhase.KILLED
-                self.marks["job.failed"] += fact.phase is JobPhase.DEAD
-                cause = fact.error.message if fact.error is not None else ""
-                rules.ended(job, fact.phase.value, cause, self._arena.world.now)
-                self._note(job, fact.phase.value)
+                self.marks["job.killed"] += event.phase is JobPhase.KILLED
+                self.marks["job.failed"] += event.phase is JobPhase.DEAD
+                cause = event.error.message if event.error is not None else ""
+                rules.ended(job, event.phase.value, cause, self._arena.world.now)
+                self._note(job, event.phase.value)
 
     def _note(self, job: str, what: str) -> None:
         self._arena.recorder.note("job", f"{job}: {what}", job=job, what=what)
@@ -159,12 +163,22 @@ class JobChecker:
         def ended(outcome: Outcome) -> None:
             if isinstance(outcome, Finished) and assignment.stage > 0:
                 written = sum(each.records for each in assignment.inputs)
+                written += self._followed[job, attempt]
                 self.rules.read(job, attempt, me, outcome.records_in, written)
 
         return ended
 
+    def _waits(self, assignment: Assignment) -> taps.Observer:
+        def got(more: MoreInputs) -> None:
+            self.marks["job.fed"] += bool(more.inputs)
+            self.marks["job.gave_way"] += more.gives_way
+            records = sum(each.records for each in more.inputs)
+            self._followed[assignment.job, assignment.attempt] += records
+
+        return got
+
     def _begins(self, node: Node, request: RunTask) -> None:
-        """J7: a worker is told how much memory this node's machine can spare for one task."""
+        """J7: a worker gets the memory limit that this node's machine allows for one task."""
         usual = node.config.task_memory_bytes
         allowed = int(self._arena.schedule.knobs.get("execution.memory_bytes_max", usual))
         if request.memory_bytes_max > allowed:
@@ -174,7 +188,7 @@ class JobChecker:
     def _fail(self, rule: str, detail: str, node: str) -> None:
         self._arena.fail(rule, detail, self._arena.name_of(node) if node else "")
 
-    # -- at rest ------------------------------------------------------------------------------
+    # -- at rest -----------------------------------------------------------------------------
 
     def waiting_for(self) -> str:
         """J3, J6: until acknowledged jobs have ended, and nothing of them is left on the core."""
@@ -184,7 +198,7 @@ class JobChecker:
         return next((f"J6: {left}" for left in self._left_behind()), "")
 
     def at_rest(self) -> None:
-        """J5, R7: the core can tell how every acknowledged job ended, and always told the truth."""
+        """J5, R7: every acknowledged job is known, and no reported state was wrong."""
         if wrong := self.waiting_for():
             self._arena.fail("J6 left behind", wrong)
         for name, history in self._arena.histories.items():
@@ -197,8 +211,12 @@ class JobChecker:
         """R7. The job's end by itself is added to what clients did."""
         operations = history.known()
         job = self.rules.jobs.get(name.removeprefix("job "))
-        if job is not None and job.ended in (READY, DEAD) and operations:
-            operations.append(Operation(operations[0].call, job.ended_at, End(job.ended)))
+        if job is not None and operations:
+            # One with temporary results is ready before its last entry, by which it is killed.
+            was_ready = job.temporary and any(each.result == READY for each in operations)
+            phase = READY if was_ready else job.ended
+            if phase in (READY, DEAD):
+                operations.append(Operation(operations[0].call, job.ended_at, End(phase)))
         decision = decide(operations, JobModel())
         self.histories += 1
         self.undecided += decision.verdict is Verdict.UNDECIDED
@@ -206,7 +224,7 @@ class JobChecker:
             self._arena.fail("R7 not linearizable", f"{name}: nothing explains {decision.stuck}")
 
     def _known(self, names: list[str]) -> None:
-        """Ask for all at once: one after the other took as long as the storm, with a node gone."""
+        """Ask for all at once: one by one takes as long as the fault phase when a node is gone."""
         machine = next((each for each in self._arena.core if self._arena.node(each)), "")
         node = self._arena.node(machine) if machine else None
         if node is None:
@@ -219,7 +237,7 @@ class JobChecker:
                 self._arena.fail("J5 job lost", f"{name}: {type(error).__name__}: {error}", machine)
 
     def _left_behind(self) -> list[str]:
-        """What is still there of jobs that have ended."""
+        """What is left of jobs that have ended."""
         return [
             f"{what} on {name}"
             for name in self._arena.core
@@ -238,7 +256,7 @@ class JobChecker:
         rests += [f"attempt {each.attempt} of {each.job}" for each in running if each.job in over]
         pool = node.runner._pool
         lost = len(processes.running) - len(pool._idle) - len(pool._busy)
-        rests += [f"{lost} worker processes that nobody knows"] if lost > 0 else []
+        rests += [f"{lost} worker processes unknown to their node"] if lost > 0 else []
         roots = [SPOOL]
         if node.coordination.agent._config.garbage_interval_s <= GARBAGE_S_MAX:
             roots.append(SEGMENTS)

@@ -1,4 +1,4 @@
-"""B7: at rest every node of the core finds the node nearest to any key: see `lookup_rules.py`."""
+"""B7: at rest every node of the core finds the node nearest to any key: see `rules/lookups.py`."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from peerdisco_dht.kademlia.messages import Contact
 from peerdisco_dht.kademlia.service import CHANNEL
 from peerdisco_dht.keys import KEY_BYTES, key_of_node
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.play.arena import Arena
 from peerdisco_sim.rules.lookups import Trail, wrong_with
+from peerdisco_sim.run.arena import Arena
 
 KEYS_PER_NODE = 2
 TRIES, LEARNING_S = 4, 10.0
-"""A node that has just come back is known to few, and tables are refreshed now and then."""
+"""Few nodes know one that has just returned, and tables are refreshed rarely."""
 
 LOOKUP_S_MAX = 30.0
 
@@ -44,7 +44,7 @@ class LookupChecker:
             taps.before(node.storage.kademlia, "_drive", lambda crawl, *_: self._follow(crawl))
 
     def _follow(self, crawl: Crawl) -> None:
-        """Note how the lookup of this checker comes to know whom it finds; nodes make others."""
+        """Record how this checker's lookup learns of each node; nodes run other lookups."""
         if crawl.target != self._key:
             return
         trail = self._trail

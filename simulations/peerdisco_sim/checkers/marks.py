@@ -1,4 +1,4 @@
-"""Rare branches by name: a swarm that never reaches one is too tame, however green it is.
+"""Rare branches by name: a swarm that never reaches one tests too little.
 
 Checkers count them while they listen, in their `marks`; a campaign of many seeds complains about
 those that none of them reached.
@@ -17,15 +17,15 @@ MARKS: Mapping[str, str] = {
     "raft.joint": "a group changed its members",
     "raft.reopened": "a member came back with what it had on disk",
     "register.outdone": "an acceptor refused a ballot that another one had outdone",
-    "register.joint": "an operation needed majorities of old and new homes",
+    "register.joint": "an operation needed majorities of the old and the new replica set",
     "tag.conflict": "a conditional write met another version",
     "tag.big": "an append was too big for the head of its tag",
     "blob.file": "a blob was big enough to be a file",
-    "blob.stand_in": "a put used a node that is no home",
-    "blob.shared_zone": "two homes of a blob stood in one zone",
-    "blob.set_aside": "a node found its copy rotten",
+    "blob.stand_in": "a put used a node outside the replica set",
+    "blob.shared_zone": "two replicas of a blob were in one zone",
+    "blob.set_aside": "a node found its copy corrupt",
     "blob.repaired": "a copy was sent in place of a missing one",
-    "blob.condemned": "a garbage collection put a copy into the trash",
+    "blob.marked": "a garbage collection put a copy into the trash",
     "blob.removed": "a garbage collection removed a copy from the trash",
     "layout.drained": "an operator let a node's data move away",
     "layout.removed": "an operator removed a node that had nothing left to move",
@@ -33,9 +33,11 @@ MARKS: Mapping[str, str] = {
     "machine.lost": "a machine was lost for good since the cluster said that one may be",
     "space.low": "a node that was low on space took no new copies",
     "space.read_only": "a node had so little space that it took no blobs at all",
-    "member.dead": "somebody was declared dead",
-    "member.refuted": "somebody contradicted a suspicion",
-    "member.returned": "somebody came back from the dead",
+    "member.dead": "a node was declared dead",
+    "member.refuted": "a node refuted a suspicion",
+    "member.returned": "a node came back from the dead",
+    "job.fed": "an attempt got inputs that were made while it ran",
+    "job.gave_way": "an attempt that waited for inputs left its slot to others",
     "job.backup": "a slow attempt got a second copy",
     "job.attempt_lost": "an attempt vanished",
     "job.node_lost": "a node died under a job",

@@ -1,8 +1,8 @@
-"""Membership, checked in every view of every node: see `membership_rules.py`.
+"""Membership, checked in every view of every node: see `rules/membership.py`.
 
-Beside the rules that hold at any time: nobody is declared dead falsely while nothing disturbs the
-cluster (M3), whoever crashes in peace, or stays down in the calm, is known to be dead within the
-bound (M2), and at rest all views of the core agree with the truth (M1).
+Beside the rules that hold at any time: without faults no living node is declared dead (M3), a node
+that crashes without other faults, or stays down in the recovery phase, is known to be dead within a
+time limit (M2), and in the end all views of the core agree with the truth (M1).
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.members import Record
 from peerdisco_gossip.messages import Claim, Dead
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.checkers.peace import Peace
-from peerdisco_sim.play.arena import Arena, Phase
+from peerdisco_sim.checkers.disturbances import Disturbances
 from peerdisco_sim.rules.membership import Belief, MembershipRules, TellingRules
+from peerdisco_sim.run.arena import Arena, Phase
 from peerdisco_sim.world.recorder import TimedEvent
 
 PRESENT = (MemberState.ALIVE, MemberState.SUSPECT)
@@ -35,7 +35,7 @@ class MembershipChecker:
     def begin(self, arena: Arena) -> None:
         """See Checker."""
         self._arena = arena
-        self._peace = Peace(arena)
+        self._disturbances = Disturbances(arena)
         self.rules = MembershipRules(self._fail)
         self._configs: dict[str, GossipConfig] = {}
         self.marks: Counter[str] = Counter()
@@ -56,7 +56,7 @@ class MembershipChecker:
         if wrong := self.waiting_for():
             self._arena.fail("M1 views differ", wrong)
 
-    # -- listening ----------------------------------------------------------------------------
+    # -- listening ---------------------------------------------------------------------------
 
     def _observe(self, name: str, node: Node) -> None:
         core = node.membership._core
@@ -116,44 +116,44 @@ class MembershipChecker:
             "member", f"{subject} is {belief.name}", observer, subject=subject, state=belief.name
         )
 
-    # -- M3, M2 -------------------------------------------------------------------------------
+    # -- M3, M2 ------------------------------------------------------------------------------
 
     def _declared_dead(self, ledger: Ledger, record: Record) -> None:
-        """M3: in peace nobody is declared dead who lives."""
+        """M3: without faults no living node is declared dead."""
         self.marks["member.dead"] += 1
         subject = self._arena.name_of(record.id)
         machine = self._arena.world.nodes.get(subject)
-        if machine is not None and machine.is_running and self._peace.undisturbed:
-            detail = f"{subject} was declared dead while nothing disturbed anybody"
+        if machine is not None and machine.is_running and self._disturbances.none_lately:
+            detail = f"{subject} was declared dead without any fault"
             self._arena.fail("M3 false death", detail, self._arena.name_of(ledger.me.id))
 
     def _happened(self, event: TimedEvent) -> None:
-        if self._arena.phase is Phase.STORM and event.kind == "fault":
+        if self._arena.phase is Phase.FAULTS and event.kind == "fault":
             self._expect_news()
-        elif self._arena.phase is Phase.CALM and event.kind in ("phase", "ready"):
+        elif self._arena.phase is Phase.RECOVERY and event.kind in ("phase", "ready"):
             self._expect_truth()
 
     def _expect_truth(self) -> None:
-        """M2: in the calm the core finds out who stays down, counted from its last boot."""
+        """M2: the recovering core finds out which nodes stay down, counted from its last boot."""
         self._whole = number = self._whole + 1
         arena = self._arena
 
         def check() -> None:
             whole = self._whole == number and all(map(arena.node, arena.core))
-            if whole and arena.phase is Phase.CALM and arena.schedule.heal:
+            if whole and arena.phase is Phase.RECOVERY and arena.schedule.heal:
                 self._judge_views(arena.core)
 
         arena.world.after(self._bound_s, check)
 
     def _expect_news(self) -> None:
-        """M2: a crash in peace is known everywhere within the bound."""
-        number = self._peace.disturbances
+        """M2: a crash without other faults is known to all nodes within the limit."""
+        number = self._disturbances.count
         downs = [n for n in self._arena.cluster.names if not self._arena.cluster.node(n).is_running]
         if not downs:
             return
 
         def check() -> None:
-            if self._peace.disturbances == number and not self._peace.lasting:
+            if self._disturbances.count == number and not self._disturbances.lasting:
                 self._judge_views(self._arena.up)
 
         self._arena.world.after(self._bound_s, check)
@@ -168,7 +168,7 @@ class MembershipChecker:
                 self._arena.fail("M2 crash unnoticed", wrong, name)
 
     def _differences(self, name: str, must_be_alive: tuple[str, ...]) -> list[str]:
-        """Who is alive in a node's view and is down, or of those named lives and is not there."""
+        """How a node's view differs from the truth."""
         node, cluster = self._arena.node(name), self._arena.cluster
         if node is None:
             return []
@@ -177,7 +177,7 @@ class MembershipChecker:
             member = node.membership.member(self._arena.id_of(other))
             state = None if member is None else member.state
             if other in must_be_alive and other in self._arena.up and state not in PRESENT:
-                wrong.append(f"{other} lives, but is {_word(state)} here")
+                wrong.append(f"{other} is running, but is {_word(state)} here")
             if state in PRESENT and not cluster.node(other).is_running:
                 wrong.append(f"{other} is down, but {_word(state)} here")
         return wrong
@@ -187,10 +187,10 @@ class MembershipChecker:
 
 
 def detection_bound_s(config: GossipConfig, nodes: int) -> float:
-    """In how many seconds everybody knows of a crash, if nothing else happens.
+    """In how many seconds all nodes know of a crash, if nothing else happens.
 
-    Each of the others is probed once in two rounds at the latest, at the slowest pace that local
-    health may ask for; then comes the longest suspicion, and the news have to spread.
+    Each of the others is probed once in two rounds at the latest, at the longest interval that
+    local health may cause; then comes the longest suspicion, and the change has to spread.
     """
     periods = 2 * nodes + math.ceil(math.log2(max(nodes, 2))) * config.retransmit_mult + 5
     suspicion = config.suspicion_mult * max(1.0, math.log10(max(nodes, 1)))

@@ -1,7 +1,7 @@
-"""Getting on: once the core is healed, each of its nodes serves clients at a decent rate.
+"""Progress: once the core is healed, each of its nodes serves clients at a minimum rate.
 
-Workloads come to their end when the storm does. So here somebody else asks: puts a blob, names it
-in a tag and reads the tag, at one node of the core after the other.
+Workloads end with the fault phase, so this client puts a blob, adds it to a tag and reads the tag,
+at one node of the core after the other.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from typing import TypeVar
 
 import msgspec
 
-from peerdisco_sim.play.arena import Arena, Phase
-from peerdisco_sim.play.client import ClientError
+from peerdisco_sim.run.arena import Arena, Phase
+from peerdisco_sim.run.client import ClientError
 from peerdisco_sim.world.recorder import TimedEvent
 from peerdisco_webui.messages import Append, BlobView, TagView
 
@@ -49,10 +49,10 @@ class ProgressChecker:
         return f"N6: a client has done {self._done} of {ROUNDS} rounds. {self._trouble}"
 
     def at_rest(self) -> None:
-        """Nothing: it was waited for."""
+        """Nothing: `waiting_for` has checked it."""
 
     def _happened(self, event: TimedEvent) -> None:
-        if event.kind == "phase" and event.detail == Phase.CALM:
+        if event.kind == "phase" and event.detail == Phase.RECOVERY:
             # Later: the core is about to be healed.
             self._arena.world.after(0.0, self._begin)
 

@@ -1,4 +1,4 @@
-"""Raft's promises, checked in every group of every node: see `raft_rules.py` for what they are.
+"""Raft's promises, checked in every group of every node: see `rules/raft.py` for what they are.
 
 It listens to the effects of the cores and to the messages that leave, and when an entry is applied
 for the first time it looks into the stores of the voters: a quorum must have it on disk.
@@ -9,11 +9,14 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass
 
+import msgspec
+
 from peerdisco.codec import decode
-from peerdisco.codec import decode as decode_storage
-from peerdisco.coordination.pointers import PREFIX
+from peerdisco.coordination.job_records import PREFIX
 from peerdisco.coordination.state.tasks import Snapshot as JobSnapshot
+from peerdisco.coordination.state.tasks import Task
 from peerdisco.layout_group import GROUP as LAYOUT
+from peerdisco.messages import Input
 from peerdisco.node import Node
 from peerdisco_dht.layout.layout import Layout
 from peerdisco_election import Group
@@ -31,9 +34,9 @@ from peerdisco_election.messages import (
 )
 from peerdisco_election.status import Role
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.checkers.losses import Losses
-from peerdisco_sim.play.arena import Arena
+from peerdisco_sim.checkers.lost_disks import LostDisks
 from peerdisco_sim.rules.raft import Item, Members, RaftRules
+from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.world.store import StoreFile
 
 STANDING = (Role.CANDIDATE, Role.LEADER)
@@ -41,7 +44,7 @@ STANDING = (Role.CANDIDATE, Role.LEADER)
 
 @dataclass(slots=True)
 class _Life:
-    """A member of a group, for as long as its process lives.
+    """A member of a group in one process.
 
     Attributes:
         name: The machine.
@@ -71,11 +74,11 @@ class RaftChecker:
         self._arena = arena
         self.rules = RaftRules(arena.fail)
         self.marks: Counter[str] = Counter()
-        self._losses = Losses(arena)
+        self._lost_disks = LostDisks(arena)
         arena.observe(self._observe)
 
     def waiting_for(self) -> str:
-        """R10: until somebody leads wherever a majority of the voters is in the core."""
+        """R10: until there is a leader wherever a majority of the voters is in the core."""
         for group, members in self._groups_of_core().items():
             nodes = {member.core.me: member for member in members}
             newest = max(members, key=lambda member: (member.term, member.core.log.committed))
@@ -86,7 +89,7 @@ class RaftChecker:
             leaders = dict.fromkeys(nodes[node].leader for node in up)
             leader = self._member(next(iter(leaders)) or "", group)
             if len(leaders) != 1 or leader is None or not leader.is_leader:
-                names = [self._arena.name_of(each or "nobody") for each in leaders]
+                names = [self._arena.name_of(each or "none") for each in leaders]
                 return f"R10: {group} is led by {names}, {len(up)} of {len(voters)} are up"
             if leader.core.log.committed < leader.core.log.last:
                 return f"R10: {leader.core.log.last - leader.core.log.committed} of {group} wait"
@@ -113,7 +116,7 @@ class RaftChecker:
         node = self._arena.node(name) if name in self._arena.cluster.names else None
         return None if node is None else node.groups.get(group)
 
-    # -- listening ----------------------------------------------------------------------------
+    # -- listening ---------------------------------------------------------------------------
 
     def _observe(self, name: str, node: Node) -> None:
         groups = node.groups
@@ -166,7 +169,7 @@ class RaftChecker:
         core, name = life.core, life.group.name
         self.rules.stood(name, core.me, core.term)
         if core.role.name is Role.LEADER and life.led != core.term:
-            # Its own vote counts from here on: until then a crash may have taken it back.
+            # Its own vote counts from here on: until then, it may have been lost in a crash.
             self.rules.voted(name, core.me, core.term, core.me)
             life.led = core.term
             self.marks["raft.leader"] += 1
@@ -203,7 +206,7 @@ class RaftChecker:
     def _holders(self, group: str, entry: Entry, counted: list[Members]) -> list[str]:
         """Which voters have the entry on disk, as they would find it after a power cut.
 
-        A disk that was lost may have had it when that was promised.
+        A lost disk may have had it when it was acknowledged.
         """
         key = storage._log_key(storage.prefix(group), entry.index)
         row = storage._seal(key, entry)
@@ -213,7 +216,7 @@ class RaftChecker:
         return [
             node
             for node in voters
-            if node in self._losses.ids or _holds(self._stored(node, key), row, key, entry)
+            if node in self._lost_disks.ids or _holds(self._stored(node, key), row, key, entry)
         ]
 
     def _stored(self, node_id: str, key: bytes) -> bytes | None:
@@ -223,20 +226,26 @@ class RaftChecker:
 
 
 def _holds(stored: bytes | None, row: bytes, key: bytes, entry: Entry) -> bool:
-    """Whether a row holds an entry; another version may write it in other bytes."""
+    """Whether a row holds an entry; another version may encode it differently."""
     if stored is None or stored == row:
         return stored is not None
     return storage._unseal("", key, stored, Entry) == entry
 
 
 def _state(group: str, data: bytes) -> object:
-    """What a snapshot says: another version may write the same in other bytes.
+    """The content of a snapshot: another version may encode it differently.
 
-    Groups of the Raft scenario, which are no product's, say what they say.
+    Groups of the Raft scenario are compared byte by byte.
     """
     if group.startswith(PREFIX):
-        return decode(data, JobSnapshot)
-    return decode_storage(data, Layout) if group == LAYOUT else data
+        snapshot = decode(data, JobSnapshot)
+        inputs = [decode(piece, tuple[Input, ...]) for piece, _ in snapshot.listed or ()]
+        tasks = [
+            [decode(block, tuple[Task, ...]) if block else () for block in stage]
+            for stage in snapshot.blocks or ()
+        ]
+        return msgspec.structs.replace(snapshot, listed=None, blocks=None), inputs, tasks
+    return decode(data, Layout) if group == LAYOUT else data
 
 
 def _members(configuration: Configuration) -> Members:

@@ -1,4 +1,4 @@
-"""The acceptors of tags and job pointers, checked at every answer: see `register_rules.py`."""
+"""The acceptors of tags and job records, checked at every response: see `rules/registers.py`."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from peerdisco.node import Node
 from peerdisco_dht.registers.messages import Accept, Ask, Held, Prepare
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.play.arena import Arena
 from peerdisco_sim.rules.registers import AcceptorRules, Ballot
+from peerdisco_sim.run.arena import Arena
 
 
 class RegisterChecker:
-    """T1 and T2: what an acceptor has answered binds it for ever."""
+    """T1 and T2: an acceptor never contradicts an earlier response."""
 
     name = "registers"
 
@@ -28,7 +28,7 @@ class RegisterChecker:
         """Nothing: the rules hold at all times."""
 
     def _observe(self, _: str, node: Node) -> None:
-        # By id, not by name: a machine whose disk was lost comes back as another acceptor.
+        # By id, not by name: a machine whose disk was lost returns as another acceptor.
         me, layouts = node.identity.node_id, node.storage._layouts
 
         def asked(asks: Sequence[Ask]) -> taps.Observer:

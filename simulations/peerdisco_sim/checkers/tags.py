@@ -1,21 +1,21 @@
-"""Tags, judged by what their clients saw.
+"""Tags, judged by the responses that clients got.
 
-Workloads write down what they asked for and what they were told in `arena.histories`. Lists that
-were only appended to are judged exactly (`list_append.py`), others by a search with a budget
+Workloads record their requests and the responses in `arena.histories`. Lists that were only
+appended to are judged exactly (`list_append.py`), others by a search with a budget
 (`linearizability.py` with `tag_model.py`); histories that it cannot decide are counted.
 
     B5  no acknowledged append is lost or doubled, and every tag is linearizable
     R7  the same, of operations that change and read and depend on versions
-    R8  what a client repeats under its number is applied once
+    R8  a repeated request with the same number is applied once
 """
 
 from __future__ import annotations
 
-from peerdisco_sim.play.arena import Arena
 from peerdisco_sim.rules.histories import AppendHistory, TagHistory
 from peerdisco_sim.rules.linearizability import Verdict, decide
 from peerdisco_sim.rules.list_append import judge
 from peerdisco_sim.rules.tag_model import TagModel
+from peerdisco_sim.run.arena import Arena
 
 
 class TagChecker:

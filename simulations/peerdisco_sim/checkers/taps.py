@@ -1,8 +1,8 @@
-"""Listening to the methods of one node's own objects, from the outside.
+"""Observes calls of methods of one node's objects.
 
-A tap replaces a method on one instance by a wrapper that tells an observer and changes nothing
-else. Nodes are built anew at each boot, so a tap dies with the process that it listens to.
-Observers get the arguments as they were given; what they raise is a bug of the checker.
+A tap replaces a method on one instance by a wrapper that calls an observer and changes nothing
+else. Nodes are built anew at each boot, so a tap ends with its process. Observers get the arguments
+as they were given; what they raise is a bug of the checker.
 """
 
 from __future__ import annotations

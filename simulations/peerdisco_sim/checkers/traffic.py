@@ -5,14 +5,14 @@ from __future__ import annotations
 from peerdisco.node import Node
 from peerdisco_dht.blobs.messages import Copy, Keep, Offer, Stored
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.play.arena import Arena
 from peerdisco_sim.rules.traffic import Copying, Rate
+from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.world.recorder import TimedEvent
 
 DATAGRAMS_PER_S = 400.0
 DATAGRAM_BYTES_PER_S = 256 * 1024.0
 CALLS_PER_S = 2000.0
-"""One node's, to all others together; a busy one with ten clients needs three hundred."""
+"""Of one node to all others together; a busy one with ten clients needs three hundred."""
 
 
 class TrafficChecker:
@@ -54,7 +54,7 @@ class TrafficChecker:
             storage._blob_store,
         )
         taps.before(putter, "_spread", lambda blob, *_: self.copying.put(name, blob))
-        for method in ("_remove", "_forget", "doubt"):
+        for method in ("_remove", "_forget", "suspect"):
             taps.before(blob_store, method, lambda blob, *_: self.copying.lost(name, blob))
         taps.around_async(sender, "send_small", lambda peer, keep: self._copies(name, peer, keep))
         taps.around_async(sender, "_push", lambda peer, offer, *_: self._copies(name, peer, offer))

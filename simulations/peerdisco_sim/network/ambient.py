@@ -1,4 +1,4 @@
-"""The process-wide clocks, randomness and sockets, lent to the world while it runs.
+"""The process-wide clocks, randomness and sockets, replaced by the world's while it runs.
 
 Unmodified libraries read `time.monotonic`, `os.urandom`, the module-level `random` functions or
 generators that they made at import, and they create sockets. While a world runs, all of these
@@ -6,7 +6,7 @@ answer from the world and from the node that is being executed. The replacements
 when they outlive a run (a module imported inside the world keeps them): without a running world
 they call the real thing.
 
-Not covered, because C code does not ask Python: `datetime.now()` and OpenSSL's generator. The
+Not covered, because C code does not call Python: `datetime.now()` and OpenSSL's generator. The
 architecture test bans the first; the second is why peers speak authenticated plaintext here.
 """
 
@@ -54,7 +54,7 @@ _REAL: dict[str, Callable[..., Any]] = {
 
 
 class _Running:
-    """Which world is running; at most one at a time in a process."""
+    """The running world; at most one at a time in a process."""
 
     world: World | None = None
 
@@ -115,7 +115,7 @@ def _unless_simulated(what: str, name: str) -> Callable[..., Any]:
 
 
 def _open(file: Any, mode: str = "r", *args: Any, **options: Any) -> Any:
-    """Nodes read what they like, as modules; what they write belongs on their simulated disks.
+    """Nodes may read any file, such as modules, but write only to their simulated disks.
 
     A descriptor is that of a temporary file: OpenSSL takes certificates from files only.
     """

@@ -1,6 +1,6 @@
 """How a TCP connection comes about: SYN, SYN-ACK, ACK.
 
-A live node where nobody listens refuses at once; a node without power, a cut or a full backlog is
+A live node without a listener refuses at once; a node without power, a cut or a full backlog is
 silence, and the SYN is repeated after 1, 2, 4, ... seconds until the attempt is given up.
 """
 

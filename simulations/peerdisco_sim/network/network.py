@@ -1,7 +1,7 @@
-"""Links between nodes: how long a packet takes, whether it arrives, and who is cut off from whom.
+"""Links between nodes: delays, losses and partitions.
 
-This file decides fate and delay only. Datagrams are in `udp.py`, connections in `tcp.py`.
-All faults are directed: a cut from a to b leaves b to a open.
+This file decides only whether and when packets arrive. Datagrams are in `udp.py`, connections in
+`tcp.py`. All faults are directed: a cut from a to b leaves b to a open.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class Network:
         self._busy_until: dict[str, float] = {}
         self._streams: dict[str, Stream] = {}
 
-    # -- faults -------------------------------------------------------------------------------
+    # -- faults ------------------------------------------------------------------------------
 
     def set_link(self, source: SimNode, target: SimNode, conditions: Conditions) -> None:
         """Give one direction of one link conditions of its own."""
@@ -96,7 +96,7 @@ class Network:
                     self._cuts[link] = self._cuts.get(link, 0) + 1
 
     def mend(self, sources: Iterable[SimNode], targets: Iterable[SimNode]) -> None:
-        """Undo one `cut` of the same links; what others cut as well stays cut."""
+        """Undo one `cut` of the same links; links that other cuts include stay cut."""
         targets = list(targets)
         for source in sources:
             for target in targets:
@@ -121,7 +121,7 @@ class Network:
         self._links.clear()
         self._clogged_until.clear()
 
-    # -- fate and delay -----------------------------------------------------------------------
+    # -- losses and delays -------------------------------------------------------------------
 
     def route(self, source: SimNode, address: Address) -> tuple[SimNode | None, Address]:
         """The node that an address means to `source`, and how that node knows the address."""

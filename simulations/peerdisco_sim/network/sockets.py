@@ -42,7 +42,7 @@ class Ports:
         return ip, port
 
     def free_port(self) -> int:
-        """The next ephemeral port that nobody has bound."""
+        """The next free ephemeral port."""
         taken = {port for _, port in self._bound}
         for _ in range(_EPHEMERAL_LAST - _EPHEMERAL_FIRST):
             self._next += 1
@@ -65,7 +65,7 @@ class Ports:
             del self._bound[address]
 
     def clear(self) -> None:
-        """The process is gone."""
+        """The process has ended."""
         self._bound.clear()
 
 

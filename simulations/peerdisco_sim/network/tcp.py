@@ -1,7 +1,7 @@
-"""A TCP connection between two kernels: ordered, reliable, and honest about what breaks it.
+"""A TCP connection between two kernels: ordered, reliable, with the failures of a real one.
 
 Loss costs retransmission time. A cut stalls; after a quarter of an hour without progress the
-sender's side ends with ETIMEDOUT, as on Linux: whoever has no deadline of its own waits as long.
+sender's side ends with ETIMEDOUT, as on Linux: a caller without a deadline waits as long.
 A killed process resets its connections; a node without power is silent, and once it is back it
 answers old connections with a reset. When only the way back is cut, data arrives but its
 acknowledgement does not: the sender times out although the receiver has everything.
@@ -114,7 +114,7 @@ class End:
             self.connection.transmit(self)
 
     def consumed(self, size: int) -> None:
-        """The process has read that many bytes: the peer may send more."""
+        """The process has read that many bytes, so the peer may send more."""
         self.connection.confirm(self.connection.other(self), size)
 
     def close(self) -> None:
@@ -128,14 +128,14 @@ class End:
             self._forget()
 
     def reset(self) -> None:
-        """Close the socket and tell the peer that what was under way is lost."""
+        """Close the socket and reset the connection."""
         if not self.is_closed:
             self._forget()
             self.waiting.clear()
             self.connection.send_reset(self)
 
     def vanish(self) -> None:
-        """The power went: nobody is told anything."""
+        """The power failed: no packet is sent."""
         self._forget()
         self.waiting.clear()
 
@@ -182,7 +182,7 @@ class Connection:
         self.ends[0].waiting.append(Sign.ACK)
         self.transmit(self.ends[0])
 
-    # -- sending ------------------------------------------------------------------------------
+    # -- sending -----------------------------------------------------------------------------
 
     def transmit(self, end: End) -> None:
         """Put everything that waits on the wire, unless the way is cut."""
@@ -212,7 +212,7 @@ class Connection:
             when = self._world.now + self._network.delay(source, target, HEADER_BYTES)
             self._world.push(max(when, end.last_arrival), self._reset_arrives, self.other(end))
 
-    # -- arriving -----------------------------------------------------------------------------
+    # -- arriving ----------------------------------------------------------------------------
 
     def _arrive(self, packet: tuple[End, int]) -> None:
         sender, transmission = packet
@@ -265,7 +265,7 @@ class Connection:
         if sender.transport is not None:
             sender.transport.writable()
 
-    # -- stalling -----------------------------------------------------------------------------
+    # -- stalling ----------------------------------------------------------------------------
 
     def _take_back(self, sender: End) -> None:
         """What was under way is lost: it will be sent again, in order."""

@@ -82,7 +82,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         protocol: asyncio.BaseProtocol = self._protocol
         return protocol
 
-    # -- reading ------------------------------------------------------------------------------
+    # -- reading -----------------------------------------------------------------------------
 
     def _start_reading(self) -> None:
         self._reading = True
@@ -166,7 +166,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
             self._paused = False
             self.readable_again()
 
-    # -- writing ------------------------------------------------------------------------------
+    # -- writing -----------------------------------------------------------------------------
 
     def write(self, data: Any) -> None:
         """Give bytes to the kernel, or keep those that it has no room for."""
@@ -246,7 +246,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
     def _reset_empty_waiter(self) -> None:
         self._empty_waiter = None
 
-    # -- ending -------------------------------------------------------------------------------
+    # -- ending ------------------------------------------------------------------------------
 
     def is_closing(self) -> bool:
         """Whether this end was closed or lost."""

@@ -1,9 +1,9 @@
-"""Peers that prove who they are without TLS, whose randomness cannot be replayed.
+"""Authentication of peers without TLS, whose randomness cannot be replayed.
 
-A caller names its node id and shows a MAC of it under a key derived from the cluster secret: who
-does not know the secret proves nothing. It names the node that it means, too, and no other answers,
-as no other has the right certificate under TLS. It does not bind the proof to the connection, as
-TLS does; that is what the scenario under real TLS is for.
+A caller names its node id and shows a MAC of it under a key derived from the cluster secret: a
+valid MAC needs the secret. It also names the intended node, and no other responds, as no other has
+the right certificate under TLS. It does not bind the proof to the connection, as TLS does; that is
+what the scenario under real TLS is for.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ class PlaintextSecurity:
         """None: plaintext."""
 
     def request_headers(self, server: str) -> Mapping[str, str]:
-        """The caller's node id and its proof, and whom it means."""
+        """The caller's node id, its proof and the intended node."""
         return {**self._headers, SERVER_HEADER: server}
 
     def identify(self, headers: Mapping[str, str], connection: ssl.SSLObject | None) -> str | None:
-        """The node id, when the proof is right and this node is meant."""
+        """The node id, when the proof is valid and for this node."""
         del connection
         if headers.get(SERVER_HEADER) not in (host_name(self._me), ANY_NODE):
             return None

@@ -2,7 +2,7 @@
 
 A packet meets loss, duplication and reordering in `network.py`. A socket's receive buffer is
 finite, as the kernel's is: what a paused node does not take in time is dropped. Sending to a live
-node where nobody listens makes a connected sender see ConnectionRefusedError (ICMP).
+node without a listener makes a connected sender see ConnectionRefusedError (ICMP).
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class UdpTransport(asyncio.DatagramTransport):
         self._connected = True
         self._protocol.connection_made(self)
 
-    # -- sending ------------------------------------------------------------------------------
+    # -- sending -----------------------------------------------------------------------------
 
     def sendto(self, data: Any, addr: Any = None) -> None:
         """Send one datagram, or drop it silently as networks do."""
@@ -105,7 +105,7 @@ class UdpTransport(asyncio.DatagramTransport):
             when = self._world.now + delay
             self._world.push(when, _arrive, (self, node, source, address, data))
 
-    # -- receiving ----------------------------------------------------------------------------
+    # -- receiving ---------------------------------------------------------------------------
 
     def receive(self, data: bytes, source: Address) -> None:
         """The kernel has a datagram for this socket."""
@@ -131,7 +131,7 @@ class UdpTransport(asyncio.DatagramTransport):
             self._protocol.datagram_received(data, source)
 
     def refuse(self) -> None:
-        """Nobody listens at the peer: an ICMP message says so, to connected sockets only."""
+        """The peer has no listener: an ICMP message says so, to connected sockets only."""
         if self._closing or self._sock.peer is None:
             return
         error = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
@@ -147,7 +147,7 @@ class UdpTransport(asyncio.DatagramTransport):
             }
         )
 
-    # -- the rest of the interface ------------------------------------------------------------
+    # -- the rest of the interface -----------------------------------------------------------
 
     def is_closing(self) -> bool:
         """Whether close was called."""

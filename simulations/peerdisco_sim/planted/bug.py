@@ -9,10 +9,12 @@ from typing import Any
 import msgspec
 
 from peerdisco_sim.campaign.swarm import generate
-from peerdisco_sim.play.schedule import Fault, Schedule, Value, WorkloadSpec
+from peerdisco_sim.run.schedule import Fault, Schedule, Value, WorkloadSpec
 from peerdisco_sim.workloads import WORKLOADS
 
 DURATION_S = 45.0
+NO_FAULTS = ("none",)
+"""As `kinds` of `focused`: drops every drawn fault."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,15 +23,13 @@ class Bug:
 
     Attributes:
         name: For the command line.
-        story: What is wrong, in one line.
-        expected: Beginnings of the names of rules, any of which may complain.
-        plant: Puts it in; never undone, so it is called in a process that ends soon.
-        schedule: What is played for a seed: a storm over a cluster that is asked for what the bug
-            spoils. `swarm_schedule` is the general alternative, which takes more seeds.
+        expected: Prefixes of the rules that may report it.
+        plant: Puts it in. It is never undone, so it is called in a process that ends soon.
+        schedule: What is run for a seed: faults in a cluster with a workload that the bug affects.
+            `swarm_schedule` is the general alternative, which takes more seeds.
     """
 
     name: str
-    story: str
     expected: Sequence[str]
     plant: Callable[[], None]
     schedule: Callable[[int], Schedule]
@@ -39,20 +39,25 @@ class Bug:
         return any(rule.startswith(start) for rule in rules for start in self.expected)
 
 
-def swarm_schedule(seed: int) -> Schedule:
-    """What `simulate run --swarm` plays for a seed."""
-    return generate(seed, WORKLOADS)
-
-
-def asked_for(*kinds: str) -> Callable[[int], Schedule]:
-    """The swarm's storms over clusters that are asked for these workloads."""
-    return lambda seed: focused(seed, work={kind: {} for kind in kinds})
+def bug(*expected: str, schedule: Callable[[int], Schedule]) -> Callable[[Callable[[], None]], Bug]:
+    """Make a bug of the function that plants it, under the function's name."""
+    return lambda plant: Bug(plant.__name__.replace("_", "-"), expected, plant, schedule)
 
 
 def put(owner: Any, name: str, wrong: Any) -> None:
-    """Replace a method of a class, or a function of a module, that is there."""
+    """Replace an existing method of a class, or function of a module."""
     assert hasattr(owner, name), f"{owner} has no {name}: the product has changed"
     setattr(owner, name, wrong)
+
+
+def swarm_schedule(seed: int) -> Schedule:
+    """What `simulate run --swarm` runs for a seed."""
+    return generate(seed, WORKLOADS)
+
+
+def with_work(*kinds: str) -> Callable[[int], Schedule]:
+    """The swarm's schedules with these workloads."""
+    return lambda seed: focused(seed, work={kind: {} for kind in kinds})
 
 
 def focused(
@@ -66,17 +71,17 @@ def focused(
     nodes: int | None = None,
     duration_s: float = DURATION_S,
 ) -> Schedule:
-    """The swarm's schedule of a seed, with what brings a bug to light more often.
+    """The swarm's schedule of a seed, changed so that it reveals a bug more often.
 
     Args:
-        seed: Everything else follows from it.
+        seed: Determines everything else.
         work: The workloads and their parameters, instead of the drawn ones.
-        kinds: Only these kinds of the drawn faults stay; all when empty.
-        faults: These are added.
-        knobs: These are set over the drawn ones.
-        network: How it behaves, instead of what was drawn.
+        kinds: Only these kinds of the drawn faults are kept; all when empty.
+        faults: Added to them.
+        knobs: Override the drawn ones.
+        network: Replaces the drawn conditions.
         nodes: Size of the cluster, unless it is drawn.
-        duration_s: Length of the storm.
+        duration_s: Length of the fault phase.
     """
     drawn = generate(seed, work, duration_s=duration_s, nodes=nodes)
     kept = [fault for fault in drawn.faults if not kinds or fault.kind in kinds]

@@ -1,4 +1,4 @@
-"""`peerdisco simulate planted` and `canary`: is the simulator able to find anything?"""
+"""`peerdisco simulate planted` and `canary`: tests whether the simulator finds bugs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from peerdisco_sim.campaign.campaign import processors
 from peerdisco_sim.campaign.result import Result, summary
 from peerdisco_sim.planted import BUGS, CANARY
 from peerdisco_sim.planted.bug import swarm_schedule
-from peerdisco_sim.planted.search import SEEDS_MAX, Found, expected_rule, play_planted, search
+from peerdisco_sim.planted.search import SEEDS_MAX, Found, expected_rule, run_planted, search
 
 CANARY_SEEDS = 3
 
@@ -20,10 +20,10 @@ CANARY_SEEDS = 3
 @click.command()
 @click.option("--only", type=click.Choice(list(BUGS)), multiple=True, help="These bugs only.")
 @click.option("--seeds", type=click.IntRange(min=1), default=SEEDS_MAX, show_default=True)
-@click.option("--seed", type=int, help="Play this seed once, and show what it finds.")
-@click.option("--swarm", is_flag=True, help="Play the general storms, not those for the bug.")
-@click.option("--jobs", type=click.IntRange(min=1), default=None, help="Plays at a time.")
-@click.option("--verbose", is_flag=True, help="Print every play.")
+@click.option("--seed", type=int, help="Run this seed once, and show what it finds.")
+@click.option("--swarm", is_flag=True, help="Run the general schedules, not those for the bug.")
+@click.option("--jobs", type=click.IntRange(min=1), default=None, help="Number of concurrent runs.")
+@click.option("--verbose", is_flag=True, help="Print every run.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def planted(
     only: tuple[str, ...],
@@ -45,7 +45,7 @@ def planted(
         bugs = [replace(bug, schedule=swarm_schedule) for bug in bugs]
     if seed is not None:
         for bug in bugs:
-            click.echo(play_planted(bug, seed).text())
+            click.echo(run_planted(bug, seed).text())
         return
     found: list[Found] = []
     for bug in bugs:
@@ -73,15 +73,15 @@ def planted(
 @click.command()
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def canary(as_json: bool) -> None:
-    """Play seeds that must fail. The exit status is 1 when one of them does not."""
+    """Run seeds that must fail. The exit status is 1 when one of them does not."""
     rules: dict[int, str] = {}
     results: list[Result] = []
     for seed in range(1, CANARY_SEEDS + 1):
-        result = play_planted(CANARY, seed)
+        result = run_planted(CANARY, seed)
         results.append(result)
         rules[seed] = expected_rule(CANARY, result)
         if not rules[seed]:
-            click.echo(f"{result.text()}\nThe canary lives: this simulator would find nothing.")
+            click.echo(f"{result.text()}\nThis simulator does not even find an obvious bug.")
             break
         click.echo(f"seed {seed} fails, as it must: {rules[seed]}")
     missed = [seed for seed, rule in rules.items() if not rule]

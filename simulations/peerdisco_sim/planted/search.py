@@ -1,7 +1,7 @@
-"""Looks for a planted bug: seed after seed until an expected rule complains.
+"""Looks for a planted bug: seed after seed until an expected rule is violated.
 
-The schedule that found it is then played without the bug: a rule that complains all the same has
-found something else, and proves nothing.
+The schedule that found it is then run without the bug: if the rule is violated again, it has found
+something else, which proves nothing.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from peerdisco_sim.campaign.result import Result
 from peerdisco_sim.campaign.runner import Job, run_all
 from peerdisco_sim.planted.bug import Bug
-from peerdisco_sim.play.arena import Arena
+from peerdisco_sim.run.arena import Arena
 
 SEEDS_MAX = 300
 PAST_S = 1.0
@@ -21,13 +21,13 @@ PAST_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What a search came to.
+    """The result of a search.
 
     Attributes:
         bug: Its name.
-        seeds: How many were played until it was found, or in vain.
-        rule: The rule that complained; empty when none did.
-        cpu_s: Of all plays.
+        seeds: How many were run until it was found, or in vain.
+        rule: The violated rule; empty when there was none.
+        cpu_s: Of all runs.
     """
 
     bug: str
@@ -49,39 +49,39 @@ def search(
     seeds_max: int = SEEDS_MAX,
     show: Callable[[Result], None] = lambda _: None,
 ) -> Found:
-    """Play seeds from 1 on with the bug planted until it is found."""
-    cpu_s, played = 0.0, 0
-    with closing(run_all(_jobs(bug, seeds_max, planted=True), processes=processes)) as plays:
-        for result in plays:
+    """Run seeds from 1 on with the bug planted until it is found."""
+    cpu_s, run = 0.0, 0
+    with closing(run_all(_jobs(bug, seeds_max, planted=True), processes=processes)) as runs:
+        for result in runs:
             show(result)
             cpu_s += result.cpu_s
-            played += 1
+            run += 1
             rule = expected_rule(bug, result)
             if rule and not expected_rule(bug, _alone(bug, result)):
                 return Found(bug.name, result.seed, rule, cpu_s)
-    return Found(bug.name, played, "", cpu_s)
+    return Found(bug.name, run, "", cpu_s)
 
 
-def play_planted(bug: Bug, seed: int) -> Result:
-    """Play one seed with the bug planted."""
+def run_planted(bug: Bug, seed: int) -> Result:
+    """Run one seed with the bug planted."""
     return next(run_all([_job(bug, seed, planted=True)], processes=1))
 
 
 def expected_rule(bug: Bug, result: Result) -> str:
-    """The expected rule that complained; empty when none did."""
+    """The expected rule that was violated; empty when there was none."""
     rules = [violation.name for violation in result.violations]
     return next((rule for rule in rules if bug.is_found_by([rule])), "")
 
 
 def _alone(bug: Bug, found: Result) -> Result:
-    """The same play without the bug, up to the moment at which it was found."""
+    """The same run without the bug, up to the moment at which it was found."""
     until = _Until(found.violations[0].at + PAST_S)
     job = replace(_job(bug, found.seed, planted=False), watchers=(until,))
     return next(run_all([job], processes=1))
 
 
 class _Until:
-    """Ends a play at a moment."""
+    """Ends a run at a moment."""
 
     def __init__(self, when: float) -> None:
         self._when = when

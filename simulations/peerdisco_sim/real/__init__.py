@@ -1,10 +1,10 @@
-"""The same disasters on real daemons: processes, namespaces, file systems of this machine.
+"""The same faults on real daemons: processes, namespaces, file systems of this machine.
 
-The simulator's model of networks and disks is only as good as its author; here the same schedules
-hit the real things. A play starts daemons, keeps clients busy, inflicts faults, heals everything
-and compares what was acknowledged with what is there. It touches only what it made itself:
-addresses in its own network namespaces or on loopback, its own processes, files and mounts; none of
-them is left behind. What this machine cannot do is skipped by name.
+The simulator's model of networks and disks may be wrong; here the same schedules hit real ones. A
+run starts daemons, keeps clients busy, inflicts faults, heals everything and compares the
+acknowledged data with the stored data. It touches only what it made itself: addresses in its own
+network namespaces or on loopback, its own processes, files and mounts; all of them are removed.
+Faults that this machine cannot inflict are skipped and listed.
 
-Start reading in `play.py`; `abilities.py` says what is needed for which fault.
+Start reading in `execute.py`; `abilities.py` checks the requirements of the faults.
 """

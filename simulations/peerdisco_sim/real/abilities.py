@@ -1,7 +1,7 @@
 """What this machine can do to real daemons, found out by doing it once on a small scale.
 
-Whoever is not root, or lacks a tool, still gets kills, pauses and restarts; the rest is skipped by
-name, with the reason, and stands in the report.
+Without root, or without a tool, there are still kills, pauses and restarts; the rest is skipped,
+and listed in the report with the reason.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 With namespaces every daemon has an address of its own and its REST port speaks TLS, as between real
 machines; without, all are on loopback. All know the cluster's secret from the start, so joining is
-a matter of addresses. `open_cluster` leaves nothing behind, whatever happens within.
+a matter of addresses. `open_cluster` removes everything at the end.
 """
 
 from __future__ import annotations
@@ -66,12 +66,12 @@ class RealCluster:
         )  # fmt: skip
 
     def start(self, count: int) -> None:
-        """Start that many daemons. They are one cluster when `settled` says so."""
+        """Start that many daemons. They form one cluster when `settled` returns."""
         for _ in range(count):
             self.add()
 
     def add(self) -> Daemon:
-        """One more daemon, on a new host, that joins through those that are there."""
+        """One more daemon, on a new host, that joins through the running ones."""
         name = f"n{len(self.daemons) + 1}"
         wire = self._switch.add() if self._switch is not None else None
         disk = None if self._abilities.no_power else PowerDisk(self._root, name)
@@ -91,7 +91,7 @@ class RealCluster:
     def rest(self, first: int = 0) -> Rest:
         """A client of its own that knows all daemons; call it on the clients' host.
 
-        It prefers the daemon whose number, counted round and round, is `first`.
+        It prefers the daemon number `first`, modulo their number.
         """
         known = [daemon.http_address for daemon in self.daemons.values()]
         first %= len(known)
@@ -104,7 +104,7 @@ class RealCluster:
         return Rest(Session(target, patience_s=PATIENCE_S))
 
     def ask(self, daemon: Daemon, path: str, answer: type[T]) -> T:
-        """What one daemon answers to a GET. Raises OSError when it does not."""
+        """The response of one daemon to a GET. Raises OSError when there is none."""
         token = self._grant if self._switch is not None else ""
         return daemon.ask(path, answer, self._context(), token)
 
@@ -149,7 +149,7 @@ class RealCluster:
             time.sleep(POLL_S)
 
     def processes(self, *marks: str) -> dict[int, str]:
-        """What runs of the daemons and of what they started; with `marks` what has these, too."""
+        """Processes of the daemons and their descendants; only those with `marks`, if given."""
         return marked(f"{PLAY}={self._root}", *marks)
 
     def close(self) -> None:
@@ -178,7 +178,7 @@ class RealCluster:
 
 @contextlib.contextmanager
 def open_cluster(abilities: Abilities) -> Iterator[RealCluster]:
-    """A cluster without daemons yet; everything that it comes to hold is removed at the end."""
+    """A cluster without daemons yet; all that is added to it is removed at the end."""
     root = Path(tempfile.mkdtemp(prefix=f"{PREFIX}-"))
     with contextlib.ExitStack() as stack:
         stack.callback(shutil.rmtree, root, ignore_errors=True)

@@ -1,4 +1,4 @@
-"""`peerdisco simulate real`: disasters on real daemons, for minutes or from a file."""
+"""`peerdisco simulate real`: faults on real daemons, for minutes or from a file."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ import click
 
 from peerdisco.errors import PeerdiscoError
 from peerdisco_sim.campaign.campaign import file_job
-from peerdisco_sim.play.schedule import BadSchedule, Schedule
 from peerdisco_sim.real.abilities import Abilities, find_abilities
 from peerdisco_sim.real.draw import draw_schedule
+from peerdisco_sim.real.execute import RealReport, execute_real
 from peerdisco_sim.real.namespaces import sweep
-from peerdisco_sim.real.play import RealReport, play_real
 from peerdisco_sim.real.shell import ToolFailed
+from peerdisco_sim.run.schedule import BadSchedule, Schedule
 
 STORM_S = 60.0
 NODES_MAX = 30
@@ -41,9 +41,9 @@ def real(
 ) -> None:
     """Real daemons on this machine; real kills, cuts and power loss.
 
-    Plays FILE, or schedules of its own until the minutes are over; the exit status is 1 when
+    Runs FILE, or schedules of its own until the minutes are over; the exit status is 1 when
     anything was violated. As root each daemon gets a network namespace and a file system of its
-    own; what cannot be done here is skipped by name. Nothing is left behind.
+    own; unsupported faults are skipped and listed. Everything is removed at the end.
     """
     signal.signal(signal.SIGTERM, _interrupt)
     tell = _quiet if as_json else click.echo
@@ -59,7 +59,7 @@ def real(
         schedule = _read(file) if file else draw_schedule(seed + len(reports), nodes, STORM_S)
         try:
             replay = _replay(file, schedule, loopback=loopback)
-            reports.append(play_real(schedule, abilities, tell, replay))
+            reports.append(execute_real(schedule, abilities, tell, replay))
         except (PeerdiscoError, ToolFailed) as error:
             raise click.ClickException(f"the cluster did not start: {error}") from None
         click.echo(reports[-1].text(), err=as_json)
@@ -72,7 +72,7 @@ def real(
 
 
 def summary(reports: list[RealReport], abilities: Abilities) -> str:
-    """One JSON object about all plays."""
+    """One JSON object about all runs."""
     kinds: collections.Counter[str] = collections.Counter()
     skipped: collections.Counter[str] = collections.Counter()
     depths: collections.Counter[int] = collections.Counter()
@@ -111,13 +111,13 @@ def _conclusion(reports: list[RealReport]) -> str:
     jobs = sum(report.jobs for report in reports)
     failed = sum(bool(report.violations) for report in reports)
     return (
-        f"{len(reports)} plays, {hours:.2f} cluster-hours, {faults} faults, {jobs} jobs, "
+        f"{len(reports)} runs, {hours:.2f} cluster-hours, {faults} faults, {jobs} jobs, "
         f"{failed} failed"
     )
 
 
 def _replay(file: str | None, schedule: Schedule, *, loopback: bool) -> str:
-    """The command that plays this once more, and nothing else."""
+    """The command that runs this once more, and nothing else."""
     drawn = ["--seed", str(schedule.seed), "--nodes", str(schedule.nodes), "--minutes", "0.1"]
     words = ["peerdisco", "simulate", "real", *([file] if file else drawn)]
     return shlex.join([*words, "--loopback"] if loopback else words)

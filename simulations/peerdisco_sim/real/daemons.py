@@ -45,10 +45,10 @@ TAIL_LINES = 12
 TRACEBACK_CHARACTERS_MAX = 300
 LOOPBACK = "127.0.0.1"
 PLAY = "PDSIM_PLAY"
-"""Stands in the environment of each daemon and of all that it starts, with the run's directory."""
+"""Set in the environment of each daemon and its descendants, with the run's directory."""
 
 _MARGIN = re.compile(r"^ +[+|] ", re.MULTILINE)
-"""What stands before each line about an exception group."""
+"""The prefix of each line about an exception group."""
 _TRACEBACK = re.compile(r"(Exception Group )?Traceback \(most recent call last\):")
 
 
@@ -83,7 +83,7 @@ class Daemon:
 
     @property
     def is_running(self) -> bool:
-        """Whether the process lives, stopped or not."""
+        """Whether the process exists, stopped or not."""
         return self._process is not None and self._process.poll() is None
 
     def prepare(self, secret: ClusterSecret) -> None:
@@ -115,7 +115,7 @@ class Daemon:
                 stdout=log,
                 stderr=log,
                 env=self._environment,
-                start_new_session=True,  # Ctrl-C is for the play, which then ends its daemons
+                start_new_session=True,  # Ctrl-C is for the run, which then ends its daemons
             )
         assert self._process.stdin is not None
         with contextlib.suppress(BrokenPipeError), self._process.stdin as stdin:
@@ -128,7 +128,7 @@ class Daemon:
             self._process.wait()
 
     def terminate(self) -> None:
-        """SIGTERM: it says goodbye and ends."""
+        """SIGTERM: it leaves the cluster and ends."""
         self.stop()
 
     def pause(self) -> None:
@@ -144,7 +144,7 @@ class Daemon:
         self._signal(signal.SIGCONT)
 
     def cut_power(self) -> None:
-        """Silence first, as no kernel is left to reset connections; then process and disk go."""
+        """First the network, so that no connection is reset; then the process and the disk."""
         assert self.disk is not None
         if not self.is_powered:
             return
@@ -194,7 +194,7 @@ class Daemon:
             return False
 
     def close(self) -> None:
-        """Leave nothing behind. Idempotent."""
+        """Remove everything. Idempotent."""
         self.kill()
         if self.wire is not None:
             self.wire.kill_all()
@@ -204,7 +204,7 @@ class Daemon:
             shutil.rmtree(self.data, ignore_errors=True)
 
     def ask(self, path: str, answer: type[T], context: ssl.SSLContext | None, token: str) -> T:
-        """What this node, and no other, answers to a GET at once. Raises OSError else."""
+        """The immediate response of this very node to a GET. Raises OSError if there is none."""
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         connection = Connection(self.http_address, context)
         try:

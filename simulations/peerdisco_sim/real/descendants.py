@@ -1,8 +1,8 @@
-"""The processes below a daemon, found by the system's own record of who started whom (Linux).
+"""The processes below a daemon, found by the parent ids that the system records (Linux).
 
-Nothing else is ever sent a signal: not by its name, and not by a number that somebody else may have
-by now. How a daemon arranges its workers does not matter: depth 1 is what it started itself, and so
-on down to what a task started.
+No other process is ever sent a signal: none is found by its name, nor by a number that another may
+have by now. How a daemon arranges its workers does not matter: depth 1 is what it started itself,
+and so on down to what a task started.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Draws schedules for real time: fewer faults than in the simulator, as nothing goes faster here.
 
 A different mix for every seed, only of kinds that make sense for real processes, and never so many
-at once that no majority is left: what a real cluster must not survive is no test of it.
+at once that no majority is left: a cluster need not survive that.
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 
-from peerdisco_sim.play.faults import FAULTS
-from peerdisco_sim.play.schedule import Fault, Schedule, Value
 from peerdisco_sim.real.inflict import IMPOSSIBLE
+from peerdisco_sim.run.faults import FAULTS
+from peerdisco_sim.run.schedule import Fault, Schedule, Value
 
 GAP_S = (1.5, 4.0)
 LASTS_S = (1.0, 6.0)

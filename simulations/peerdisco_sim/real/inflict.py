@@ -11,16 +11,16 @@ import signal
 import time
 from collections.abc import Callable, Mapping
 
-from peerdisco_sim.play.faults import FAULTS
-from peerdisco_sim.play.schedule import Fault, Value
 from peerdisco_sim.real.abilities import Abilities
 from peerdisco_sim.real.cluster import RealCluster
+from peerdisco_sim.real.corruption import Corruption
 from peerdisco_sim.real.daemons import Daemon
 from peerdisco_sim.real.descendants import Descendant, send
 from peerdisco_sim.real.namespaces import Wire
-from peerdisco_sim.real.rot import Rot
 from peerdisco_sim.real.skipping import NotNow, Skipped
 from peerdisco_sim.real.targets import Targets
+from peerdisco_sim.run.faults import FAULTS
+from peerdisco_sim.run.schedule import Fault, Value
 from peerdisco_sim.world.disk import TROUBLE_S
 
 Params = Mapping[str, Value]
@@ -33,12 +33,12 @@ IMPOSSIBLE = {
     "clock_jump": "the clock belongs to the whole machine",
     "clog": "needs a queue in the network (tc netem)",
     "disk_slow": "needs a FUSE file system",
-    "disk_loss": "from outside it cannot be told of which small blob it is the last good copy",
+    "disk_loss": "from outside, the last good copies of small blobs are unknown",
     "worker_leak": "needs a limit on the memory of workers",
-    "worker_lie": "a real worker says what it did",
+    "worker_lie": "a real worker reports its actual progress",
     "worker_slow": "needs a CPU quota",
 }
-"""What is not done with real processes, and why."""
+"""Faults that are not inflicted on real processes, and why."""
 
 BEYOND_LOSS = ("latency_s_max", "duplicate", "reorder", "bytes_per_s")
 UNUSED: Mapping[str, tuple[str, ...]] = {
@@ -50,7 +50,7 @@ UNUSED: Mapping[str, tuple[str, ...]] = {
     "worker_hang": ("chance",),
 }
 """Parameters that change nothing here: packets are only lost, one worker is hit, once, a disk that
-fails refuses everything, and the last good copy is never spoilt."""
+fails refuses everything, and the last good copy is never corrupted."""
 
 TASK_DEPTH_MAX = 3
 """Further below a daemon are only programs that tasks started."""
@@ -58,11 +58,11 @@ NODES_MORE_MAX = 2
 SUPERVISOR_S = 1.0
 
 
-class Disasters:
+class Injector:
     """Inflicts faults on a real cluster.
 
     Args:
-        cluster: Whose daemons suffer.
+        cluster: The cluster.
         abilities: What the machine can do.
         targets: Finds victims.
         later: Called for the ends of faults that last.
@@ -94,14 +94,14 @@ class Disasters:
         self._targets = targets
         self._later = later
         self._draws = draws
-        self._rot = Rot(draws)
+        self._corruption = Corruption(draws)
         self._nodes_max = len(cluster.daemons) + NODES_MORE_MAX
 
     def inflict(self, fault: Fault) -> str:
-        """Do it; who was hit. Raises Skipped."""
+        """Inflict a fault; returns its victims. Raises Skipped."""
         kind = FAULTS.get(fault.kind)
         if kind is None:
-            raise Skipped("nobody knows this kind")
+            raise Skipped("unknown kind of fault")
         if fault.kind not in KINDS:
             raise Skipped(IMPOSSIBLE.get(fault.kind, "never tried with real processes"))
         names = self._targets.find(fault.target) if kind.needs_target else []
@@ -116,9 +116,9 @@ class Disasters:
         return ", ".join(name for name in names if asked.get(name))
 
     def may_end(self, name: str, quiet_s: float = 0.0) -> bool:
-        """Whether a daemon may end by itself, as its disk refuses something or has just done so.
+        """Whether a daemon may end by itself, because its disk refuses writes or has just done so.
 
-        `quiet_s` is for how long it has said nothing: who looks late judges by when it ended.
+        `quiet_s` is for how long it has said nothing: a late check goes by when it ended.
         """
         return time.monotonic() - quiet_s < self._refuses_until.get(name, 0.0)
 
@@ -138,7 +138,7 @@ class Disasters:
                 daemon.wire.heal()
             self._start(daemon)
 
-    # -- processes and machines ---------------------------------------------------------------
+    # -- processes and machines --------------------------------------------------------------
 
     def _kill(self, daemons: list[Daemon], params: Params) -> None:
         self._take_down(daemons, params, Daemon.kill)
@@ -181,7 +181,7 @@ class Disasters:
             raise Skipped("enough have joined")
         self._cluster.add()
 
-    # -- network ------------------------------------------------------------------------------
+    # -- network -----------------------------------------------------------------------------
 
     def _partition(self, daemons: list[Daemon], params: Params) -> None:
         inside, outside = self._wires(daemons), self._wires(self._others(daemons))
@@ -203,7 +203,7 @@ class Disasters:
 
     def _swizzle(self, daemons: list[Daemon], params: Params) -> None:
         """Cut off one after the other; each comes back after a time of its own."""
-        # What cannot be done must show now: nobody listens to what is done later.
+        # Must fail now if it cannot be done: later errors are not reported.
         self._wires(self._others(daemons[:1]))
         span = float(params["for_s"]) / 3
         order = self._draws.sample(daemons, len(daemons))
@@ -241,7 +241,7 @@ class Disasters:
     def _others(self, daemons: list[Daemon]) -> list[Daemon]:
         others = [d for d in self._cluster.daemons.values() if d not in daemons]
         if not others:
-            raise Skipped("there is nobody else")
+            raise Skipped("there is no other node")
         return others
 
     def _wires(self, daemons: list[Daemon]) -> list[Wire]:
@@ -249,7 +249,7 @@ class Disasters:
             raise Skipped(self._abilities.no_network)
         return [daemon.wire for daemon in daemons if daemon.wire is not None]
 
-    # -- disks and workers --------------------------------------------------------------------
+    # -- disks and workers -------------------------------------------------------------------
 
     def _fill_disk(self, daemons: list[Daemon], params: Params) -> None:
         if self._abilities.no_power:
@@ -294,7 +294,7 @@ class Disasters:
         for daemon in daemons:
             if daemon in readable:
                 others = [each.data for each in readable if each is not daemon]
-                spoilt += self._rot.spoil(daemon.data, others, int(params["files"]))
+                spoilt += self._corruption.spoil(daemon.data, others, int(params["files"]))
         if not spoilt:
             raise NotNow("no file here has enough good copies elsewhere")
 
@@ -332,24 +332,24 @@ class Disasters:
         return chosen, f"{name}, at depth {depth}"
 
 
-KINDS: Mapping[str, Callable[[Disasters, list[Daemon], Params], str | None]] = {
-    "kill": Disasters._kill,
-    "power_cut": Disasters._power_cut,
-    "stop": Disasters._stop,
-    "pause": Disasters._pause,
-    "join": Disasters._join,
-    "partition": Disasters._partition,
-    "one_way": Disasters._one_way,
-    "cut_link": Disasters._cut_link,
-    "swizzle": Disasters._swizzle,
-    "degrade": Disasters._degrade,
-    "bad_link": Disasters._bad_link,
-    "disk_full": Disasters._fill_disk,
-    "disk_low": Disasters._fill_disk,
-    "disk_error": Disasters._fail_disk,
-    "bit_rot": Disasters._spoil,
-    "worker_kill": Disasters._worker_kill,
-    "worker_crash": Disasters._worker_crash,
-    "worker_hang": Disasters._worker_hang,
+KINDS: Mapping[str, Callable[[Injector, list[Daemon], Params], str | None]] = {
+    "kill": Injector._kill,
+    "power_cut": Injector._power_cut,
+    "stop": Injector._stop,
+    "pause": Injector._pause,
+    "join": Injector._join,
+    "partition": Injector._partition,
+    "one_way": Injector._one_way,
+    "cut_link": Injector._cut_link,
+    "swizzle": Injector._swizzle,
+    "degrade": Injector._degrade,
+    "bad_link": Injector._bad_link,
+    "disk_full": Injector._fill_disk,
+    "disk_low": Injector._fill_disk,
+    "disk_error": Injector._fail_disk,
+    "bit_rot": Injector._spoil,
+    "worker_kill": Injector._worker_kill,
+    "worker_crash": Injector._worker_crash,
+    "worker_hang": Injector._worker_hang,
 }
-"""What is done with real processes."""
+"""The faults for real processes."""

@@ -3,8 +3,8 @@
     switch namespace: bridge -- port1 port2 ...
     host namespace i: eth0, 10.99.0.i
 
-Each host drops what it must not hear in a filter of its own, so every fault is one-way, as in the
-simulator. Nothing here is connected to the machine's own network. Needs root, `ip` and `nft`.
+Each host drops packets in a filter of its own, so every fault is one-way, as in the simulator.
+Nothing here is connected to the machine's own network. Needs root, `ip` and `nft`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ HOSTS_MAX = 250
 PREFIX = "pdsim"
 _BRIDGE = "bridge"
 _CARD = "eth0"
-_TABLE = "inet disasters"
+_TABLE = "inet faults"
 _DIRECTORY = Path("/run/netns")
 _CLONE_NEWNET = 0x40000000
 _GONE_S_MAX = 5.0
@@ -65,7 +65,7 @@ class Wire:
         return ["nsenter", f"--net={_DIRECTORY / self.namespace}"]
 
     def deafen(self, sources: list[str]) -> None:
-        """Hear nothing any more from these addresses."""
+        """Drop all packets from these addresses."""
         for source in sources:
             self._deaf_to[source] = self._deaf_to.get(source, 0) + 1
         self._filter()
@@ -86,7 +86,7 @@ class Wire:
         self._filter()
 
     def heal(self) -> None:
-        """Hear everything again."""
+        """Accept all packets again."""
         self._deaf_to.clear()
         self._loss.clear()
         self._filter()
@@ -101,7 +101,7 @@ class Wire:
         call("ip", "-n", self._switch, "link", "set", self._port, "up")
 
     def processes(self) -> list[int]:
-        """Who runs on this host."""
+        """The processes on this host."""
         return [int(line) for line in call("ip", "netns", "pids", self.namespace).split()]
 
     def kill_all(self) -> None:

@@ -60,7 +60,7 @@ class PowerDisk:
         self._mounted = True
 
     def _replace_image(self) -> None:
-        """Go on with a copy: somebody keeps the file system without power.
+        """Go on with a copy: another process keeps the file system without power busy.
 
         Whatever gets a view of its own of this machine's mounts, as containers do, has a copy of
         ours, and the kernel would give us the same one again.
@@ -70,7 +70,7 @@ class PowerDisk:
         copy.replace(self._image)
 
     def cut(self) -> None:
-        """Lose power now. Whoever still uses it gets EIO."""
+        """Lose power now. Processes that still use it get EIO."""
         descriptor = os.open(self._point, os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.ioctl(descriptor, _SHUTDOWN, struct.pack("I", _NO_LOG_FLUSH))
@@ -78,7 +78,7 @@ class PowerDisk:
             os.close(descriptor)
 
     def fill(self, free_share: float = 0.0) -> None:
-        """Leave so much room; without any, every write that needs some fails with ENOSPC."""
+        """Leave so much free space; without any, writes that need some fail with ENOSPC."""
         kept = int(free_share * self._size_bytes)
         balloon = os.open(self._point / _BALLOON, os.O_WRONLY | os.O_CREAT, 0o600)
         try:
@@ -95,7 +95,7 @@ class PowerDisk:
         return space.f_bavail * space.f_frsize
 
     def empty(self) -> None:
-        """Give the room back."""
+        """Free the space again."""
         with contextlib.suppress(OSError):
             (self._point / _BALLOON).unlink()
 

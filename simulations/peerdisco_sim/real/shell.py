@@ -1,4 +1,4 @@
-"""Runs the system's own tools, and says what they said when they fail."""
+"""Runs the system's own tools, and reports their output when they fail."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ TOOL_TIMEOUT_S = 30.0
 
 
 class ToolFailed(OSError):
-    """A tool of the system is missing, failed or hung; the message holds its own words."""
+    """A tool of the system is missing, failed or hung; the message holds its output."""
 
 
 def call(*command: str, text: str = "") -> str:
@@ -36,7 +36,7 @@ def call(*command: str, text: str = "") -> str:
 
 
 def attempt(commands: Sequence[Sequence[str]]) -> list[str]:
-    """Run all commands, whatever becomes of each; what the failed ones said."""
+    """Run all commands, even if some fail; the output of the failed ones."""
     failures = []
     for command in commands:
         try:

@@ -1,4 +1,4 @@
-"""What is said of a fault that is not inflicted: never nothing."""
+"""Why a fault is not inflicted."""
 
 from __future__ import annotations
 
@@ -8,4 +8,4 @@ class Skipped(Exception):
 
 
 class NotNow(Skipped):
-    """Nobody is what the target says at the moment; a little later somebody may be."""
+    """No node matches the target at the moment; a little later one may."""

@@ -1,8 +1,7 @@
-"""Who a fault hits: the selectors of `nemesis.py`, as far as a client can see their state.
+"""Chooses the victims of a fault, by the state of the cluster that a client can see.
 
-From outside one learns through REST who coordinates a job, who keeps its state and who works for
-it. Elections of the last instant and holders of copies are known inside only; such faults are
-skipped by name.
+REST shows the coordinator of a job, the nodes with its state and its workers. It shows neither
+recent elections nor the holders of copies: faults with these selectors are skipped.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from peerdisco_webui.job_messages import JobView
 
 NEW_S = 15.0
 ASKED_MAX = 3
-"""So many nodes are asked about a job: the storm does not wait for all that cannot answer."""
+"""So many nodes are asked about a job: the fault phase cannot wait for all of them to time out."""
 
 
 class Targets:
@@ -26,7 +25,7 @@ class Targets:
     Args:
         cluster: Where.
         running_job: Names the job that the clients wait for; empty when there is none.
-        draws: Decides among equals.
+        draws: Chooses among equal ones.
     """
 
     def __init__(
@@ -47,17 +46,17 @@ class Targets:
         }
 
     def find(self, target: str) -> list[str]:
-        """Names of the victims. Raises NotNow when there are none, Skipped when it cannot tell."""
+        """Names of the victims. Raises NotNow if there are none, and Skipped if it cannot know."""
         named = target.split(",")
         if all(name in self._cluster.daemons for name in named):
             return named
         kind, _, argument = target.partition(":")
         selector = self._selectors.get(kind)
         if selector is None:
-            raise Skipped(f"{target!r} cannot be told from outside")
+            raise Skipped(f"{target!r} is not visible from outside")
         found = [name for name in selector(argument) if name in self._cluster.daemons]
         if not found:
-            raise NotNow(f"nobody is {target!r} at the moment")
+            raise NotNow(f"no node matches {target!r} at the moment")
         return found
 
     @property

@@ -1,7 +1,7 @@
 """Clients of a real cluster: they append to tags, put blobs, count words, and read all of it again.
 
-They use the client library as programs do. Everything that was acknowledged is remembered and
-compared at the end with what is there; every job's counts must be exact.
+They use the client library as programs do. All acknowledged data is recorded, and read and compared
+at the end; every job's counts must be exact.
 """
 
 from __future__ import annotations
@@ -28,10 +28,15 @@ from peerdisco.client import (
 )
 from peerdisco.client.cluster import Cluster as Rest
 from peerdisco.client.results import ResultUrls
-from peerdisco_sim.real.histories import History, Observation
+from peerdisco_sim.real.foreign import foreign_counts, submit_foreign
+from peerdisco_sim.rules.histories import AppendHistory
+from peerdisco_sim.rules.linearizability import NEVER
+from peerdisco_sim.rules.list_append import Append, Read, judge
 
 APPENDERS = 3
 COUNTERS = 2
+"""The first one's jobs have a Python function and a worker in another language by turns; the other
+one's tasks are a burden to their node."""
 TAGS = 2
 APPENDS_PER_TAG = 60
 PAUSE_S = 0.05
@@ -44,9 +49,9 @@ BLOB_BYTES, BLOBS_MAX = 200_000, 400
 """Larger than what lies in the index: each copy is a file."""
 BLOB_PAUSE_S = 0.2
 PROCESSES_LOST_MAX = 3
-"""A task may lose no more: at the fourth process it is taken for one that ends them itself."""
+"""A task that loses a fourth process fails, as if it had ended them itself."""
 TASK = "PDSIM_TASK=1"
-"""Stands in the environment of what tasks start."""
+"""Set in the environment of processes that tasks start."""
 NAP_S = 0.3
 FINISH_S_MAX = 120.0
 """How long a job and a last read may take once everything is healed."""
@@ -87,17 +92,17 @@ def be_a_burden(entries: Any, params: object) -> None:
 
 
 class Clients:
-    """All clients of one play.
+    """All clients of one run.
 
     Args:
         rest: Makes a connection for one client.
-        seed: Of texts and of who does what.
-        fail: Called with rule and detail when something must not be.
+        seed: Of texts and operations.
+        fail: Called with rule and detail of each violation.
 
     Attributes:
         appends: Acknowledged.
         reads: Answered.
-        unknown: Operations that brought no answer.
+        unknown: Operations without a response.
         jobs: That ended with exact counts.
         blobs: Numbers of those that were acknowledged, by id.
     """
@@ -109,7 +114,7 @@ class Clients:
         self._rest = rest
         self._seed = seed
         self._fail = fail
-        self._histories: dict[str, History] = {}
+        self._histories: dict[str, AppendHistory] = {}
         self._lock = threading.Lock()
         self._stopping = threading.Event()
         self._threads = [
@@ -146,15 +151,18 @@ class Clients:
             thread.start()
 
     def stop(self) -> None:
-        """Let everybody finish what was begun."""
+        """Let all clients finish what they began."""
         self._stopping.set()
         for thread in self._threads:
             thread.join(FINISH_S_MAX)
             if thread.is_alive():
-                self._fail("too slow", f"a client is not done {FINISH_S_MAX:.0f} s after the calm")
+                self._fail(
+                    "too slow",
+                    f"a client is not done {FINISH_S_MAX:.0f} s after the recovery phase",
+                )
 
     def judge(self) -> None:
-        """Compare what was acknowledged with what is there."""
+        """Compare the acknowledged data with the stored data."""
         rest = self._rest()
         for name, history in self._histories.items():
             try:
@@ -162,15 +170,15 @@ class Clients:
             except PeerdiscoError as error:
                 self._fail("tag unreadable", f"{name}: {error}")
                 continue
-            for contradiction in history.judge(values):
-                self._fail("tag history", f"{name}: {contradiction}")
+            for wrong in judge(history.appends, history.reads, values):
+                self._fail("tag history", f"{name}: {wrong}")
         for blob in self.blobs:
             try:
                 self._compare(rest, blob)
             except PeerdiscoError as error:
                 self._fail("blob lost", f"{blob}: {error}")
 
-    # -- what each thread does ----------------------------------------------------------------
+    # -- what each thread does ---------------------------------------------------------------
 
     def _guarded(self, body: Callable[[], None]) -> None:
         try:
@@ -190,27 +198,27 @@ class Clients:
 
     def _one_operation(self, rest: Rest, name: str, value: str, is_read: bool) -> None:
         with self._lock:
-            history = self._histories.setdefault(name, History())
+            history = self._histories.setdefault(name, AppendHistory())
         began = time.monotonic()
         try:
-            if is_read:
-                urls, is_told = _read(rest, name), True
-            else:
-                tag = rest.append(name, [[value]])
-                urls, is_told = tag.urls, 0 < tag.entries == len(tag.urls)
+            tag = None if is_read else rest.append(name, [[value]])
+            urls = _read(rest, name) if tag is None else tag.urls
         except PeerdiscoError:
             with self._lock:
                 self.unknown += 1
                 if not is_read:
-                    history.unknown[value] = None
+                    history.appends.append(Append(began, NEVER, (value,)))
             return
-        values = tuple(entry[0] for entry in reversed(urls))
-        seen = Observation(began, time.monotonic(), values, "" if is_read else value)
+        ended = time.monotonic()
+        seen = tuple(entry[0] for entry in reversed(urls))
         with self._lock:
-            if is_told:
-                history.observations.append(seen)
+            if tag is None:
+                history.reads.append(Read(began, ended, seen))
             else:
-                history.untold[value] = None
+                # The answer leaves a long list out, and one that could not be read just then.
+                is_told = 0 < tag.entries == len(tag.urls)
+                append = Append(began, ended, (value,), seen=seen if is_told else None)
+                history.appends.append(append)
             self.reads += is_read
             self.appends += not is_read
 
@@ -232,7 +240,7 @@ class Clients:
             self._stopping.wait(BLOB_PAUSE_S)
 
     def _compare(self, rest: Rest, blob: str) -> None:
-        """Read a blob, which must be what it was. Raises PeerdiscoError when nobody gives it."""
+        """Read a blob, which must be unchanged. Raises PeerdiscoError when no node has it."""
         with rest.open_blob(blob) as file:
             if file.read() != self._content(self.blobs[blob]):
                 self._fail("wrong bytes", blob)
@@ -247,25 +255,31 @@ class Clients:
             turn += 1
             draws = random.Random(f"{self._seed}/text/{number}/{turn}")
             text = _text(draws)
+            is_foreign = number == 0 and turn % 2 > 0
             try:
-                job = _submit(rest, f"real:text-{number}-{turn}", text, is_burden=number % 2 > 0)
+                tag = _chunk(rest, f"real:text-{number}-{turn}", text)
+                job = (
+                    submit_foreign(rest, tag)
+                    if is_foreign
+                    else _submit(rest, tag, is_burden=number > 0)
+                )
             except PeerdiscoError:
                 self.unknown += 1
                 continue
             with self._lock:
                 self._running[job.name] = 0
-            self._follow(job, text)
+            self._follow(job, text, foreign_counts if is_foreign else _counts)
             with self._lock:
                 self._running.pop(job.name)
 
-    def _follow(self, job: Job, text: str) -> None:
-        """An acknowledged job must end well, however long that takes while the storm lasts."""
+    def _follow(self, job: Job, text: str, read: Callable[[ResultUrls], Counter[str]]) -> None:
+        """An acknowledged job must succeed; in the fault phase it may take any time."""
         deadline: float | None = None
         while True:
             if self._stopping.is_set() and deadline is None:
                 deadline = time.monotonic() + FINISH_S_MAX
             try:
-                counts = Counter(dict(result_iterator(_results(job))))
+                counts = read(_results(job))
             except TimedOut:
                 pass
             except JobError as error:
@@ -288,7 +302,7 @@ class Clients:
 
 
 def _read(rest: Rest, name: str) -> tuple[tuple[str, ...], ...]:
-    """The tag's entries; none when nobody has appended yet."""
+    """The tag's entries; none before the first append."""
     try:
         return rest.tag(name).urls
     except NotFound:
@@ -301,11 +315,15 @@ def _text(draws: random.Random) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-def _submit(rest: Rest, tag: str, text: str, *, is_burden: bool) -> Job:
+def _chunk(rest: Rest, tag: str, text: str) -> str:
     with tempfile.TemporaryDirectory(prefix="pdsim-text-") as directory:
         path = Path(directory, "text")
         path.write_text(text)
         DDFS(rest).chunk(tag, [path], chunk_size=CHUNK_BYTES)
+    return tag
+
+
+def _submit(rest: Rest, tag: str, *, is_burden: bool) -> Job:
     return Job("count", peer=rest).run(
         input=[f"tag://{tag}"],
         map=count,
@@ -316,12 +334,16 @@ def _submit(rest: Rest, tag: str, text: str, *, is_burden: bool) -> Job:
 
 
 def _story(job: Job) -> str:
-    """The last events of a job, for whoever wants to know why it died."""
+    """The last events of a job, which show why it died."""
     try:
         events = [event for _, event in job.events()]
     except PeerdiscoError as error:
         return f"its events cannot be read: {error}"
     return "\n".join(f"    {at:.2f} {node} {text}" for at, node, text in events[-EVENTS_SHOWN:])
+
+
+def _counts(urls: ResultUrls) -> Counter[str]:
+    return Counter(dict(result_iterator(urls)))
 
 
 def _results(job: Job) -> ResultUrls:

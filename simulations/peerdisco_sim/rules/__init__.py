@@ -1,1 +1,1 @@
-"""What must hold, as pure decisions about what was seen."""
+"""The rules, as pure functions of observed events."""

@@ -1,34 +1,34 @@
-"""What must hold of blobs, as events arrive. Pure; `blobs.py` listens to the real shelves.
+"""The rules for blobs. Pure; `checkers/blobs.py` observes the real stores.
 
 B1  an acknowledged blob has enough durable copies then, and one at all times
-B3  no blob is there that nobody stored
-B4  no part of a blob is ever taken for the whole
-B6  nothing is dropped that somebody still needs, nor condemned while a tag names it
+B3  every blob was stored by a client
+B4  an incomplete blob is never treated as complete
+B6  no blob is deleted that is still needed, or marked for deletion while a tag names it
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from peerdisco_dht.storage import SEGMENT_OWNER
 from peerdisco_dht.tags.tags import TAG_OWNER
 from peerdisco_sim.rules.raft import Fail
 
 NO_JOBS = (TAG_OWNER, SEGMENT_OWNER)
-"""Owners of what lives by its name alone."""
+"""Owners whose blobs are kept only because a tag names them."""
 
 
 class BlobRules:
-    """The judge of all blobs of a cluster.
+    """Checks all blobs of a cluster.
 
     Args:
-        fail: Told of what must not be.
+        fail: Called with each violation.
         now: The time.
         lease_s: How long a blob is safe that no job owns and no tag names.
 
     Attributes:
-        acknowledged: Blobs that must not get lost, with their owners.
+        acknowledged: Blobs that must not be lost, with their owners.
     """
 
     def __init__(
@@ -44,9 +44,9 @@ class BlobRules:
         self._changed: dict[str, None] = {}
 
     def begun(self, blob: str) -> None:
-        """Somebody is storing a blob with this content (B3).
+        """A client is storing a blob with this content (B3).
 
-        Its lease counts from the first time: that a later put renews it is not judged.
+        Its lease counts from the first time: that a later put renews it is not checked.
         """
         self._begun.setdefault(blob, self._now())
 
@@ -61,17 +61,24 @@ class BlobRules:
             self._fail("B1 acknowledged too early", detail, node)
 
     def released(self, blob: str, owner: str) -> None:
-        """The owner asked for it to be deleted: from now on it may go."""
+        """The owner deleted it: from now on it may be gone."""
         self._released[blob, owner] = None
+
+    def archived(self, owner: str, blobs: Collection[str]) -> None:
+        """A job's archive names the blobs that it needs; the others may be deleted."""
+        for blob, owners in self.acknowledged.items():
+            is_named = blob in blobs or any(blob in each for each in self._named.values())
+            if owner in owners and not is_named:
+                self._released[blob, owner] = None
 
     def given_up(self, blob: str) -> None:
         """The schedule itself takes the last copy: it may be gone until it is put again."""
         self.acknowledged.pop(blob, None)
 
     def must_live(self, blob: str) -> bool:
-        """Whether an owner with an acknowledged put has not asked for its deletion.
+        """Whether an owner with an acknowledged put has not deleted it.
 
-        What no job owns must be named before its lease is over.
+        A blob without a job must be named before its lease expires.
         """
         owners = [o for o in self.acknowledged.get(blob, {}) if (blob, o) not in self._released]
         if any(owner not in NO_JOBS for owner in owners):
@@ -80,7 +87,7 @@ class BlobRules:
         return bool(owners) and (is_leased or any(blob in each for each in self._named.values()))
 
     def clock_jumped(self, by_s: float) -> None:
-        """Whoever lives in the future finds a lease over so much too soon, or one from the past."""
+        """A clock that is ahead ends a lease so much too early, one that is behind too late."""
         self._lease_s -= abs(by_s)
 
     def dropped(self, node: str, blob: str) -> None:
@@ -96,25 +103,25 @@ class BlobRules:
                 known.setdefault(blob, generation)
 
     def changed(self, tag: str) -> None:
-        """Something else than an append is done to a tag: nobody knows what it names from now."""
+        """A tag changes otherwise than by an append: its entries are unknown from now on."""
         self._changed[tag] = None
         self._named.pop(tag, None)
 
-    def condemned(self, node: str, blob: str, generation: int) -> None:
+    def marked_for_deletion(self, node: str, blob: str, generation: int) -> None:
         """A garbage collection puts a copy into the trash (B6)."""
         for tag, blobs in self._named.items():
             if blobs.get(blob, generation) < generation:
                 detail = f"{blob[:15]}, which {tag} names, by collection {generation}"
-                self._fail("B6 needed blob condemned", detail, node)
+                self._fail("B6 needed blob marked for deletion", detail, node)
 
     def counted(self, blob: str, holders: Sequence[str]) -> None:
         """These machines have durable and intact copies (B1)."""
         if self.must_live(blob) and not holders:
-            self._fail("B1 blob lost", f"nobody has an intact copy of {blob[:15]}", "")
+            self._fail("B1 blob lost", f"no node has an intact copy of {blob[:15]}", "")
 
-    def on_disk(self, node: str, blob: str, *, intact: bool, rotten: bool) -> None:
+    def on_disk(self, node: str, blob: str, *, intact: bool, corrupt: bool) -> None:
         """An index row says that a copy is there (B3, B4). `corrupt`: a fault damaged it."""
         if blob not in self._begun:
-            self._fail("B3 phantom", f"nobody ever stored {blob[:15]}", node)
-        if not intact and not rotten:
+            self._fail("B3 phantom", f"no client stored {blob[:15]}", node)
+        if not intact and not corrupt:
             self._fail("B4 partial blob", f"{blob[:15]} is listed, but not whole", node)

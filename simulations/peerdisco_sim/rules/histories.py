@@ -1,7 +1,7 @@
-"""What clients did to one register and what they saw of it, for the checkers to judge.
+"""The operations of clients on one register, and their results, for the checkers.
 
-A client calls `began` when it asks and `ended` when it knows; what never ended has an unknown
-outcome. Times are the world's.
+A client calls `began` with a request and `ended` with its outcome; without the latter it is
+unknown. Times are the world's.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ class AppendHistory:
     Attributes:
         appends: All that were tried.
         reads: All that were answered.
-        final: What was there at rest, oldest first; None while nobody could read it.
+        final: The final list, oldest first; None while it could not be read.
     """
 
     appends: list[Append] = field(default_factory=list)
@@ -30,22 +30,22 @@ class AppendHistory:
 
 @dataclass(slots=True)
 class CallHistory:
-    """What anybody asked for, and was told."""
+    """Requests of clients, and the responses."""
 
     operations: list[Operation] = field(default_factory=list)
 
     def began(self, process: str, call: float, action: Hashable) -> int:
-        """Note that an operation was asked for; its number, for `ended`."""
+        """Record a request; returns its number, for `ended`."""
         self.operations.append(Operation(call, NEVER, action, None, process))
         return len(self.operations) - 1
 
     def ended(self, number: int, end: float, result: Hashable) -> None:
-        """Note its outcome."""
+        """Record its outcome."""
         known = self.operations[number]
         self.operations[number] = Operation(known.call, end, known.action, result, known.process)
 
     def failed(self, number: int) -> None:
-        """It certainly did nothing, or was a read without an answer: forget it."""
+        """It had no effect, or was a read without a response: remove it."""
         known = self.operations[number]
         self.operations[number] = Operation(known.call, NEVER, NOTHING, None, known.process)
 
@@ -59,7 +59,7 @@ class TagHistory(CallHistory):
 
 
 class JobHistory(CallHistory):
-    """Of a job, by all who submit it, look at it, kill and purge it."""
+    """Of a job, of all clients that submit, read, kill and purge it."""
 
 
 NOTHING = "nothing"

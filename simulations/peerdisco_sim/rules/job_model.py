@@ -1,7 +1,7 @@
-"""What clients may be told of one job, one operation after the other: the model for R7. Pure.
+"""The valid responses about one job, one operation after the other: the model for R7. Pure.
 
-A job is submitted once, ends once, by itself or because somebody kills it, and may be purged then.
-Its end by itself is no client's operation; whoever judges a history adds it, from when the job was
+A job is submitted once, ends once, by itself or because it is killed, and may be purged then.
+Its end by itself is no client's operation; the checker adds it, from when the job was
 submitted to when its end was committed.
 """
 
@@ -14,17 +14,17 @@ from peerdisco_sim.rules.linearizability import Operation
 
 ABSENT, ACTIVE, READY, DEAD, PURGED = "absent", "active", "ready", "dead", "purged"
 UNKNOWN = "unknown"
-"""What somebody is told who looks for a job that is not there."""
+"""The response for a job that does not exist."""
 
 
 @dataclass(frozen=True, slots=True)
 class Submit:
-    """Take the job; repeating it changes nothing."""
+    """Submit the job; repeating it changes nothing."""
 
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """The job came to this end by itself: nobody had killed it before."""
+    """The job ended like this by itself, without having been killed."""
 
     phase: str
 
@@ -36,19 +36,19 @@ class Kill:
 
 @dataclass(frozen=True, slots=True)
 class Purge:
-    """Forget it, after its end: whoever purges a job kills it first."""
+    """Delete it, after its end: purging a job kills it first."""
 
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """Ask how it stands; the result is a state, or UNKNOWN."""
+    """Read its state, which may be UNKNOWN."""
 
 
 class JobModel:
     """See linearizability.Model. States are the words above."""
 
     def initial(self) -> Hashable:
-        """Nobody has heard of it."""
+        """It does not exist yet."""
         return ABSENT
 
     def step(self, state: Hashable, operation: Operation) -> Hashable | None:

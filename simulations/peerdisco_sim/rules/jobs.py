@@ -1,11 +1,11 @@
-"""What must hold of jobs, as events arrive. Pure and O(1) an event.
+"""The rules for jobs, checked as events arrive. Pure and O(1) an event.
 
-Facts are what a job's group has committed; runs are what nodes do; observations are what anybody
-was told. `jobs.py` listens to the real ones, tests feed them by hand.
+The events are log entries that a job's group has committed, attempts that nodes run, and responses
+to clients. `checkers/jobs.py` observes the real ones, tests make them up.
 
     F1  a node runs what was committed as assigned to it, and nothing else
     J2  an attempt runs at most once, and reads exactly the records that its producers wrote
-    J3  a job dies only of a cause      J4  time goes forward, and an end is final, for everybody
+    J3  a job fails only for a reason   J4  time goes forward, and an end is final
     J5  an acknowledged job survives    J6  nothing of a job starts long after its end
     J7  slots and attempts are bounded, and retries are paced
     J8  a task has a few backups at most
@@ -27,14 +27,14 @@ AFTERLIFE_S = 45.0
 """So late may an assignment that was committed before the end still reach its node."""
 
 STORM_S, STORM_ATTEMPTS = 10.0, 20
-"""No task gets more attempts than that within that time: retries that are not paced are a storm."""
+"""No task gets more attempts than that within that time, since retries are paced."""
 
 TaskKey = tuple[int, int]
 
 
 @dataclass(slots=True)
 class _Job:
-    """What is known of one job."""
+    """The state of one job."""
 
     index: int = 0
     assigned: dict[int, tuple[TaskKey, str]] = field(default_factory=dict)
@@ -42,6 +42,7 @@ class _Job:
     given: dict[TaskKey, list[float]] = field(default_factory=dict)
     ran: dict[int, str] = field(default_factory=dict)
     exact: bool = False
+    temporary: bool = False
     ended: str = ""
     ended_at: float = 0.0
     acknowledged: bool = False
@@ -51,14 +52,14 @@ class _Job:
 
 @dataclass(frozen=True, slots=True)
 class Told:
-    """What was known to somebody when an observation began."""
+    """The newest state that any client had seen when a request was sent."""
 
     version: int
     ended: str
 
 
 class JobRules:
-    """The judge of all jobs of a cluster."""
+    """Checks all jobs of a cluster."""
 
     def __init__(self, fail: Fail) -> None:
         self._fail = fail
@@ -75,19 +76,22 @@ class JobRules:
             found = self.jobs[name] = _Job()
         return found
 
-    # -- facts, each once, in the order of the log ----------------------------------------------
+    # -- log entries, each once, in order ------------------------------------------------------
 
     def is_news(self, name: str, index: int) -> bool:
-        """Whether nobody has applied this entry of the job's log before."""
+        """Whether this entry of the job's log is applied for the first time."""
         job = self.job(name)
         if index <= job.index:
             return False
         job.index = index
         return True
 
-    def submitted(self, name: str, *, exact: bool) -> None:
-        """The job was taken. `exact`: its functions read all that they are given."""
-        self.job(name).exact = exact
+    def submitted(self, name: str, *, exact: bool, temporary: bool = False) -> None:
+        """The job was submitted. `exact`: its functions read all of their input.
+
+        One whose results are temporary is ready before its last entry.
+        """
+        self.job(name).exact, self.job(name).temporary = exact, temporary
 
     def assigned(
         self, name: str, attempt: int, key: TaskKey, node: str, now: float, *, backup: bool
@@ -138,7 +142,7 @@ class JobRules:
                 self.retired(name, attempt)
 
     def ended(self, name: str, phase: str, cause: str, now: float) -> None:
-        """The job's last fact (J3); later ones are ignored, as the product does."""
+        """The job's last entry (J3); later ones are ignored, as the product does."""
         job = self.job(name)
         if job.ended:
             return
@@ -146,7 +150,7 @@ class JobRules:
         if phase == "dead" and not cause:
             self._fail("J3 died without a cause", name, "")
 
-    # -- what nodes do --------------------------------------------------------------------------
+    # -- what nodes do -------------------------------------------------------------------------
 
     def runs(
         self, name: str, attempt: int, key: TaskKey, node: str, now: float, *, busy: int, slots: int
@@ -171,7 +175,7 @@ class JobRules:
             detail = f"{name}: attempt {attempt} read {records} of {written} records"
             self._fail("J2 records lost or doubled", detail, node)
 
-    # -- what anybody is told -------------------------------------------------------------------
+    # -- responses to clients ------------------------------------------------------------------
 
     def acknowledged(self, name: str) -> None:
         """A submission was acknowledged (J5)."""
@@ -183,15 +187,15 @@ class JobRules:
             self._fail("J6 kill not committed", name, node)
 
     def purged(self, name: str) -> None:
-        """Somebody wants the job forgotten; whether that came through is not known yet."""
+        """A client purges the job; the outcome is not known yet."""
         self.job(name).purged = True
 
     def asked(self, name: str) -> Told:
-        """Somebody asks how the job stands; to be given to `told`."""
+        """A client asks for the job's status; to be given to `told`."""
         return Told(*self.job(name).told)
 
     def told(self, name: str, before: Told, version: int, phase: str, node: str) -> None:
-        """The answer (J4): not older than what anybody had been told before the question."""
+        """The answer (J4): not older than any response that a client had before the request."""
         job = self.job(name)
         is_final = phase != "active"
         if version < before.version:
@@ -199,8 +203,8 @@ class JobRules:
             self._fail("J4 time went back", detail, node)
         if before.ended and phase != before.ended:
             self._fail("J4 end not final", f"{name}: {before.ended}, then {phase}", node)
-        if is_final and job.ended and phase != job.ended:
+        if is_final and job.ended and phase != job.ended and not job.temporary:
             self._fail("J4 wrong end", f"{name} is {job.ended}, not {phase}", node)
-        if is_final and not job.ended:
-            self._fail("J4 end not committed", f"{name}: told that it is {phase}", node)
+        if is_final and not job.ended and not job.temporary:
+            self._fail("J4 end not committed", f"{name}: reported as {phase}", node)
         job.told = max(job.told, (version, phase if is_final else ""))

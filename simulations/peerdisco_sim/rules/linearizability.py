@@ -6,8 +6,8 @@ other out of a list of calls and returns, never past the return of one that stil
 never twice into the same pair of (lifted operations, state). It is exponential at worst, so it
 stops after so many states and says that it does not know; the caller counts those.
 
-An operation whose outcome nobody knows returns at infinity: it may take effect at any time after
-its call, or so late that nobody ever sees it.
+An operation with an unknown outcome returns at infinity: it may take effect at any time after
+its call, or so late that it is never seen.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ class Operation:
     Attributes:
         call: When it was invoked.
         end: When its outcome became known; NEVER when it did not.
-        action: What was asked for.
-        result: What came back; None when unknown.
-        process: Who asked, for people.
+        action: The request.
+        result: The response; None when unknown.
+        process: The client, for people.
     """
 
     call: float
@@ -76,7 +76,7 @@ class Decision:
     Attributes:
         verdict: What was found out.
         states: How many pairs of lifted operations and state were looked at.
-        stuck: On a violation, the operation that nobody could order: the first one whose return
+        stuck: On a violation, the operation that fits no order: the first one whose return
             was reached in the longest order found.
     """
 

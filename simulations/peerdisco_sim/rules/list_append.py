@@ -17,12 +17,21 @@ from peerdisco_sim.rules.linearizability import NEVER
 
 @dataclass(frozen=True, slots=True)
 class Append:
-    """An append of values that belong together; `end` is NEVER when its outcome is unknown."""
+    """An append of values that belong together.
+
+    Attributes:
+        call: When it was sent.
+        end: When it was acknowledged; NEVER when its outcome is unknown.
+        values: What was appended.
+        process: The client.
+        seen: The list in the answer, up to these values; None when the answer had none.
+    """
 
     call: float
     end: float
     values: tuple[str, ...]
     process: str = ""
+    seen: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +52,8 @@ def judge(appends: Sequence[Append], reads: Sequence[Read], final: Sequence[str]
         reads: All that were answered.
         final: What the list holds when everything has come to rest.
     """
+    told = [append for append in appends if append.seen is not None]
+    reads = [*reads, *(Read(a.call, a.end, a.seen or (), a.process) for a in told)]
     places = {value: place for place, value in enumerate(final)}
     tried = [value for append in appends for value in append.values]
     assert len(dict.fromkeys(tried)) == len(tried), "values must be unique"
@@ -53,6 +64,8 @@ def judge(appends: Sequence[Append], reads: Sequence[Read], final: Sequence[str]
     lost = [a for a in appends if a.end != NEVER and a.values[0] not in places]
     if lost:
         wrong.append(f"acknowledged and lost: {[a.values[0] for a in lost[:3]]} of {len(lost)}")
+    if blind := [a for a in told if a.values[-1] not in (a.seen or ())]:
+        wrong.append(f"acknowledged without being there: {blind[0].values[:3]}")
     known = dict.fromkeys(tried)
     phantoms = [value for value in final if value not in known]
     if phantoms:

@@ -1,7 +1,7 @@
-"""What must hold of one lookup in the Kademlia network at rest. Pure.
+"""The rule for a lookup in a Kademlia network without faults. Pure.
 
 B7  it finds the node nearest to the key, over no more hops than halving the distance takes and two
-    more, and without asking the whole world
+    more, and without contacting all nodes
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ class Trail:
     """Over how many hops each contact of one lookup became known.
 
     Attributes:
-        hops: By key; 1 for those whom the node knew before.
+        hops: By key; 1 for those that the node knew before.
     """
 
     hops: dict[bytes, int] = field(default_factory=dict)
@@ -30,7 +30,7 @@ class Trail:
         self.hops = dict.fromkeys(seeds, 1)
 
     def told(self, by: bytes, keys: Sequence[bytes]) -> None:
-        """One of them named others."""
+        """One of them returned others."""
         if by in self.hops:
             for key in keys:
                 self.hops.setdefault(key, self.hops[by] + 1)
@@ -50,7 +50,7 @@ def wrong_with(
         key: What was looked for.
         live: All nodes of the core but the one that looks.
         found: Those of them that it found, nearest first.
-        trail: How it came to know them.
+        trail: How it learned of them.
         datagrams: How many the node sent meanwhile.
     """
     nearest = min(live, key=lambda node: distance(node, key))

@@ -1,11 +1,11 @@
-"""What must hold of membership (SWIM with generations), as events arrive. Pure and O(1) an event.
+"""The rules for membership (SWIM with generations). Pure and O(1) an event.
 
-`membership.py` listens to the real ledgers; tests feed it by hand.
+`checkers/membership.py` observes the real ledgers; tests make the events up.
 
-    M4  numbers never decrease, only their owner raises them, and a restart outdoes all earlier ones
-    M5  the dead and the departed do not come back with the numbers that they died with
-    M6  each rumour is told a bounded number of times
-    M7  nobody outside the cluster appears in any view
+    M4  numbers never decrease, only their owner raises them, and a restart exceeds all earlier ones
+    M5  dead nodes and those that left do not return with the same numbers
+    M6  each gossip update is sent a bounded number of times
+    M7  no node outside the cluster appears in any view
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ Life = tuple[int, int]
 
 
 class Belief(enum.IntEnum):
-    """What a member is believed to be; as in the product, which a test compares."""
+    """The state of a member in a view; as in the product, which a test compares."""
 
     ALIVE = 1
     SUSPECT = 2
@@ -28,7 +28,7 @@ class Belief(enum.IntEnum):
 
 
 class MembershipRules:
-    """The judge of all views of a cluster. Nodes are named by their ids."""
+    """Checks all views of a cluster. Nodes are named by their ids."""
 
     def __init__(self, fail: Fail) -> None:
         self._fail = fail
@@ -43,7 +43,7 @@ class MembershipRules:
         self._own[node] = (generation, 0)
 
     def raised(self, node: str, life: Life) -> None:
-        """A node speaks with these numbers from now on (M4)."""
+        """A node uses these numbers from now on (M4)."""
         before = self._own.get(node, (0, 0))
         if life < before:
             self._fail("M4 numbers went back", f"{node[:8]} from {before} to {life}", node)
@@ -52,14 +52,14 @@ class MembershipRules:
     def met(self, observer: str, subject: str, life: Life) -> None:
         """A view has a new member (M7, M4)."""
         if subject not in self._own:
-            self._fail("M7 stranger", f"{subject[:8]} is no node of this cluster", observer)
+            self._fail("M7 unknown node", f"{subject[:8]} is not a node of this cluster", observer)
             return
         self._spoken(observer, subject, life)
 
     def believed(
         self, observer: str, subject: str, before: tuple[Belief, Life], after: tuple[Belief, Life]
     ) -> None:
-        """A view changed what it believes of a member (M4, M5)."""
+        """A view changed the state of a member (M4, M5)."""
         if after[1] < before[1]:
             detail = f"{subject[:8]} from {before} to {after}"
             self._fail("M4 numbers went back", detail, observer)
@@ -77,7 +77,7 @@ class MembershipRules:
 
 
 class TellingRules:
-    """The judge of one queue of rumours (M6)."""
+    """Checks one queue of gossip updates (M6)."""
 
     def __init__(self, fail: Fail, node: str) -> None:
         self._fail = fail
@@ -86,17 +86,17 @@ class TellingRules:
         self._most = 0
 
     def put(self, rumour: bytes) -> None:
-        """It is news, once more perhaps."""
+        """It was queued, perhaps again."""
         self._told[rumour] = 0
 
     def took(self, rumours: list[bytes], told_max: int) -> None:
-        """These go into a packet; none may have been told as often as that before.
+        """These are sent; none may have been sent that often before.
 
-        A cluster that shrinks allows less; what was told in it when it was big stays counted.
+        The limit depends on the largest size of the cluster so far.
         """
         self._most = max(self._most, told_max)
         for rumour in rumours:
             told = self._told[rumour] = self._told.get(rumour, 0) + 1
             if told > self._most:
-                detail = f"a rumour was told {told} times, {self._most} are allowed"
-                self._fail("M6 told too often", detail, self._node)
+                detail = f"an update was sent {told} times, {self._most} are allowed"
+                self._fail("M6 sent too often", detail, self._node)

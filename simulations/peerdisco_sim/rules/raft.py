@@ -1,13 +1,14 @@
-"""What must hold of every Raft group (Ongaro's dissertation, figure 3.2), as events arrive. Pure.
+"""The rules for every Raft group (Ongaro's dissertation, figure 3.2). Pure.
 
-Feed it what members did; it calls `fail(rule, detail, node)` for what must never happen. Every
-event costs O(1), or O(entries in it). `raft.py` listens to the real groups; tests feed it by hand.
+It gets the events of members, and calls `fail(rule, detail, node)` for violations. Every event
+costs O(1), or O(entries in it). `checkers/raft.py` observes the real groups; tests make the events
+up.
 
     R1  at most one leader per term                R2  log matching
-    R3  what is committed is never lost            R4  everybody applies the same
+    R3  committed entries are never lost           R4  all members apply the same
     R5  one vote per term, terms never go back, across restarts too
     R6  the commit index never goes back           R9  no two disjoint quorums
-    R10 elections come to an end: somebody leads, and commits
+    R10 elections end: there is a leader, and it commits
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ COMPLETE_LAST = 256
 """So many of the last committed entries are compared when a leader is elected."""
 
 TERMS_MAX = 100
-"""So many terms without a committed entry are no bad luck: somebody stands again and again."""
+"""So many terms without a committed entry are not chance: a member starts elections again and
+again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,16 +52,20 @@ class Members:
 
     def reached_without(self, nodes: Collection[str]) -> bool:
         """Whether there is a quorum that none of these nodes belongs to."""
-        everybody = (*self.voters, *self.outgoing)
-        return self.reached([node for node in everybody if node not in nodes])
+        all_nodes = (*self.voters, *self.outgoing)
+        return self.reached([node for node in all_nodes if node not in nodes])
 
 
 @dataclass(slots=True)
 class _Group:
-    """What is known of one group."""
+    """The state of one group.
+
+    Voters of a new group vote in term 1 for the node that founds it, even if that node then fails
+    before it is a candidate.
+    """
 
     leaders: dict[int, str] = field(default_factory=dict)
-    stood: dict[int, None] = field(default_factory=lambda: {0: None})
+    stood: dict[int, None] = field(default_factory=lambda: {0: None, 1: None})
     votes: dict[tuple[str, int], str] = field(default_factory=dict)
     entries: dict[tuple[int, int], tuple[Item, int | None]] = field(default_factory=dict)
     applied: dict[int, Item] = field(default_factory=dict)
@@ -72,7 +78,7 @@ class _Group:
 
 
 class RaftRules:
-    """The judge of all groups of a cluster."""
+    """Checks all groups of a cluster."""
 
     def __init__(self, fail: Fail) -> None:
         self._fail = fail
@@ -91,10 +97,10 @@ class RaftRules:
         return found
 
     def top(self, name: str) -> int:
-        """The highest index that anybody has applied."""
+        """The highest index that any member has applied."""
         return self.group(name).top
 
-    # -- lives --------------------------------------------------------------------------------
+    # -- members -----------------------------------------------------------------------------
 
     def recovered(self, group: str, node: str, term: int, commit: int) -> None:
         """A member was opened, after a restart or for the first time (R5)."""
@@ -103,10 +109,10 @@ class RaftRules:
             detail = f"{group}: came back in term {term} after it had spoken in term {said}"
             self._fail("R5 term forgotten", detail, node)
         self._seen[group, node] = (term, commit)
-        self.group(group).left.pop(node, None)  # what it had before it left counts no more
+        self.group(group).left.pop(node, None)  # its earlier copy no longer counts
 
     def forgotten(self, group: str, node: str, last: int = 0) -> None:
-        """A member dissolved the group: whatever it does later it does as a stranger.
+        """A member dissolved the group: if it returns, it is a new member.
 
         Up to its `last` entry it may have acknowledged all before.
         """
@@ -115,7 +121,7 @@ class RaftRules:
         self._seen.pop((group, node), None)
 
     def stands(self, group: str, node: str, term: int, commit: int) -> None:
-        """Where a member stands after an input (R5, R6)."""
+        """The state of a member after an input (R5, R6)."""
         before = self._seen.get((group, node), (0, 0))
         if term < before[0]:
             self._fail("R5 term went back", f"{group}: from {before[0]} to {term}", node)
@@ -123,10 +129,10 @@ class RaftRules:
             self._fail("R6 commit went back", f"{group}: from {before[1]} to {commit}", node)
         self._seen[group, node] = (term, commit)
 
-    # -- elections ----------------------------------------------------------------------------
+    # -- elections ---------------------------------------------------------------------------
 
     def stood(self, group: str, node: str, term: int) -> None:
-        """A member stands for election in this term, or leads it (R10)."""
+        """A member is a candidate or the leader in this term (R10)."""
         known = self.group(group)
         known.stood[term] = None
         if term > known.settled + TERMS_MAX:
@@ -134,12 +140,16 @@ class RaftRules:
             self._fail("R10 elections without end", detail, node)
 
     def spoke(self, group: str, node: str, term: int) -> None:
-        """A message with this term left the node (pre-votes apart, which promise nothing)."""
+        """A message with this term left the node (not for pre-votes, which are not binding)."""
         known = self.group(group)
         if term > known.said.get(node, 0):
             known.said[node] = term
             if term not in known.stood:
-                self._fail("R5 term of nobody", f"{group}: nobody stood for term {term}", node)
+                self._fail(
+                    "R5 term without candidate",
+                    f"{group}: no member was a candidate in term {term}",
+                    node,
+                )
 
     def voted(self, group: str, node: str, term: int, candidate: str) -> None:
         """A vote left the node, or it voted for itself (R5)."""
@@ -151,7 +161,7 @@ class RaftRules:
     def led(
         self, group: str, node: str, term: int, last: int, term_of: Callable[[int], int | None]
     ) -> None:
-        """A member began to lead (R1, R3, R9); `term_of` tells the terms in its log."""
+        """A member began to lead (R1, R3, R9); `term_of` returns the terms of its log."""
         known = self.group(group)
         self.leaders += 1
         other = known.leaders.setdefault(term, node)
@@ -185,7 +195,7 @@ class RaftRules:
         assert known.members is not None
         return list(dict.fromkeys([*known.members.voters, *known.members.outgoing]))
 
-    # -- logs ---------------------------------------------------------------------------------
+    # -- logs --------------------------------------------------------------------------------
 
     def wrote(
         self, group: str, node: str, index: int, item: Item, previous_term: int | None

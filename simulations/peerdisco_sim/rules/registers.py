@@ -1,7 +1,7 @@
-"""What must hold of the acceptors of registers (CASPaxos), across restarts too. Pure.
+"""The rules for acceptors of registers (CASPaxos), across restarts too. Pure.
 
 T1  an acceptor that promised a ballot accepts no lower one, and promises no lower one
-T2  an acceptor takes no request in an older epoch than it has answered in
+T2  an acceptor accepts no request of an older epoch than it has responded in
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ Ballot = tuple[int, str]
 
 
 class AcceptorRules:
-    """The judge of all acceptors of a cluster. O(1) an answer."""
+    """Checks all acceptors of a cluster, in O(1) for each answer."""
 
     def __init__(self, fail: Fail) -> None:
         self._fail = fail
@@ -22,13 +22,13 @@ class AcceptorRules:
         """How many acceptances were given."""
 
     def asked(self, node: str, epoch: int) -> None:
-        """An acceptor begins to answer under a layout (T2)."""
+        """An acceptor begins to respond under a layout (T2)."""
         before = self._epochs.get(node, 0)
         if epoch < before:
             self._fail("T2 epoch went back", f"from {before} to {epoch}", node)
 
     def answered(self, node: str, epoch: int) -> None:
-        """It has answered what it was asked under that layout."""
+        """It has responded under that layout."""
         self._epochs[node] = max(self._epochs.get(node, 0), epoch)
 
     def promise(self, node: str, register: str, ballot: Ballot) -> None:

@@ -1,8 +1,8 @@
-"""What the operations on one tag mean, one after the other: the model for `linearizability.decide`.
+"""The operations on one tag and their results: the model for `linearizability.decide`.
 
 A state is the list of entries with the tag's version, and the list that an undelete would bring
 back. Lists are interned as chains, so that a state is three small numbers and equal lists are equal
-numbers. No play is long enough for a quarantine to end. Pure.
+numbers. No run is long enough for a quarantine to end. Pure.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Done:
 
     Attributes:
         refused: Which of the two.
-        version: That it made, as its client was told; 0 when that was told none.
+        version: That it made, as its client knows; 0 when it does not.
     """
 
     refused: bool = False
@@ -131,7 +131,7 @@ class TagModel:
 
 
 def _told(state: tuple[int, int, int], result: object) -> Hashable | None:
-    """The state that a write leaves, unless its client was told another version."""
+    """The state that a write leaves, unless its client got another version."""
     is_wrong = isinstance(result, Done) and result.version not in (0, state[1])
     return None if is_wrong else state
 

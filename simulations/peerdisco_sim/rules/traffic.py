@@ -1,6 +1,6 @@
-"""Nobody talks too much: limits on rates and repetitions. Pure and O(1) an event.
+"""Limits on rates and repetitions of messages. Pure and O(1) an event.
 
-They are far above what a healthy cluster needs and far below a storm: an amplifying loop multiplies
+They are far above what a healthy cluster needs and far below a retry storm, which multiplies
 traffic by hundreds (the `kademlia` package sent each of 2,008 stores 31 times, growing).
 """
 
@@ -15,8 +15,8 @@ class Rate:
     """Counts events in windows of `WINDOW_S` and complains once when one has too many.
 
     Args:
-        fail: Told of too many.
-        rule: What to call that.
+        fail: Called when there were too many.
+        rule: The rule to report.
         per_second: Limit, on average over a window.
     """
 
@@ -30,7 +30,7 @@ class Rate:
         """The highest rate seen in a whole window, per second."""
 
     def add(self, who: str, now: float, amount: float = 1.0) -> None:
-        """So much happened there now."""
+        """Count so many events at one place now."""
         window = int(now / WINDOW_S)
         if self._window.get(who) != window:
             self._window[who], self._count[who] = window, 0.0
@@ -43,7 +43,7 @@ class Rate:
 
 
 class Copying:
-    """B8: one node gives another the same blob at most twice, and once more for each put of it."""
+    """B8: one node sends another the same blob at most twice, and once more for each put of it."""
 
     def __init__(self, fail: Fail, times: int = 2) -> None:
         self._fail = fail
@@ -52,11 +52,11 @@ class Copying:
         self._puts: dict[tuple[str, str], int] = {}
 
     def put(self, node: str, blob: str) -> None:
-        """Somebody stores this blob through the node."""
+        """A client stores this blob through the node."""
         self._puts[node, blob] = self._puts.get((node, blob), 0) + 1
 
     def lost(self, node: str, blob: str) -> None:
-        """The node's copy went bad or was deleted: it may be given again."""
+        """The node's copy was corrupt or deleted: it may be sent again."""
         for key in [key for key in self._copied if key[1:] == (node, blob)]:
             del self._copied[key]
 

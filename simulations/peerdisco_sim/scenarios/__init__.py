@@ -1,20 +1,25 @@
-"""The scenarios that `peerdisco simulate run` knows, by name.
+"""The scenarios that `peerdisco simulate run --scenario` knows: one schedule file each.
 
-A scenario is a function that gets a world and a number of nodes and plays; whatever must not
-happen it records with `world.fail`. Add one by writing its module and naming it here.
+A schedule with a `script` is run by a function here instead of by its workloads and faults: it
+starts the nodes itself, which may run only a part of the daemon, and reports with `world.fail`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from pathlib import Path
 
-from peerdisco_sim.campaign.scenario import Scenario
-from peerdisco_sim.scenarios.echo import ECHO
-from peerdisco_sim.scenarios.mapreduce import MAPREDUCE
-from peerdisco_sim.scenarios.raft import RAFT
-from peerdisco_sim.scenarios.rebuild import REBUILD
-from peerdisco_sim.scenarios.swim import SWIM
+from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.schedule import Schedule, read_schedule
+from peerdisco_sim.scenarios import raft, rebuild, swim
 
-SCENARIOS: Mapping[str, Scenario] = {
-    scenario.name: scenario for scenario in (MAPREDUCE, ECHO, RAFT, REBUILD, SWIM)
+SCRIPTS: Mapping[str, Callable[[Arena], int]] = {
+    "raft": raft.run,
+    "rebuild": rebuild.run,
+    "swim": swim.run,
+}
+"""By the name in a schedule; each returns how many operations it has checked."""
+
+SCENARIOS: Mapping[str, Schedule] = {
+    path.stem: read_schedule(path) for path in sorted(Path(__file__).parent.glob("*.json"))
 }

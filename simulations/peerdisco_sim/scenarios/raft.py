@@ -1,40 +1,37 @@
-"""Raft under everything at once, judged as it happens; then calm, in which it has to work.
+"""Raft alone, under all faults at once; then a recovery phase, in which it has to work.
 
 Two groups of three voters on four nodes, each with the real driver, links, datagrams and a store.
-Clients append to replicated ledgers, repeating what they do not know the outcome of, and read.
-Power cuts, kills, partitions, pauses, slow, full and failing disks strike, half of them or more at
-a leader; members change, those that went forget the group and may be wanted again, and leadership
-is handed over.
+Clients append to replicated ledgers, repeat appends with an unknown outcome, and read. Machines
+lose power, processes are killed and paused, networks split, disks are slow, full or failing; half
+of all faults or more hit a leader. Members change and rejoin, and leadership is transferred.
 
-Judged: the rules of Raft (`rules/raft.py`), by looking into cores and stores; that every
-acknowledged append stands in the ledger exactly once where it was said to, and no other twice;
-that appends and reads are linearizable; that all members are equal in the end; and that after the
-storm every group works again.
+Checked: the rules of Raft (`rules/raft.py`), in cores and stores; that appends and reads are
+linearizable and no append is lost or applied twice; that all members are equal in the end; and that
+after the fault phase every group works again.
 """
 
 from __future__ import annotations
 
 import asyncio
 import errno
-import math
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, cast
 
 from peerdisco_election import Group, RaftConfig, RaftError
-from peerdisco_sim.campaign.scenario import Scenario, Tally
 from peerdisco_sim.checkers.raft import RaftChecker
 from peerdisco_sim.network.network import Conditions
-from peerdisco_sim.scenarios.raft_node import Code, Plan, RaftNode, Request, ask
+from peerdisco_sim.rules.histories import AppendHistory
+from peerdisco_sim.rules.linearizability import NEVER
+from peerdisco_sim.rules.list_append import Append, Read, judge
+from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.scenarios.raft_node import Plan, RaftNode, Request, ask
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.node import SimNode
-from peerdisco_sim.world.recorder import Recorder
-from peerdisco_sim.world.world import World
 
 if TYPE_CHECKING:
     from peerdisco.node import Node
-    from peerdisco_sim.play.arena import Arena
     from peerdisco_sim.streams import Stream
 
 STORM_S = 2.0
@@ -53,101 +50,26 @@ CONFIG = RaftConfig(
 )
 
 
-@dataclass(slots=True)
-class Append:
-    """A client's append. `end` is infinite and `place` 0 while the outcome is unknown."""
-
-    token: bytes
-    call: float
-    end: float = math.inf
-    place: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class Read:
-    """A client's read of the ledger's length."""
-
-    call: float
-    end: float
-    length: int
-
-
-@dataclass(slots=True)
-class History:
-    """What the clients of one group did."""
-
-    appends: list[Append] = field(default_factory=list)
-    reads: list[Read] = field(default_factory=list)
-
-
-def judge(history: History, ledger: Sequence[bytes]) -> str:
-    """What is wrong with a history, given the ledger in the end; empty when nothing is.
-
-    Appends to one list are totally ordered by their places, so linearizability needs no search:
-    what ended before another began must come before it.
-    """
-    if len(set(ledger)) != len(ledger):
-        return "an append was applied twice"
-    calls = {append.token: append.call for append in history.appends}
-    latest = [0.0]
-    for token in ledger:
-        latest.append(max(latest[-1], calls[token]))
-    done = [append for append in history.appends if append.place]
-    for append in done:
-        if append.place > len(ledger) or ledger[append.place - 1] != append.token:
-            return f"acknowledged append {append.token!r} is not at {append.place}"
-    # Each event says: from `end` on, nobody may be told of less than `place`.
-    events = [(append.end, append.place, append.call, True) for append in done]
-    events += [(read.end, read.length, read.call, False) for read in history.reads]
-    ended = sorted(events)
-    floor = at = 0
-    for _, place, call, appended in sorted(events, key=lambda event: event[2]):
-        while ended[at][0] < call:
-            floor, at = max(floor, ended[at][1]), at + 1
-        if place < floor + appended:
-            return f"what began at {call} was told of {place}, though {floor} was known before"
-    if any(latest[place] > end for end, place, _, _ in events):
-        return "somebody knew of an append before it began"
-    return ""
-
-
-class _Stage:
-    """The little that the Raft checker needs to see of an arena."""
-
-    def __init__(self, world: World) -> None:
-        self.world = world
-        self.recorder = Recorder(lambda: world.now)
-        self.fail = world.fail
-        self.watch: Callable[[str, Node], None] = lambda _name, _node: None
-
-    def observe(self, callback: Callable[[str, Node], None]) -> None:
-        self.watch = callback
-
-    def name_of(self, node_id: str) -> str:
-        return node_id
-
-
-class Play:
+class RaftRun:
     """One seeded run."""
 
-    def __init__(self, world: World, nodes: int) -> None:
-        self.world = world
-        self.draws = world.stream("storm")
-        self.cluster = Cluster(world, self._serve)
-        self.names = [f"n{number}" for number in range(1, nodes + 1)]
-        self.histories = {group: History() for group in GROUPS}
+    def __init__(self, arena: Arena) -> None:
+        self.world = arena.world
+        self.draws = self.world.stream("storm")
+        self.cluster = arena.cluster = Cluster(self.world, self._serve)
+        self.names = [f"n{number}" for number in range(1, arena.schedule.nodes + 1)]
+        self.histories = {group: AppendHistory() for group in GROUPS}
         self.lives: dict[str, RaftNode] = {}
         self._changing: dict[str, RaftNode] = {}
         self.operations = 0
         self._config = self._draw_config(self.draws)
         self._aim = self.draws.choice([0.5, 0.9])
-        size = min(3, nodes)
+        size = min(3, len(self.names))
         founders = {"one": self.names[:size], "two": self.names[-size:]}
         self._plans = {group: Plan(voters, voters) for group, voters in founders.items()}
         self._addresses: dict[str, str] = {}
-        self._stage = _Stage(world)
-        self._checker = RaftChecker()
-        self._checker.begin(cast("Arena", self._stage))
+        self._ready = arena.ready
+        RaftChecker().begin(arena)
 
     @staticmethod
     def _draw_config(draws: Stream) -> RaftConfig:
@@ -162,8 +84,8 @@ class Play:
             snapshot_chunk_bytes=draws.choice([64, 512 << 10]),
         )
 
-    def run(self) -> Tally:
-        """Storm, then calm."""
+    def run(self) -> int:
+        """Fault phase, then recovery phase; the number of operations."""
         for name in self.names:
             node = self.cluster.start(name)
             self._addresses[name] = node.ip
@@ -173,12 +95,12 @@ class Play:
         self.world.after(STORM_S, self._calm)
         self.cluster.client(self._clients, timeout=STORM_S + 2 * CALM_S)
         self._compare()
-        return Tally(self.operations, faults=self.cluster.faults)
+        return self.operations
 
     async def _serve(self, machine: SimNode) -> None:
         life = RaftNode(machine, self._addresses, self._config, self._plans)
         self.lives[machine.name] = life
-        self._stage.watch(machine.name, cast("Node", life))
+        self._ready.observe(machine.name, cast("Node", life))
         await life.run()
 
     # Clients.
@@ -190,7 +112,7 @@ class Play:
                     tasks.create_task(self._client(group, f"{group}{number}"))
 
     async def _client(self, group: str, me: str) -> None:
-        """Work through the storm, and once more in the calm after it, within its time."""
+        """Work through the fault phase, and once more after it, within its time."""
         history, draws = self.histories[group], self.world.stream("client", me)
         number = 0
         async with asyncio.timeout(STORM_S + CALM_S):
@@ -198,28 +120,25 @@ class Play:
             while not done:
                 done = self.world.now > STORM_S + 0.5
                 if draws.random() < 0.3:
-                    await self._read(group, history, draws)
+                    began = self.world.now
+                    entries = await self._ask(Request(group, None), draws)
+                    if entries is not None:
+                        history.reads.append(Read(began, self.world.now, entries, me))
                 number += 1
-                append = Append(f"{me}.{number}".encode(), self.world.now)
-                history.appends.append(append)
-                await self._append(group, append, draws)
+                await self._append(group, me, f"{me}.{number}", draws)
                 await asyncio.sleep(draws.uniform(0.0, 0.12))
 
-    async def _append(self, group: str, append: Append, draws: Stream) -> None:
-        """Repeat until it is known."""
-        while not append.place:
-            code, value = await self._ask(Request(group, append.token), draws)
-            if code is Code.DONE and isinstance(value, int):
-                append.end, append.place = self.world.now, value
+    async def _append(self, group: str, me: str, token: str, draws: Stream) -> None:
+        """Repeat until it is acknowledged."""
+        appends, began = self.histories[group].appends, self.world.now
+        number = len(appends)
+        appends.append(Append(began, NEVER, (token,), me))
+        while (entries := await self._ask(Request(group, token.encode()), draws)) is None:
+            pass
+        appends[number] = Append(began, self.world.now, (token,), me, seen=entries)
 
-    async def _read(self, group: str, history: History, draws: Stream) -> None:
-        call = self.world.now
-        code, value = await self._ask(Request(group, None), draws)
-        if code is Code.DONE and isinstance(value, int):
-            history.reads.append(Read(call, self.world.now, value))
-
-    async def _ask(self, request: Request, draws: Stream) -> tuple[Code, int | str]:
-        """Ask some node, and the one that it names."""
+    async def _ask(self, request: Request, draws: Stream) -> tuple[str, ...] | None:
+        """The ledger, from some node or the leader that it names; None if unknown."""
         self.operations += 1
         name = draws.choice(self.names)
         for _ in range(2):
@@ -228,13 +147,13 @@ class Play:
                     answer = await ask(self._addresses[name], request)
             except (OSError, TimeoutError):
                 break
-            if answer.code is not Code.ELSEWHERE or answer.value not in self._addresses:
-                return answer.code, answer.value
-            name = str(answer.value)
+            if answer.entries is not None or answer.leader not in self._addresses:
+                return answer.entries
+            name = answer.leader
         await asyncio.sleep(0.03)
-        return Code.UNKNOWN, ""
+        return None
 
-    # Disasters.
+    # Injector.
 
     def _leader(self) -> str | None:
         """A node that leads a group, if any does."""
@@ -254,7 +173,7 @@ class Play:
         name = draws.choice(self.names)
         if draws.random() < self._aim:
             name = self._leader() or name
-        disasters: list[Callable[[str], None]] = [
+        faults: list[Callable[[str], None]] = [
             self._crash,
             self._crash,
             self._disconnect,
@@ -265,7 +184,7 @@ class Play:
             self._reorganise,
             self._reorganise,
         ]
-        draws.choice(disasters)(name)
+        draws.choice(faults)(name)
 
     def _crash(self, name: str) -> None:
         if self.draws.random() < 0.5:
@@ -305,7 +224,7 @@ class Play:
         self._later(lambda: self.cluster.degrade(Conditions()))
 
     def _reorganise(self, name: str) -> None:
-        """Change members, hand over, or spread a false rumour."""
+        """Change members, transfer leadership, or send a false failure hint."""
         if name not in self.cluster.running:
             return
         group = self._member(name, self.draws.choice(GROUPS))
@@ -326,12 +245,12 @@ class Play:
             self.cluster.node(name).spawn(self._change(group, voters))
 
     def _is_changing(self, group: str) -> bool:
-        """Whether a life that still goes on is changing the members."""
+        """Whether a process that still runs is changing the members."""
         life = self._changing.get(group)
         return life is not None and life is self.lives[life.me] and life.me in self.cluster.running
 
     async def _change(self, group: Group, voters: Sequence[str]) -> None:
-        """As the product does it: newcomers join first, and who is out forgets the group."""
+        """As the product does it: new members join first, and removed ones delete the group."""
         plan = self._plans[group.name]
         plan.wanted = list(dict.fromkeys([*plan.wanted, *voters]))
         plan.floor = max(plan.floor, group.known_commit)
@@ -359,30 +278,31 @@ class Play:
         self.cluster.degrade(Conditions())
         for name in self.names:
             self._revive(name)
-        # What was scheduled to be undone later may only undo more.
+        # Faults that are undone later have no further effect.
 
     # The end.
 
     def _compare(self) -> None:
-        """All members of a group become equal, and its clients' histories make sense."""
+        """All members of a group become equal, and its clients' histories are linearizable."""
         end = self.world.now + CALM_S
         while (wrong := self._unequal()) and self.world.now < end and not self.world.failures:
             self.world.run_for(0.5)
         if wrong:
-            self.world.fail("no calm after the storm", wrong)
+            self.world.fail("no recovery after the fault phase", wrong)
             return
         for group in GROUPS:
             leader = next(name for name in self.names if self._leads(name, group))
             ledger = self.lives[leader].ledgers[group].entries
-            if wrong := judge(self.histories[group], ledger):
-                self.world.fail("history", f"{group}: {wrong}")
+            history = self.histories[group]
+            for problem in judge(history.appends, history.reads, ledger)[:1]:
+                self.world.fail("history", f"{group}: {problem}")
 
     def _leads(self, name: str, group: str) -> bool:
         member = self._member(name, group) if name in self.cluster.running else None
         return member is not None and member.is_leader
 
     def _unequal(self) -> str:
-        """What is not settled yet: who leads, or whose ledger lags."""
+        """What is missing: a single leader, or a member whose ledger lags."""
         for group in GROUPS:
             leaders = [name for name in self.names if self._leads(name, group)]
             if len(leaders) != 1:
@@ -405,11 +325,9 @@ async def _succeeds(doing: Awaitable[object]) -> bool:
 
 
 async def _rumour(life: RaftNode, about: str) -> None:
-    life.groups.evidence(about, suspected=True)
+    life.groups.failure_hint(about, suspected=True)
 
 
-def _play(world: World, nodes: int) -> Tally:
-    return Play(world, nodes).run()
-
-
-RAFT = Scenario("raft", "Raft groups through crashes, cuts, bad disks and changes", 4, _play)
+def run(arena: Arena) -> int:
+    """See `scenarios.SCRIPTS`."""
+    return RaftRun(arena).run()

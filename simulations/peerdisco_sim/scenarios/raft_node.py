@@ -1,4 +1,4 @@
-"""The program of a node in the Raft scenario: `Groups` over plain sockets, and a door for clients.
+"""The program of a node in the Raft scenario: `Groups` over plain sockets, and a port for clients.
 
 Links are TCP connections with frames, heartbeats are UDP datagrams, clients send one request on a
 connection of their own. Nothing is encrypted: what is tested here is Raft. A failing disk ends the
@@ -8,7 +8,6 @@ process, as it ends a daemon.
 from __future__ import annotations
 
 import asyncio
-import enum
 import itertools
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -25,38 +24,29 @@ RECONNECT_S = 0.05
 WORK_TIMEOUT_S = 2.0
 
 
-class Code(enum.StrEnum):
-    """How a request ended."""
-
-    DONE = "done"
-    ELSEWHERE = "elsewhere"
-    DROPPED = "dropped"
-    UNKNOWN = "unknown"
-
-
 class Request(Message, frozen=True, array_like=True):
-    """A client wants a command committed, or with none to read how long the ledger is."""
+    """A client's command, or without one, a read of the ledger."""
 
     group: str
     command: bytes | None
 
 
 class Answer(Message, frozen=True, array_like=True):
-    """The outcome: a place in the ledger, its length, or what went wrong."""
+    """The ledger up to the command, or None, and a node that may know more."""
 
-    code: Code
-    value: int | str = ""
+    entries: tuple[str, ...] | None = None
+    leader: str = ""
 
 
 @dataclass(slots=True)
 class Plan:
-    """Who is to be a member of a group.
+    """The intended members of a group.
 
     Attributes:
         founders: Its first voters; the first of them leads at first.
-        wanted: Who is a voter now, or about to become one.
-        floor: What a member knew to be committed when the latest of them was asked to join.
-        left: Founders that have forgotten the group.
+        wanted: Current voters, and those that are being added.
+        floor: The commit index of a member when the latest of them was asked to join.
+        left: Founders that have deleted the group.
     """
 
     founders: Sequence[str]
@@ -66,17 +56,17 @@ class Plan:
 
 
 class Ledger:
-    """A state machine that keeps every command once; the result is its place, from 1."""
+    """A state machine that keeps every command once; the result is the list up to it."""
 
     def __init__(self) -> None:
-        self.entries: list[bytes] = []
+        self.entries: list[str] = []
 
-    def apply(self, index: int, command: bytes) -> int:  # noqa: ARG002 - election's signature
-        """Add a command, unless it was repeated by a client who does not know its outcome."""
-        if command in self.entries:
-            return self.entries.index(command) + 1
-        self.entries.append(command)
-        return len(self.entries)
+    def apply(self, index: int, command: bytes) -> tuple[str, ...]:  # noqa: ARG002 - election's signature
+        """Add a command, unless a client repeats it because the outcome was unknown."""
+        entry = command.decode()
+        if entry not in self.entries:
+            self.entries.append(entry)
+        return tuple(self.entries[: self.entries.index(entry) + 1])
 
     def snapshot(self) -> bytes:
         """All commands."""
@@ -84,14 +74,14 @@ class Ledger:
 
     def restore(self, data: bytes) -> None:
         """Replace all commands."""
-        self.entries = decode(data, list[bytes])
+        self.entries = decode(data, list[str])
 
 
 class RaftNode:
-    """One life of a node.
+    """One process of a node.
 
     Attributes:
-        groups: Its Raft room.
+        groups: Its Raft groups.
         ledgers: Its state machines, by group.
     """
 
@@ -156,13 +146,13 @@ class RaftNode:
         return ledger
 
     async def join(self, name: str) -> None:
-        """Become a member of a group that exists, if this node is wanted there."""
+        """Join an existing group, if this node is an intended member."""
         plan = self._plans[name]
         if self.me in plan.wanted and self.groups.get(name) is None and not self._ended:
             await self.groups.create(name, (), self._machine(name), floor=plan.floor)
 
     async def leave(self, name: str) -> None:
-        """Forget a group, unless this node is wanted there again."""
+        """Delete a group, unless this node is an intended member again."""
         plan = self._plans[name]
         if self.me not in plan.wanted:
             plan.left[self.me] = None
@@ -195,32 +185,29 @@ class RaftNode:
     # Clients.
 
     def answer_soon(self, request: bytes, say: Callable[[bytes], None]) -> None:
-        """Work on a client's request, and answer when it is done."""
+        """Handle a client's request, and respond when it is done."""
         if self._tasks is not None and not self._ended:
             self._tasks.create_task(self._answer(request, say))
 
     async def _answer(self, data: bytes, say: Callable[[bytes], None]) -> None:
         request = decode(data, Request)
         group = self.groups.get(request.group)
-        if group is None:
-            say(encode(Answer(Code.ELSEWHERE)))
-            return
-        try:
-            answer = Answer(Code.DONE, await self._work(group, request))
-        except NotLeader as error:
-            answer = Answer(Code.ELSEWHERE, error.leader or "")
-        except Dropped as error:
-            answer = Answer(Code.DROPPED, error.reason)
-        except Unknown as error:
-            answer = Answer(Code.UNKNOWN, error.reason)
+        answer = Answer()
+        if group is not None:
+            try:
+                answer = Answer(await self._work(group, request))
+            except NotLeader as error:
+                answer = Answer(leader=error.leader or "")
+            except (Dropped, Unknown):
+                pass
         say(encode(answer))
 
-    async def _work(self, group: Group, request: Request) -> int | str:
+    async def _work(self, group: Group, request: Request) -> tuple[str, ...]:
         if request.command is None:
             await group.read_index(timeout=WORK_TIMEOUT_S)
-            return len(self.ledgers[group.name].entries)
+            return tuple(self.ledgers[group.name].entries)
         result = await group.propose(request.command, timeout=WORK_TIMEOUT_S)
-        assert isinstance(result, int | str)
+        assert isinstance(result, tuple)
         return result
 
 
@@ -255,7 +242,7 @@ class _Framed(asyncio.Protocol):
 
 
 class _Link(_Framed):
-    """The sending end; its first frame says who sends."""
+    """The sending end; its first frame has the sender's name."""
 
     def __init__(self, me: str) -> None:
         super().__init__()
@@ -287,7 +274,7 @@ class _Link(_Framed):
 
 
 class _Incoming(_Framed):
-    """The receiving end, of a link or of a client, who says an empty name."""
+    """The receiving end, of a link or of a client, whose name is empty."""
 
     def __init__(self, node: RaftNode) -> None:
         super().__init__()
@@ -333,7 +320,7 @@ class _Datagrams(asyncio.DatagramProtocol):
 
 
 async def ask(address: str, request: Request) -> Answer:
-    """Ask a node; raises OSError when the connection fails."""
+    """Send a request to a node; raises OSError when the connection fails."""
     reader, writer = await asyncio.open_connection(address, PORT)
     try:
         body = encode(request)

@@ -1,68 +1,68 @@
-"""One of ten machines is lost for good: everybody must take part in rebuilding what it held.
+"""One of ten machines is lost for good: all others must take part in rebuilding its blobs.
 
-Real daemons store blobs, then their links become narrow and one machine dies. From the moment at
-which the layout drops it until the last blob has all its homes, what each node sends and receives
-for repair is counted. Ideal is that all remaining links are full all the time.
+Real daemons store blobs, then their links become narrow and one machine dies. From the layout that
+drops it until the last blob has all its replicas, what each node sends and receives for repair is
+counted. Ideally all remaining links are full all the time.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 
 from peerdisco.node import Node
 from peerdisco_dht import Durability
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import Offer
-from peerdisco_sim.campaign.scenario import Scenario, Tally
 from peerdisco_sim.checkers.taps import before
 from peerdisco_sim.network.network import Conditions
-from peerdisco_sim.play.daemon import PEER_PORT, Ready, daemon
-from peerdisco_sim.play.stored import has_intact
-from peerdisco_sim.world.cluster import Cluster
-from peerdisco_sim.world.world import World
+from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.stored import has_intact
 
 BLOBS_PER_NODE, BLOB_BYTES = 100, 66_000
-"""Many, so that chance shares them out evenly; just too large for the index."""
+"""Many, so that chance distributes them evenly; just too large for the index."""
 LINK_BYTES_PER_S = 200_000.0
 SHARE_OF_LINKS_MIN = 0.5
 """Of what the links allow together. 60 to 65 % are usual here: the beginning and the end take a
 second or two of so short a rebuild, and calls queue behind bulk on links without fair queues."""
+SHARE_OF_MEAN_MIN, SHARE_OF_MEAN_MAX = 0.3, 2.5
+"""What one node may send or receive, compared with the mean."""
 START_S_MAX, DROP_S_MAX, REBUILD_S_MAX = 60.0, 60.0, 600.0
 STEP_S = 0.25
-KNOBS = {
-    "layout.dead_after_s": 8.0,
-    "storage.retry_s": 0.3,
-    "storage.call_timeout_s": 4.0,
-}
 
 
-@dataclass(frozen=True, slots=True)
-class Rebuilt:
-    """How a rebuild went.
+def run(arena: Arena) -> int:
+    """Fill a cluster, lose its last node, and wait until its blobs are rebuilt."""
+    count, world, cluster = arena.schedule.nodes, arena.world, arena.cluster
+    traffic = _count_repair(arena)
+    for number in range(1, count + 1):
+        arena.add_node(f"n{number}")
+    _until(arena, lambda: _sizes(arena) == [count] * count, START_S_MAX, "no layout of all nodes")
+    fills = [cluster.node(name).spawn(_fill(arena, name)) for name in cluster.names]
+    blobs = [blob for each in fills for blob in world.run_until_done(each, REBUILD_S_MAX)]
+    complete = _replicated(arena, blobs)
+    _until(arena, complete, REBUILD_S_MAX, "replicas missing")
 
-    Attributes:
-        seconds: From the layout that drops the lost node to the last copy.
-        sent: Bytes that each remaining node has sent for it, copies that came twice left out.
-        received: Bytes that each has received, likewise.
-        blobs: How many blobs there are.
-        faults: What befell the cluster.
-    """
+    cluster.degrade(Conditions(bytes_per_s=LINK_BYTES_PER_S))
+    cluster.cut_power(f"n{count}")
+    for counted in traffic.values():
+        counted.update(dict.fromkeys(cluster.running, 0))
+    _until(arena, lambda: count - 1 in _sizes(arena), DROP_S_MAX, "the dead node was not dropped")
+    began = world.now
+    _until(arena, complete, REBUILD_S_MAX, "not rebuilt")
 
-    seconds: float
-    sent: Mapping[str, int]
-    received: Mapping[str, int]
-    blobs: int
-    faults: Mapping[str, int]
+    for what, counted in traffic.items():
+        mean = sum(counted.values()) / len(counted)
+        least, most = SHARE_OF_MEAN_MIN * mean, SHARE_OF_MEAN_MAX * mean
+        if not all(least < number < most for number in counted.values()):
+            world.fail("uneven rebuild", f"{what}: {counted}")
+    capacity = (world.now - began) * LINK_BYTES_PER_S * len(cluster.running)
+    if (share := sum(traffic["sent"].values()) / capacity) < SHARE_OF_LINKS_MIN:
+        world.fail("slow rebuild", f"{share:.2f} of what the links can carry")
+    return len(blobs)
 
-    @property
-    def share_of_links(self) -> float:
-        """Of what the links of the remaining nodes could have carried together."""
-        return sum(self.sent.values()) / (self.seconds * LINK_BYTES_PER_S * len(self.sent))
 
-
-def measure(world: World, nodes: int) -> Rebuilt:
-    """Fill a cluster, lose its last node, and wait until everything is back."""
+def _count_repair(arena: Arena) -> Mapping[str, dict[str, int]]:
+    """Bytes that each node in these two tables sends and receives for repair, each blob once."""
     sent: dict[str, int] = {}
     received: dict[str, int] = {}
     pushed: dict[tuple[str, str], None] = {}
@@ -72,70 +72,38 @@ def measure(world: World, nodes: int) -> Rebuilt:
             if name in sent and offer.background and (peer, offer.id) not in pushed:
                 pushed[peer, offer.id] = None
                 sent[name] += offer.size
-                received[ready.names[peer]] += offer.size
+                received[arena.name_of(peer)] += offer.size
 
         before(node.storage._repair._sender, "_push", pushes)
 
-    cluster, ready = Cluster(world, daemon), Ready(observe)
-    first = cluster.start("n1", (), ready, KNOBS)
-    for number in range(2, nodes + 1):
-        cluster.start(f"n{number}", ((first.ip, PEER_PORT),), ready, KNOBS)
-    _until(world, lambda: _sizes(ready) == [nodes] * nodes, START_S_MAX, "no layout of all nodes")
-    fills = [cluster.node(name).spawn(_fill(world, ready.nodes[name])) for name in cluster.names]
-    blobs = [blob for each in fills for blob in world.run_until_done(each, REBUILD_S_MAX)]
-    copies = _Copies(cluster, ready, blobs)
-    _until(world, copies.complete, REBUILD_S_MAX, "copies lack")
-
-    victim = f"n{nodes}"
-    cluster.degrade(Conditions(bytes_per_s=LINK_BYTES_PER_S))
-    cluster.cut_power(victim)
-    ready.nodes.pop(victim)
-    sent.update(dict.fromkeys(cluster.running, 0))
-    received.update(sent)
-    _until(world, lambda: nodes - 1 in _sizes(ready), DROP_S_MAX, "the dead node was not dropped")
-    began = world.now
-    _until(world, copies.complete, REBUILD_S_MAX, "not rebuilt")
-    return Rebuilt(world.now - began, sent, received, len(blobs), dict(cluster.faults))
+    arena.observe(observe)
+    return {"sent": sent, "received": received}
 
 
-def _play(world: World, nodes: int) -> Tally:
-    rebuilt = measure(world, nodes)
-    for what, counted in (("sent", rebuilt.sent), ("received", rebuilt.received)):
-        if idle := [name for name, count in counted.items() if not count]:
-            world.fail("idle peers", f"{', '.join(idle)} {what} nothing")
-    if rebuilt.share_of_links < SHARE_OF_LINKS_MIN:
-        world.fail("slow rebuild", f"{rebuilt.share_of_links:.2f} of what the links can carry")
-    return Tally(rebuilt.blobs, faults=rebuilt.faults)
+def _replicated(arena: Arena, blobs: Sequence[str]) -> Callable[[], bool]:
+    """Checks on the disks whether all nodes of all replica sets have their copies."""
+    seen: dict[tuple[str, str], None] = {}
 
+    def has(name: str, blob: str) -> bool:
+        if (name, blob) not in seen and has_intact(arena.cluster.node(name), blob):
+            seen[name, blob] = None
+        return (name, blob) in seen
 
-class _Copies:
-    """Which homes of which blobs have their copies, by the disks themselves."""
-
-    def __init__(self, cluster: Cluster, ready: Ready, blobs: Sequence[str]) -> None:
-        self._cluster = cluster
-        self._ready = ready
-        self._blobs = blobs
-        self._seen: dict[tuple[str, str], None] = {}
-
-    def complete(self) -> bool:
-        """Whether all have."""
-        nodes = self._ready.nodes.values()
-        keeper = max(nodes, key=lambda node: node.storage.layout.epoch).storage._layouts
+    def complete() -> bool:
+        newest = max(_nodes(arena), key=lambda node: node.storage.layout.epoch)
+        layouts = newest.storage._layouts
         return all(
-            self._has(home, blob)
-            for blob in self._blobs
-            for home in keeper.home(partition_of_blob(blob))
+            has(arena.name_of(replica), blob)
+            for blob in blobs
+            for replica in layouts.replica_set(partition_of_blob(blob))
         )
 
-    def _has(self, home: str, blob: str) -> bool:
-        name = self._ready.names[home]
-        if (name, blob) not in self._seen and has_intact(self._cluster.node(name), blob):
-            self._seen[name, blob] = None
-        return (name, blob) in self._seen
+    return complete
 
 
-async def _fill(world: World, node: Node) -> list[str]:
-    draws = world.stream(node.identity.node_id, "blobs")
+async def _fill(arena: Arena, name: str) -> list[str]:
+    node = arena.ready.nodes[name]
+    draws = arena.world.stream(node.identity.node_id, "blobs")
     blobs = []
     for _ in range(BLOBS_PER_NODE):
         data = draws.randbytes(BLOB_BYTES)
@@ -143,17 +111,17 @@ async def _fill(world: World, node: Node) -> list[str]:
     return blobs
 
 
-def _sizes(ready: Ready) -> list[int]:
-    """How many nodes are in the layout that each node knows."""
-    return [len(node.storage.layout.nodes) for node in ready.nodes.values()]
+def _nodes(arena: Arena) -> list[Node]:
+    return [node for name in arena.cluster.names if (node := arena.node(name)) is not None]
 
 
-def _until(world: World, holds: Callable[[], bool], seconds: float, failure: str) -> None:
-    end = world.now + seconds
+def _sizes(arena: Arena) -> list[int]:
+    """The number of nodes in each node's layout."""
+    return [len(node.storage.layout.nodes) for node in _nodes(arena)]
+
+
+def _until(arena: Arena, holds: Callable[[], bool], seconds: float, failure: str) -> None:
+    end = arena.world.now + seconds
     while not holds():
-        if world.now > end:
-            raise AssertionError(f"{failure} after {seconds:.0f} s")
-        world.run_for(STEP_S)
-
-
-REBUILD = Scenario("rebuild", "one of ten machines is lost, its blobs are rebuilt", 10, _play)
+        assert arena.world.now <= end, f"{failure} after {seconds:.0f} s"
+        arena.world.run_for(STEP_S)

@@ -1,9 +1,9 @@
-"""Membership alone, at the size of a thousand nodes: who notices a crash, and when.
+"""Membership alone, with a thousand nodes: how soon all of them notice a crash.
 
 Every node runs the real membership over simulated datagrams, and nothing else of the daemon. They
-are not sealed: storms have the real seal, and here it would take a sixth of the time. All know each
-other from the beginning: joining one by one is what `mapreduce` and the storms do. Then a few nodes
-lose power, and everybody else must know it in time and must not doubt anybody else.
+are not encrypted, which would take a sixth of the time; other scenarios do that, and let nodes join
+one by one. Here all know each other from the start. Then a few nodes lose power: all others must
+notice in time and must not suspect any other.
 """
 
 from __future__ import annotations
@@ -23,17 +23,16 @@ from peerdisco_gossip import (
 )
 from peerdisco_gossip.keys import ID_BYTES, KEY_BYTES, SALT_BYTES, id_from_bytes
 from peerdisco_gossip.messages import Roster, Row, decode_roster
-from peerdisco_sim.campaign.scenario import Scenario, Tally
 from peerdisco_sim.network.network import Conditions
+from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.node import SimNode
-from peerdisco_sim.world.sharing import share
 from peerdisco_sim.world.world import World
 
 PORT = 8990
 LOSS = Conditions(0.0005, 0.003, loss=0.01)
 BOOT_S = 0.1
-CALM_S = 5.0
+SETTLE_S = 5.0
 VICTIMS_SHARE = 0.005
 DETECTION_PERIODS_MAX = 40
 _LENGTH_BYTES = 4
@@ -73,23 +72,24 @@ async def exchange(address: tuple[str, int], request: bytes, *, timeout: float) 
 
 
 async def member(sim: SimNode, rows: list[Row], views: Views) -> None:
-    """Be a member that knows all others already."""
+    """Run a member that knows all others already."""
     me = node_id(sim.name)
     seal = PlainSeal(me)
     datagrams = await Datagrams.open(me, seal, "0.0.0.0", PORT, open_asyncio_port)  # noqa: S104 - simulated
     rng = sim.stream("gossip")
     membership = Membership(me, 1, (sim.ip, PORT), datagrams, exchange, GossipConfig(), rng)
-    # Once all are there: what is used all the time then lies together in memory, which counts.
+    # After all have started, so that what they use most is close together in memory, which is
+    # faster.
     await asyncio.sleep(BOOT_S)
     now = asyncio.get_running_loop().time()
     membership._core.ledger.merge(Roster(me, tuple(rows)), now)
-    membership._core._queue.clear()  # what everybody knows is no news
+    membership._core._queue.clear()  # all know it already
     views[sim.name] = membership
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             request = await _read(reader)
-            # The caller is authenticated by TLS; here the roster says who it is.
+            # The caller is authenticated by TLS; here its id is in the roster.
             sender = decode_roster(request).sender
             _write(writer, await membership.answer_exchange(sender, request))
             await writer.drain()
@@ -111,18 +111,25 @@ async def _read(reader: asyncio.StreamReader) -> bytes:
     return await reader.readexactly(size)
 
 
-def _play(world: World, nodes: int) -> Tally:
-    share()
-    cluster, views = Cluster(world, member), Views()
-    names = [f"n{number}" for number in range(1, nodes + 1)]
+def boot(arena: Arena) -> Views:
+    """Start members that know each other, on a network that loses one packet in a hundred."""
+    cluster, views = Cluster(arena.world, member), Views()
+    arena.cluster = cluster
     rows: list[Row] = []
-    for name in names:
-        sim = cluster.start(name, rows, views)
-        rows.append(Row(node_id(name), 1, 0, MemberState.ALIVE.value, sim.ip, PORT))
-    world.run_for(0.5)
+    for number in range(1, arena.schedule.nodes + 1):
+        sim = cluster.start(f"n{number}", rows, views)
+        rows.append(Row(node_id(sim.name), 1, 0, MemberState.ALIVE.value, sim.ip, PORT))
+    arena.world.run_for(0.5)
     cluster.degrade(LOSS)
-    world.run_for(CALM_S)
-    victims = world.stream("victims").sample(names, max(1, round(nodes * VICTIMS_SHARE)))
+    arena.world.run_for(SETTLE_S)
+    return views
+
+
+def run(arena: Arena) -> int:
+    """See `scenarios.SCRIPTS`."""
+    views = boot(arena)
+    world, cluster, names = arena.world, arena.cluster, arena.cluster.names
+    victims = world.stream("victims").sample(names, max(1, round(len(names) * VICTIMS_SHARE)))
     for victim in victims:
         cluster.cut_power(victim)
     gone = [node_id(victim) for victim in victims]
@@ -134,7 +141,7 @@ def _play(world: World, nodes: int) -> Tally:
             break
     for name in living:
         _judge(world, name, views[name], gone)
-    return Tally(operations=len(living), faults=cluster.faults)
+    return len(living)
 
 
 def _knows(view: Membership, gone: list[str]) -> bool:
@@ -151,6 +158,3 @@ def _judge(world: World, name: str, view: Membership, gone: list[str]) -> None:
             word = "a victim" if each.id in gone else "a living member"
             world.fail("wrong view", f"{word} is {each.state.name}", name)
             return
-
-
-SWIM = Scenario("swim", "membership alone; a few of many nodes lose power", 1000, _play)

@@ -1,5 +1,5 @@
-"""A play as one web page: who was in which state when, what befell whom, and what was violated.
+"""A run as one web page: the states of nodes over time, the faults, and the violations.
 
-`watch.py` looks at the nodes while a schedule is played again, `page.py` writes one HTML file that
-needs nothing else: no server, no network, no script from elsewhere.
+`watch.py` looks at the nodes while a schedule is run again, `page.py` writes one HTML file that
+needs no server, no network and no other file.
 """

@@ -1,4 +1,4 @@
-"""`peerdisco simulate timeline`: a play as one web page."""
+"""`peerdisco simulate timeline`: a run as one web page."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from pathlib import Path
 import click
 
 from peerdisco_sim.campaign.campaign import file_job, swarm_job
+from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.campaign.options import LEVELS, OUTPUT
-from peerdisco_sim.campaign.play import play
 from peerdisco_sim.campaign.result import result_of, summary
-from peerdisco_sim.play.schedule import BadSchedule
+from peerdisco_sim.run.schedule import BadSchedule
 from peerdisco_sim.timeline.page import render
 from peerdisco_sim.timeline.watch import MESSAGES_MAX, Watcher
 
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path), required=False)
-@click.option("--seed", type=int, help="Show the storm of this seed instead of a file.")
+@click.option("--seed", type=int, help="Run this seed's schedule instead of a file.")
 @click.option("-o", "--output", type=OUTPUT, required=True)
 @click.option("--messages", type=click.IntRange(min=0), default=MESSAGES_MAX, show_default=True)
 @click.option("--log-level", type=LEVELS, default="WARNING", show_default=True)
@@ -27,24 +27,26 @@ from peerdisco_sim.timeline.watch import MESSAGES_MAX, Watcher
 def timeline(
     file: Path | None, seed: int | None, output: Path, messages: int, log_level: str, as_json: bool
 ) -> None:
-    """Play the schedule in FILE and show it as one HTML page.
+    """Run the schedule in FILE and write it as one HTML page.
 
-    The page has a lane for each node, the faults above, the violations below, and the last
-    messages before the first violation on demand. It needs no network.
+    The page has a row for each node, with its states, tasks and events, and on demand the last
+    messages before the first violation. It needs no network.
     """
     if (file is None) == (seed is None):
-        raise click.UsageError("name a FILE or a --seed")
+        raise click.UsageError("pass a FILE or --seed")
     try:
         job = swarm_job(seed) if seed is not None else file_job(file or Path())
         watcher = Watcher(messages)
         began = time.monotonic()
-        outcome = play(job.schedule, log_level=logging.getLevelName(log_level), watchers=[watcher])
+        outcome = execute(
+            job.schedule, log_level=logging.getLevelName(log_level), watchers=[watcher]
+        )
         result = result_of(outcome, job.label, job.replay, time.monotonic() - began)
         page = render(outcome, watcher, title=job.label, replay=job.replay)
         output.write_text(page, encoding="utf-8")
     except (BadSchedule, OSError) as error:
         raise click.ClickException(str(error)) from None
-    verdict = outcome.failures[0].line() if outcome.failures else "nothing was violated"
+    verdict = outcome.failures[0].line() if outcome.failures else "no violation"
     click.echo(f"{output}: {len(outcome.events)} events, {verdict}")
     if as_json:
         click.echo(summary([result], output=str(output), events=len(outcome.events)))

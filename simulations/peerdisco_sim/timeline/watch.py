@@ -1,14 +1,13 @@
-"""Looks at the nodes of a play, often, and notes what changed; listens to what they send.
+"""Samples the nodes of a run and records their messages, for the timeline.
 
-It judges nothing and changes nothing: samples are events outside of every node, and taps pass every
-call on as it is. States become spans: from when to when a node was up, led a group, ran tasks.
+It changes nothing: samples are events outside of every node, and taps pass every call on as it is.
 """
 
 from __future__ import annotations
 
 import collections
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from peerdisco import codec
@@ -16,40 +15,33 @@ from peerdisco.node import Node
 from peerdisco_election import messages as raft
 from peerdisco_gossip import messages as gossip
 from peerdisco_sim.checkers.taps import before
-from peerdisco_sim.play.arena import Arena
+from peerdisco_sim.run.arena import Arena
+from peerdisco_webui.timeline import Bar, Look
 
 SAMPLE_S = 0.05
 MESSAGES_MAX = 8000
 GOSSIP, DHT, HEARTBEAT = 0, 1, 2
 """Channels of datagrams."""
 
-JOB_PREFIX = "job/"
-
-
-@dataclass(frozen=True, slots=True)
-class Span:
-    """Something that was so from one time to another.
-
-    Attributes:
-        began: Virtual second.
-        ended: Virtual second.
-        what: A state, `led layout in term 3`, or tasks.
-    """
-
-    began: float
-    ended: float
-    what: str
+STATES: Mapping[str, Look] = {
+    "up": Look.GOOD,
+    "starting": Look.WARNING,
+    "paused": Look.QUIET,
+    "down": Look.ABSENT,
+    "without power": Look.ABSENT,
+}
+LEADS, RUNS = Look.CHANGE, Look.ACTIVE
 
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """One message when it was sent; whether it arrived is another matter.
+    """One message when it was sent; it may have been lost.
 
     Attributes:
         at: Virtual second.
         source: Name of the node.
         target: Name of the node.
-        what: Its kind, and what it is about.
+        what: Its kind and subject.
         size: Bytes.
     """
 
@@ -60,62 +52,57 @@ class Sent:
     size: int
 
 
-@dataclass(slots=True)
-class Lane:
-    """What there is to see of one node.
-
-    Attributes:
-        states: One after the other, without gaps.
-        roles: Groups that it led, possibly several at a time.
-        tasks: What it ran.
-    """
-
-    states: list[Span] = field(default_factory=list)
-    roles: list[Span] = field(default_factory=list)
-    tasks: list[Span] = field(default_factory=list)
-
-
 class Watcher:
-    """Fills one lane for each node; see `play.Watcher`.
+    """Samples the nodes of a run; see `execute.Watcher`.
 
     Args:
         messages_max: How many of the last messages are kept.
 
     Attributes:
-        lanes: By the node's name.
+        bars: By the node's name: its states without gaps, the groups that it led, its tasks.
         sent: The last messages before the end, or before the first violation.
     """
 
     def __init__(self, messages_max: int = MESSAGES_MAX) -> None:
-        self.lanes: dict[str, Lane] = {}
+        self.bars: dict[str, list[Bar]] = {}
         self.sent: collections.deque[Sent] = collections.deque(maxlen=messages_max)
-        self._open: dict[tuple[str, str], dict[str, float]] = {}
+        self._open: dict[str, dict[str, Bar]] = {}
         self._arena: Arena | None = None
 
     def begin(self, arena: Arena) -> None:
-        """Start looking."""
+        """Start sampling."""
         self._arena = arena
         arena.observe(self._tap)
         self._sample()
 
     def finish(self, now: float) -> None:
-        """End all spans that are still open."""
-        for (name, kind), spans in self._open.items():
-            for what, began in spans.items():
-                self._close(name, kind, what, began, now)
-        self._open.clear()
+        """End all bars that are still open, and put them in order."""
+        for name in self.bars:
+            self._note(name, {}, now)
+            self.bars[name].sort(key=lambda bar: (bar.start, bar.text not in STATES))
 
-    # -- states -------------------------------------------------------------------------------
+    # -- states ------------------------------------------------------------------------------
 
     def _sample(self) -> None:
         assert self._arena is not None
         for name in self._arena.cluster.names:
-            self.lanes.setdefault(name, Lane())
-            node = self._arena.node(name)
-            self._note(name, "states", [self._state(name)])
-            self._note(name, "roles", _roles(node) if node is not None else [])
-            self._note(name, "tasks", _tasks(node) if node is not None else [])
+            state, node = self._state(name), self._arena.node(name)
+            current = {state: STATES[state]}
+            if node is not None:
+                current |= dict.fromkeys(_roles(node), LEADS) | dict.fromkeys(_tasks(node), RUNS)
+            self._note(name, current, self._arena.world.now)
         self._arena.world.after(SAMPLE_S, self._sample)
+
+    def _note(self, name: str, current: Mapping[str, Look], now: float) -> None:
+        """Begin and end the bars of a node according to its current state."""
+        now = round(now, 4)
+        bars, known = self.bars.setdefault(name, []), self._open.setdefault(name, {})
+        for text in [text for text in known if text not in current]:
+            bar = known.pop(text)
+            if bar.start < now:
+                bars.append(Bar(bar.start, now, bar.look, text))
+        for text, look in current.items():
+            known.setdefault(text, Bar(now, now, look, text))
 
     def _state(self, name: str) -> str:
         assert self._arena is not None
@@ -128,24 +115,12 @@ class Watcher:
             return "paused"
         return "up" if self._arena.node(name) is not None else "starting"
 
-    def _note(self, name: str, kind: str, whats: Iterable[str]) -> None:
-        """What is so now; what was so before and is no more ends."""
-        assert self._arena is not None
-        now = self._arena.world.now
-        spans = self._open.setdefault((name, kind), {})
-        current = dict.fromkeys(whats)
-        for what in list(spans):
-            if what not in current:
-                self._close(name, kind, what, spans.pop(what), now)
-        for what in current:
-            spans.setdefault(what, now)
-
-    def _close(self, name: str, kind: str, what: str, began: float, ended: float) -> None:
-        getattr(self.lanes[name], kind).append(Span(began, ended, what))
-
-    # -- messages -----------------------------------------------------------------------------
+    # -- messages ----------------------------------------------------------------------------
 
     def _tap(self, name: str, node: Node) -> None:
+        if not isinstance(node, Node):  # a part of one, in a scenario with a script
+            return
+
         def datagram(address: tuple[str, int], channel: int, payload: bytes) -> None:
             self._sent(name, self._host(address[0]), _datagram(channel, payload), len(payload))
 
@@ -196,7 +171,7 @@ def _datagram(channel: int, payload: bytes) -> str:
     if channel == GOSSIP:
         return _said(lambda: type(gossip.decode_packet(payload)[0]).__name__, "gossip")
     if channel == HEARTBEAT:
-        return _said(lambda: type(codec.decode(payload, raft.Pulse).part).__name__, "heartbeat")
+        return _said(lambda: type(codec.decode(payload, raft.Datagram).part).__name__, "heartbeat")
     return "dht lookup" if channel == DHT else f"datagram on channel {channel}"
 
 
@@ -214,7 +189,7 @@ def _part(part: object) -> str:
 
 
 def _said(decode: Callable[[], str], otherwise: str) -> str:
-    """What a message says; its channel when that cannot be read."""
+    """The decoded kind of a message, or its channel when it cannot be decoded."""
     try:
         return decode()
     except ValueError:

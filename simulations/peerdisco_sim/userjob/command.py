@@ -1,4 +1,4 @@
-"""`peerdisco simulate job`: a user's own job under disasters."""
+"""`peerdisco simulate job`: a user's own job under faults."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ from peerdisco_sim.userjob.trial import STORM_S, try_job
 @click.option("--seeds", type=click.IntRange(min=0), default=20, show_default=True)
 @click.option("--seed", type=int, default=1, show_default=True, help="The first seed.")
 @click.option("--duration", type=DURATION, default=STORM_S, show_default=True)
-@click.option("--jobs", type=click.IntRange(min=1), default=None, help="Clusters at a time.")
+@click.option(
+    "--jobs", type=click.IntRange(min=1), default=None, help="Number of concurrent clusters."
+)
 @click.option("--verbose", is_flag=True, help="Print a line for every seed.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def job(
@@ -35,7 +37,7 @@ def job(
     verbose: bool,
     as_json: bool,
 ) -> None:
-    """Run a job under disasters, and say whether it was always right.
+    """Run a job under faults, and compare its results.
 
     FILE is what `peerdisco job submit` takes: functions map and reduce, or a Job class
     (FILE:CLASS). Its results must be those of a run in one process; the exit status is 1 when they

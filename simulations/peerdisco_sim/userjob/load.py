@@ -8,7 +8,7 @@ the simulated world has no files of this machine.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -16,10 +16,11 @@ from peerdisco.cli.program import load
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.inputs import Input
-from peerdisco.client.job import FUNCTIONS, Job, pipeline
+from peerdisco.client.job import Job
 from peerdisco.client.session import Session
+from peerdisco.client.submitting.packing import FUNCTIONS, planned
 from peerdisco.client.target import LOCAL, Target
-from peerdisco.messages import Stage
+from peerdisco.messages import RunOptions, Stage
 
 INPUT_BYTES_MAX = 64 << 20
 """A simulated cluster holds every copy of everything in memory."""
@@ -53,10 +54,12 @@ class Program:
 
     Attributes:
         name: Begins its name on a cluster.
-        functions: What travels to the workers.
+        functions: What is sent to the workers.
         stages: Its pipeline.
         partitions: Into how many parts the map output is cut.
         pieces: Its input.
+        temporary: Whether its results stay on the nodes that made them.
+        options: About failures and resources.
     """
 
     name: str
@@ -64,6 +67,8 @@ class Program:
     stages: tuple[Stage, ...]
     partitions: int
     pieces: tuple[Piece, ...]
+    temporary: bool = False
+    options: RunOptions = field(default_factory=RunOptions)
 
 
 def load_program(
@@ -74,10 +79,10 @@ def load_program(
     Args:
         source: Where the job is.
         inputs: What it reads instead of its own `input`.
-        nodes: How many nodes shall have something to do.
+        nodes: How many nodes should get tasks.
 
     Raises:
-        BadJob, BadInput: With what is wrong, in words.
+        BadJob, BadInput: With the reason.
     """
     settings = _settings(source)
     given = settings.get("input") if inputs is None else inputs
@@ -86,28 +91,32 @@ def load_program(
         raise BadInput(
             "the job has no input: give it an attribute `input`, or name files with `--input`"
         )
-    stages = pipeline({"map": None, "reduce": None, **settings})
-    splits = settings.get("map_reader") is None and stages[0].name == "map"
+    plan = planned(settings)
     return Program(
         name=settings["name"],
-        functions={key: settings[key] for key in FUNCTIONS if settings.get(key) is not None},
-        stages=stages,
-        partitions=settings["partitions"] or 0,
-        pieces=tuple(_pieces(listed, nodes, splits=splits)),
+        functions=plan.functions,
+        stages=plan.stages,
+        partitions=plan.partitions,
+        pieces=tuple(_pieces(listed, nodes, splits=plan.splits and not plan.rows)),
+        temporary=bool(settings.get("temporary")),
+        options=plan.options,
     )
 
 
 def _settings(source: Source) -> dict[str, Any]:
-    """All that a job says of itself."""
+    """All attributes of a job."""
     if isinstance(source, Mapping):
-        return {"name": "job", "partitions": 1, **source}
+        settings = {} if "pipeline" in source else {"partitions": 1}
+        return {"name": "job", **settings, **source}
+    job: Any
+    told: dict[str, Any] = {}
     if isinstance(source, str | Path):
-        job: Any = load(str(source), None, Cluster(Session(Target((LOCAL,)))))  # never asked
+        job, told = load(str(source), None, Cluster(Session(Target((LOCAL,)))))  # never asked
     else:
         job = source() if isinstance(source, type) else source
     names = (*FUNCTIONS, "partitions", "input")
     found = {name: getattr(job, name) for name in names if getattr(job, name, None) is not None}
-    return {"name": job.name, "partitions": 1, **found}
+    return {"name": job.name, "partitions": 1, **found, **told}
 
 
 def _pieces(inputs: Sequence[Input], nodes: int, *, splits: bool) -> list[Piece]:

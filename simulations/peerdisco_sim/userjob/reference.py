@@ -21,7 +21,7 @@ from urllib.parse import unquote
 from peerdisco import jobpack
 from peerdisco.client.errors import JobError
 from peerdisco.dataflow import read_records
-from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, Output
+from peerdisco.messages import Assignment, Finished, Grouping, Input, JobSpec, Output
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
     Completed,
@@ -39,8 +39,11 @@ PACK = "pack"
 PLAIN = frozenset((str, int, bytes, bool, type(None)))
 """What most records are made of: these have a hash and are equal by value."""
 
+Parts = list[tuple[int, LocalInput]]
+"""Inputs of a stage with their labels."""
+
 Records = collections.Counter[object]
-"""What came out, as a multiset: nobody promises an order across partitions."""
+"""What came out, as a multiset: the order across partitions is undefined."""
 
 
 def count_records(records: Iterable[object]) -> Records:
@@ -50,7 +53,7 @@ def count_records(records: Iterable[object]) -> Records:
 
 @dataclass(frozen=True, slots=True)
 class ByValue:
-    """Stands in a multiset for what has no hash, and is shown as what it stands for.
+    """Represents a value without a hash in a multiset, and has its `repr`.
 
     Attributes:
         key: Equal for equal values.
@@ -123,8 +126,8 @@ class _Alone:
         outputs: list[Output] = []
         for index, stage in enumerate(self._program.stages):
             outputs = []
-            for label, inputs in _grouped(stage.grouping, parts):
-                outputs += self._task(index, label, inputs)
+            for label, group in _grouped(stage.grouping, parts):
+                outputs += self._task(index, label, group)
             parts = [(output.label, _records_of(output)) for output in outputs]
         return count_records(record for output in outputs for record in self._records(output.url))
 
@@ -137,7 +140,7 @@ class _Alone:
         (self._root / path).write_bytes(piece.data)
         return LocalInput(f"file:{path}", InputKind.LINES, path, size=len(piece.data))
 
-    def _task(self, index: int, label: int, inputs: list[LocalInput]) -> Sequence[Output]:
+    def _task(self, index: int, label: int, group: Parts) -> Sequence[Output]:
         program = self._program
         stage = program.stages[index]
         self._tasks += 1
@@ -149,11 +152,12 @@ class _Alone:
             task=self._tasks,
             attempt=self._tasks,
             label=label,
-            inputs=(),
+            inputs=tuple(Input((local.url,), own) for own, local in group),
             partitions=program.partitions,
             final=index == len(program.stages) - 1,
         )
-        request = RunTask(assignment, PACK, tuple(inputs), f"out-{self._tasks}", MEMORY_BYTES)
+        inputs = tuple(local for _, local in group)
+        request = RunTask(assignment, PACK, inputs, f"out-{self._tasks}", MEMORY_BYTES)
         *_, last = map(decode_response, self._service.handle(encode(request)))
         assert isinstance(last, Completed)
         if not isinstance(last.outcome, Finished):
@@ -170,15 +174,16 @@ def _records_of(output: Output) -> LocalInput:
     return LocalInput(f"file:{output.url}", InputKind.RECORDS, output.url)
 
 
-def _grouped(
-    grouping: Grouping, parts: Sequence[tuple[int, LocalInput]]
-) -> list[tuple[int, list[LocalInput]]]:
-    """What each task of a stage works on: one part, those with one label, or all."""
+def _grouped(grouping: Grouping, parts: Parts) -> list[tuple[int, Parts]]:
+    """What each task of a stage works on: one part, those with one label, or all.
+
+    All of it is on one node.
+    """
     if grouping is Grouping.SPLIT:
-        return [(label, [local]) for label, local in parts]
-    if grouping is Grouping.GROUP_ALL:
-        return [(0, [local for _, local in parts])]
-    groups: dict[int, list[LocalInput]] = {}
+        return [(label, [(label, local)]) for label, local in parts]
+    if grouping in (Grouping.GROUP_ALL, Grouping.GROUP_NODE):
+        return [(0, parts)]
+    groups: dict[int, Parts] = {}
     for label, local in parts:
-        groups.setdefault(label, []).append(local)
+        groups.setdefault(label, []).append((label, local))
     return sorted(groups.items())

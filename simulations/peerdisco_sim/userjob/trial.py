@@ -1,4 +1,4 @@
-"""A trial: one job, alone, then on a quiet cluster, then under the disasters of many seeds."""
+"""A trial: one job, alone, then on a quiet cluster, then under the faults of many seeds."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from dataclasses import dataclass
 
 from peerdisco_sim.campaign.campaign import processors
 from peerdisco_sim.campaign.result import Result, summary
-from peerdisco_sim.campaign.runner import Job as Play
+from peerdisco_sim.campaign.runner import Job as Run
 from peerdisco_sim.campaign.runner import run_all
 from peerdisco_sim.campaign.swarm import generate
-from peerdisco_sim.play.schedule import Schedule, WorkloadSpec
+from peerdisco_sim.run.schedule import Schedule, WorkloadSpec
 from peerdisco_sim.userjob.load import Program
 from peerdisco_sim.userjob.reference import run_alone
 from peerdisco_sim.userjob.workload import NAME, UserJob
@@ -20,17 +20,17 @@ STORM_S = 30.0
 QUIET_SEED = 0
 QUIET_S = 1.0
 CHECKERS = ("jobs",)
-"""Who judges beside the comparison of results: the other invariants are our business."""
+"""The checkers beside the comparison of results."""
 
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """What came of it.
+    """The results.
 
     Attributes:
-        records: How many the run alone gave.
-        quiet: The play without faults.
-        stormy: The plays with faults, by seed.
+        records: How many records the run in one process produced.
+        quiet: The run without faults.
+        stormy: The runs with faults, by seed.
     """
 
     records: int
@@ -39,21 +39,21 @@ class Trial:
 
     @property
     def failed(self) -> list[Result]:
-        """The plays in which something was wrong."""
+        """The runs in which something was wrong."""
         return [result for result in (self.quiet, *self.stormy) if result.violations]
 
     @property
     def exact(self) -> bool:
-        """Whether every result of every run was that of the run alone."""
+        """Whether every result of every run was right."""
         return not self.failed
 
     def facts(self) -> dict[str, float]:
         """The cost of the failures.
 
-        `jobs` ended under disasters, with `faults` faults; one took `job_s` seconds on average and
+        `jobs` ended under faults, with `faults` faults; one took `job_s` seconds on average and
         `job_s_max` at worst, against `quiet_s` without faults. Of `attempts`, `lost` did not end
-        well, and `repeated` were more than the tasks needed. `resubmitted` jobs came to nothing by
-        what befell their machines.
+        well, and `repeated` were more than the tasks needed. `resubmitted` jobs failed because of
+        faults of their machines.
         """
         total = functools.partial(_total, self.stormy)
         jobs = max(1.0, total("jobs"))
@@ -74,18 +74,18 @@ class Trial:
         }
 
     def text(self) -> str:
-        """For people: the verdict first, then what it cost."""
+        """For people: the verdict first, then the cost."""
         facts = self.facts()
         seeds = len(self.stormy)
         lines = []
         if self.exact:
             lines.append(
-                f"Right every time: {facts['jobs']:.0f} jobs under {seeds} seeds of disasters "
+                f"Right every time: {facts['jobs']:.0f} jobs under {seeds} seeds of faults "
                 f"({facts['faults']:.0f} faults) gave exactly the {self.records} records of a run "
                 "in one process."
             )
         elif self.quiet.violations:
-            verdict = "This job cannot be judged: even without a disaster, not all is well."
+            verdict = "This job cannot be tested: it fails even without faults."
             return f"{verdict}\n{self.quiet.text()}"
         else:
             lines.append(f"WRONG in {len(self.failed)} of {seeds + 1} runs.")
@@ -99,7 +99,7 @@ class Trial:
             f"{facts['lost']:.0f} lost, {facts['repeated']:.0f} repeated."
         )
         if facts["resubmitted"]:
-            lines.append(f"{facts['resubmitted']:.0f} jobs died of the disasters and ran again.")
+            lines.append(f"{facts['resubmitted']:.0f} jobs died of the faults and ran again.")
         return "\n".join(lines)
 
     def json(self) -> str:
@@ -118,39 +118,38 @@ def try_job(
     processes: int | None = None,
     show: Callable[[Result], None] = lambda _: None,
 ) -> Trial:
-    """Run a job alone, then on simulated clusters. Raises JobError when it fails alone.
+    """Run a job in one process, then on simulated clusters. Raises JobError if the former fails.
 
     Args:
         program: The job.
         nodes: Size of the clusters.
-        seeds: Of the disasters.
+        seeds: Of the injector.
         replay: The command or call that repeats a seed.
-        duration_s: Length of each storm, in virtual seconds.
+        duration_s: Length of each fault phase, in virtual seconds.
         processes: How many clusters at a time; one per processor when left out.
-        show: Told of each result.
+        show: Called with each result.
     """
     truth = run_alone(program)
     make = functools.partial(UserJob, program, truth)
-    plays = [_play(_quiet(nodes), "no faults", replay(QUIET_SEED), make)]
-    plays += [
-        _play(_stormy(seed, nodes, duration_s), f"seed {seed}", replay(seed), make)
-        for seed in seeds
+    runs = [_run(_quiet(nodes), "no faults", replay(QUIET_SEED), make)]
+    runs += [
+        _run(_stormy(seed, nodes, duration_s), f"seed {seed}", replay(seed), make) for seed in seeds
     ]
     results: dict[str, Result] = {}
-    for result in run_all(plays, processes=processes or processors()):
+    for result in run_all(runs, processes=processes or processors()):
         results[result.label] = result
         show(result)
-    ordered = [results[play.label] for play in plays]
+    ordered = [results[run.label] for run in runs]
     return Trial(truth.total(), ordered[0], ordered[1:])
 
 
-def _play(schedule: Schedule, label: str, replay: str, make: Callable[..., UserJob]) -> Play:
+def _run(schedule: Schedule, label: str, replay: str, make: Callable[..., UserJob]) -> Run:
     more: Mapping[str, Callable[..., UserJob]] = {NAME: make}
-    return Play(schedule, label, replay, more)
+    return Run(schedule, label, replay, more)
 
 
 def _quiet(nodes: int) -> Schedule:
-    """A cluster to which nothing happens runs the job twice."""
+    """A cluster without faults runs the job twice."""
     return Schedule(
         seed=QUIET_SEED,
         nodes=nodes,

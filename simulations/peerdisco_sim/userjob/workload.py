@@ -1,8 +1,8 @@
 """The user's job as a workload of the arena: push, submit, wait, fetch, compare; again and again.
 
 The client does what `Job.run` and `result_iterator` do, over REST, and sees every job to its end.
-What the failures cost is counted at the nodes' runners: attempts begun and attempts that ended
-well, and how long it all took in virtual time.
+The cost of failures is measured at the nodes' runners: attempts begun and attempts that ended well,
+and how long it all took in virtual time.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from peerdisco.dataflow import read_records
 from peerdisco.messages import Assignment, Finished, JobSpec, Outcome
 from peerdisco.node import Node
 from peerdisco_sim.checkers.taps import around_async
-from peerdisco_sim.play.arena import Arena
-from peerdisco_sim.play.client import Client, ClientError, Refused
-from peerdisco_sim.play.stored import has_intact
+from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.userjob.load import Piece, Program
 from peerdisco_sim.userjob.reference import Records, count_records
 from peerdisco_sim.workloads.excuses import is_excused
 from peerdisco_sim.workloads.jobs import GIVEN_UP
 from peerdisco_sim.world.loop import NodeLoop
-from peerdisco_webui.job_messages import JobState, JobView, Submitted
+from peerdisco_webui.job_messages import JobState, JobView, OutputView, Submitted
 from peerdisco_webui.messages import Append, BlobView, TagView
 
 NAME = "user_job"
@@ -39,7 +39,7 @@ DETAIL_CHARACTERS_MAX = 300
 
 
 class UserJob:
-    """Submissions of one program, one after the other, until the storm is over.
+    """Submissions of one program, one after the other, until the fault phase is over.
 
     Args:
         program: The job.
@@ -49,7 +49,7 @@ class UserJob:
     Attributes:
         operations: Jobs that have ended.
         facts: `jobs`, `job_s` (all together), `job_s_max`, `tasks`, `attempts`, `finished`, and
-            `resubmitted`: jobs that came to nothing by what befell their machines.
+            `resubmitted`: jobs that failed because of faults of their machines.
     """
 
     name = NAME
@@ -64,7 +64,7 @@ class UserJob:
         self._rounds = int(params.get("rounds", 0))
 
     async def run(self, arena: Arena) -> None:
-        """Submit the job, see it through whatever happens, compare; and again."""
+        """Submit the job, wait for its end, compare the results; repeatedly."""
         for name in arena.up:
             if (node := arena.node(name)) is not None:
                 self._watch(name, node)
@@ -83,6 +83,8 @@ class UserJob:
             if view is None or records is None:
                 self.facts["resubmitted"] += 1
                 continue
+            if self._program.temporary:
+                await client.purge(view.name)
             self._note(view, loop.time() - began)
             if records != self._truth:
                 arena.fail("wrong result", f"{view.name}: {difference(records, self._truth)}")
@@ -113,7 +115,7 @@ class UserJob:
 
 
 class _JobClient:
-    """What a program does to run a job, over REST."""
+    """Runs jobs over REST, as a program does."""
 
     def __init__(self, arena: Arena, client: Client) -> None:
         self._arena = arena
@@ -134,7 +136,7 @@ class _JobClient:
         return blob.url
 
     async def name(self, blobs: list[str]) -> None:
-        """Let a tag keep them for all runs: clocks may jump by days, and the nameless go then."""
+        """Name them in a tag: clocks may jump by days, and unnamed blobs are deleted then."""
         await self._client.call(
             "POST",
             f"/api/v1/tags/{INPUTS}",
@@ -147,7 +149,7 @@ class _JobClient:
     async def run(self, program: Program, inputs: list[str], number: int) -> JobView | None:
         """Submit and wait for the end; None when the job has to be submitted again.
 
-        That is a violation unless the machines are to blame.
+        That is a violation unless faults of machines explain it.
         """
         spec = JobSpec(
             name=f"{program.name}@{number}",
@@ -156,6 +158,9 @@ class _JobClient:
             inputs=tuple((url,) for url in inputs),
             partitions=program.partitions,
             python=jobpack.PYTHON,
+            wire=2,
+            temporary=program.temporary,
+            options=program.options,
         )
         pack = jobpack.build(spec, program.functions)
         began = self._arena.world.now
@@ -198,14 +203,44 @@ class _JobClient:
             since = view.version
 
     async def fetch(self, view: JobView) -> Records | None:
-        """The records of all results; None when machines have taken one along for good."""
+        """The records of all results; None when one was lost with its machines."""
         records: list[object] = []
         for urls in view.results:
-            data = await self._blob(urls[0].removeprefix("blob:"))
+            if urls[0].startswith("blob:"):
+                data = await self._blob(urls[0].removeprefix("blob:"))
+            else:
+                data = await self._kept(view.name, urls[0])
             if data is None:
                 return None
             records += read_records(BytesIO(data), trusted=True)
         return count_records(records)
+
+    async def purge(self, job: str) -> None:
+        """Purge a job, with its results."""
+        path = f"/api/v1/jobs/{quote(job, safe='')}"
+        while True:
+            try:
+                await self._client.request("DELETE", path, patience_s=PATIENCE_S)
+            except ClientError:
+                await asyncio.sleep(PAUSE_S)
+            else:
+                return
+
+    async def _kept(self, job: str, url: str) -> bytes | None:
+        """A temporary result, however often it has to be made again; None if that failed."""
+        began = self._arena.world.now
+        while True:
+            try:
+                path = f"/api/v1/outputs?url={quote(url, safe='')}"
+                place = await self._client.call("GET", path, OutputView)
+                return (await self._client.request("GET", place.path)).body
+            except ClientError:
+                view = await self._wait(job)
+            if view.error is not None:
+                if not is_excused(view.error, self._arena.recorder.events, began):
+                    self._arena.fail("results lost", f"{job}: {view.error}")
+                return None
+            await asyncio.sleep(PAUSE_S)
 
     async def _blob(self, blob: str) -> bytes | None:
         while True:
@@ -219,7 +254,7 @@ class _JobClient:
 
 
 def difference(found: Records, truth: Records) -> str:
-    """What is missing and what is too much, in words."""
+    """The missing and the extra records, in words."""
     missing, extra = truth - found, found - truth
     parts = [
         f"{many.total()} {word}, such as {list(many)[:DIFFERENCES_MAX]!r}"

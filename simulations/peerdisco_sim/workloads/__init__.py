@@ -1,15 +1,18 @@
-"""What clusters are asked to do, each with a known answer.
+"""The workloads of clusters, each with known results.
 
-tags         lists that grow and tags to which anything happens (`checkers/tags.py` judges)
+tags         lists that grow and tags with all operations (`checkers/tags.py` judges)
 blobs        put and read by concurrent clients, named by a tag
-turnover     blobs that nobody names any more, for the garbage collection
+turnover     unreferenced blobs, for the garbage collection
 wordcount    sort    join    ingest    pagerank    jobs one after the other
+pipeline     jobs of four stages that overlap; their functions fail, and some results are temporary
+foreign      jobs of a worker in another language
+paused       word counts while an operator pauses and resumes nodes
 mistake      jobs whose own code misbehaves
 small_jobs   many at once, some killed or purged
 operator     nodes are drained, removed and added again
-churn        machines come and go for good
+churn        machines join, and are lost for good
 upgrade      one node after another changes to another version
-intruder     somebody without the cluster's key speaks to its nodes
+intruder     a program without the cluster's key sends to its nodes
 """
 
 from __future__ import annotations
@@ -17,14 +20,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 
-from peerdisco_sim.play.arena import Workload
-from peerdisco_sim.play.schedule import Value
-from peerdisco_sim.workloads.batch import BatchWork, IngestWork, PageRankWork
+from peerdisco_sim.run.arena import Workload
+from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.workloads.batch import BatchWork, IngestWork, PageRankWork, PipelineWork
 from peerdisco_sim.workloads.blobs import BlobsWork
 from peerdisco_sim.workloads.churn import ChurnWork, UpgradeWork
 from peerdisco_sim.workloads.crowd import CrowdWork
 from peerdisco_sim.workloads.intruder import IntruderWork
 from peerdisco_sim.workloads.operator import OperatorWork
+from peerdisco_sim.workloads.pauses import PausedWork
 from peerdisco_sim.workloads.programs import PROGRAMS
 from peerdisco_sim.workloads.tags import TagsWork
 from peerdisco_sim.workloads.turnover import TurnoverWork
@@ -37,7 +41,9 @@ WORKLOADS: Mapping[str, Factory] = {
     "turnover": TurnoverWork,
     **{name: partial(BatchWork, name) for name in PROGRAMS},
     "ingest": IngestWork,
+    "pipeline": PipelineWork,
     "pagerank": PageRankWork,
+    "paused": PausedWork,
     "small_jobs": CrowdWork,
     "churn": ChurnWork,
     "upgrade": UpgradeWork,

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping
 
-from peerdisco_sim.play.client import Client, ClientError, Refused
-from peerdisco_sim.play.schedule import Value
+from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads import programs
 from peerdisco_sim.workloads.jobs import JobRunner
 from peerdisco_sim.workloads.programs import PROGRAMS, Program
-from peerdisco_sim.workloads.work import API, CALM_PATIENCE_S, Work
+from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
 from peerdisco_webui.messages import Chunked
 
 DEFAULTS: Mapping[str, Value] = {"jobs_max": 40, "pause_s": 1.5}
@@ -20,7 +20,7 @@ INGEST_LINES = 400
 
 
 class BatchWork(Work):
-    """One program after the other, until told to stop.
+    """One program after the other, until the fault phase ends.
 
     Args:
         name: A key of `PROGRAMS`.
@@ -64,7 +64,7 @@ class IngestWork(BatchWork):
                 f"{API}/tags/{tag}/chunks?chunk_size=4096",
                 Chunked,
                 body=text.encode(),
-                patience_s=CALM_PATIENCE_S,
+                patience_s=RECOVERY_PATIENCE_S,
                 repeatable=False,
             )
         except Refused as error:
@@ -78,6 +78,25 @@ class IngestWork(BatchWork):
         await JobRunner(self, client).run(job, program, inputs=((f"tag://{tag}",),))
 
 
+class PipelineWork(BatchWork):
+    """Pipelines. Some leave temporary results, which another job reads before they are purged."""
+
+    def __init__(self, params: Mapping[str, Value]) -> None:
+        super().__init__("pipeline", params)
+
+    async def one(self, client: Client, draws: Stream, job: str) -> None:
+        """One pipeline, and what follows from it."""
+        program, runner = programs.pipeline(draws), JobRunner(self, client)
+        finished = await runner.run(job, program)
+        if not program.temporary:
+            return
+        if finished is not None:
+            inputs = tuple((url,) for url in finished.urls)
+            await runner.run(f"{job}-next", programs.reader(program.truth), inputs=inputs)
+        for name in runner.taken:
+            await runner.end(name, purge=True)
+
+
 class PageRankWork(BatchWork):
     """Chains of jobs: each round reads the results of the one before."""
 
@@ -85,7 +104,7 @@ class PageRankWork(BatchWork):
         super().__init__("pagerank", params)
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
-        """A chain of rounds; it breaks off when one of them dies for a reason."""
+        """A chain of rounds; it ends when one of them fails for a valid reason."""
         texts, ranks = programs.graph(draws)
         reader: Callable[..., object] = programs.read_graph
         inputs: tuple[tuple[str, ...], ...] = tuple((programs.raw(text),) for text in texts)

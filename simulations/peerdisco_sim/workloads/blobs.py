@@ -2,7 +2,7 @@
 
 Contents are drawn anew, sometimes shared by two clients. Every byte that a read returns is compared
 with what was put (B2), whole and in ranges. An acknowledged blob is appended to a tag afterwards;
-at rest whatever the tag names must be readable from the core, and so must every acknowledged blob.
+in the end, the core must be able to read all blobs that the tag names, and all acknowledged ones.
 """
 
 from __future__ import annotations
@@ -14,18 +14,18 @@ from contextlib import suppress
 
 from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_dht.blobs.replica_sets import ATTRIBUTE
-from peerdisco_sim.play.client import Client, ClientError, Refused
-from peerdisco_sim.play.schedule import Value
-from peerdisco_sim.play.stored import has_intact
+from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.streams import Stream
-from peerdisco_sim.workloads.work import API, CALM_PATIENCE_S, Work
+from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
 from peerdisco_webui.messages import Append, AttributeValue, BlobView, TagView
 
 DEFAULTS: Mapping[str, Value] = {"clients": 3, "pause_s": 0.8}
 TAG = "sim:blobs"
 PATIENCE_S = 20.0
 ATTEMPT_S = 5.0
-"""With one node; a node that is cut off from the others cannot answer, and others can."""
+"""With one node; a node that is cut off from the others cannot respond, but others can."""
 
 SIZES = (0, 1, 700, 5_000, 65_536, 65_537, 150_000, 400_000)
 """In bytes; up to 64 KiB lie in the index, more in files."""
@@ -34,8 +34,8 @@ BIG_CHANCE, BIG_BYTES = 0.04, (1 << 20) + 77
 """Now and then a blob has two chunks."""
 
 SHARED_CHANCE = 0.15
-WISH_CHANCE, WISHES = 0.05, ("1", "2", "4", "5")
-"""Now and then the tag wants another number of copies of all that it names."""
+REPLICAS_CHANCE, REPLICAS = 0.05, ("1", "2", "4", "5")
+"""The chance that the tag gets another replication factor, and the factors."""
 
 READ_AT_REST_MAX = 40
 
@@ -54,11 +54,11 @@ class BlobsWork(Work):
         async with asyncio.TaskGroup() as group:
             for number in range(self.number("clients")):
                 group.create_task(self._program(number))
-        await self.calm()
+        await self.recovered()
         await self._read_all()
 
     def lasting(self) -> list[str]:
-        """What must be there for ever."""
+        """Blobs that must never be deleted."""
         return list(self.contents)
 
     async def _program(self, number: int) -> None:
@@ -74,8 +74,8 @@ class BlobsWork(Work):
 
     async def _put(self, client: Client, draws: Stream) -> None:
         blob = await self._upload(client, self._content(draws))
-        if blob and await self._name(client, blob) and draws.random() < WISH_CHANCE:
-            await self._wish(client, draws.choice(WISHES))
+        if blob and await self._name(client, blob) and draws.random() < REPLICAS_CHANCE:
+            await self._set_replicas(client, draws.choice(REPLICAS))
 
     async def _upload(self, client: Client, data: bytes) -> str | None:
         """Put a blob; its id when that was acknowledged."""
@@ -108,7 +108,7 @@ class BlobsWork(Work):
         self._named[url] = None
         return True
 
-    async def _wish(self, client: Client, replicas: str) -> None:
+    async def _set_replicas(self, client: Client, replicas: str) -> None:
         path, value = f"{API}/tags/{TAG}/attributes/{ATTRIBUTE}", AttributeValue(value=replicas)
         with suppress(ClientError):
             await client.call("PUT", path, TagView, value=value, patience_s=PATIENCE_S)
@@ -148,15 +148,16 @@ class BlobsWork(Work):
             self.wrong("B2 wrong bytes", detail, response.node)
         return None
 
-    # -- at rest ------------------------------------------------------------------------------
+    # -- at rest -----------------------------------------------------------------------------
 
     async def _read_all(self) -> None:
         client, draws = self.client(), self.draws("rest")
         blobs = [blob for blob in self.lasting() if self._is_in_core(blob)]
         for blob in draws.sample(blobs, min(len(blobs), READ_AT_REST_MAX)):
-            # A node may say 404 while the holders are not back: ask until patience is over.
+            # A node may respond 404 while the nodes with copies are down: repeat until the time
+            # limit.
             trouble: ClientError | None = None
-            end = self.now + CALM_PATIENCE_S
+            end = self.now + RECOVERY_PATIENCE_S
             while self.now < end:
                 trouble = await self._compare(client, blob, self.contents[blob], {}, PATIENCE_S)
                 if trouble is None:
@@ -167,14 +168,14 @@ class BlobsWork(Work):
         await self._read_tag(client)
 
     def _is_in_core(self, blob: str) -> bool:
-        """Whether the core can have it: rot and a node lost for good may have taken both copies."""
+        """Whether the core can read it: corruption and a lost machine may destroy both copies."""
         machines = (self.arena.cluster.node(name) for name in self.arena.core)
         return any(has_intact(machine, blob) for machine in machines)
 
     async def _read_tag(self, client: Client) -> None:
         try:
             view = await client.call(
-                "GET", f"{API}/tags/{TAG}", TagView, patience_s=CALM_PATIENCE_S
+                "GET", f"{API}/tags/{TAG}", TagView, patience_s=RECOVERY_PATIENCE_S
             )
         except Refused:
             view = TagView(name=TAG, version=0)

@@ -1,14 +1,14 @@
-"""Nodes come and go, as in a cluster of borrowed machines, and as in a rolling upgrade.
+"""Nodes join and leave, as in a cluster of borrowed machines, and as in a rolling upgrade.
 
-`churn` stops daemons with a goodbye (SIGTERM; a supervisor starts them again) and adds machines.
+`churn` stops daemons with SIGTERM, which a supervisor starts again, and adds machines.
 
-`upgrade` does so in turn to every node, and what comes back speaks the next version: each message
-and each row that it encodes, and each message within them, has one more field at its end than this
-version knows. Half of the nodes are taken back to this version later. Old and new must understand
-each other all the time, on the wire and on disk. The field is added where `msgspec` turns messages
-into plain values, which is the one place that all rooms share; it is taken away again when the
-world closes. Where the cluster began with an older wire version (`coordination.wire`), each node
-speaks the newest from its upgrade on, also when it is taken back: jobs of both run side by side.
+`upgrade` does so in turn to every node, which returns with the next version: each message and each
+row that it encodes, and each message within them, has one more field at its end than this version
+knows. Half of the nodes are taken back to this version later. Old and new must understand each
+other all the time, on the wire and on disk. The field is added where `msgspec` turns messages into
+plain values, which all packages use; this is undone when the world closes. Where the cluster began
+with an older wire version (`coordination.wire`), each node uses the newest from its upgrade on,
+also when it is taken back: jobs of both run side by side.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ import msgspec
 
 from peerdisco.messages import WIRE
 from peerdisco_gossip import MemberState
-from peerdisco_sim.play.client import ClientError
-from peerdisco_sim.play.schedule import Value
-from peerdisco_sim.workloads.work import API, CALM_PATIENCE_S, Work
+from peerdisco_sim.run.client import ClientError
+from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
 from peerdisco_sim.world.world import World
 from peerdisco_webui.messages import ClusterView
 
@@ -40,7 +40,7 @@ class ChurnWork(Work):
         super().__init__("churn", params, CHURN)
 
     async def work(self) -> None:
-        """Stop or add somebody now and then."""
+        """Stop or add a node now and then."""
         draws = self.draws()
         joins = self.number("joins_max")
         while not self.stopping:
@@ -60,7 +60,7 @@ class UpgradeWork(Work):
     """The workload `upgrade`.
 
     Attributes:
-        upgraded: Names of the machines that speak the next version.
+        upgraded: Names of the machines that run the next version.
     """
 
     def __init__(self, params: Mapping[str, Value]) -> None:
@@ -79,11 +79,11 @@ class UpgradeWork(Work):
             await self._replace(name, upgraded=True)
         for name in names[: len(names) // 2]:
             await self._replace(name, upgraded=False)
-        await self.calm()
+        await self.recovered()
         await self._ask()
 
     async def _replace(self, name: str, *, upgraded: bool) -> None:
-        """Stop a node; it comes back in the other version. Then wait until it is a member again."""
+        """Stop a node; it returns with the other version. Then wait until it is a member again."""
         draws = self.draws(name)
         await self.pause(draws, self.seconds("pause_s"))
         if self.stopping:
@@ -93,7 +93,7 @@ class UpgradeWork(Work):
             stop(self, name)
             boot += 1
         self.arena.settings[name] = {"coordination.wire": WIRE}
-        # From now on: what it still says goodbye with is the next version already.
+        # From now on, as the messages with which it leaves may have the next version already.
         if upgraded:
             self.upgraded[name] = None
         else:
@@ -103,7 +103,7 @@ class UpgradeWork(Work):
         self.operations += 1
 
     def _is_member(self, name: str, boot: int) -> bool:
-        """Whether that start of a node, or a later one, is ready and known to somebody else."""
+        """Whether that start of a node, or a later one, is ready and known to another node."""
         node = self.arena.node(name)
         if node is None or self.arena.cluster.node(name).boot_number < boot:
             return False
@@ -117,7 +117,7 @@ class UpgradeWork(Work):
 
     async def _ask(self) -> None:
         client = self.client()
-        end = self.now + CALM_PATIENCE_S
+        end = self.now + RECOVERY_PATIENCE_S
         for name in self.arena.core:
             while True:
                 try:
@@ -131,7 +131,7 @@ class UpgradeWork(Work):
             msgspec.json.decode(response.body, type=ClusterView)
 
     def close(self) -> None:
-        """Speak this version again, in this process."""
+        """Use this version again, in this process."""
         if self._restore is not None:
             self._restore()
 
@@ -143,7 +143,7 @@ def stop(work: Work, name: str) -> None:
 
 
 def speak_next_version(world: World, upgraded: Mapping[str, None]) -> Callable[[], None]:
-    """Let the machines named append a field to all they encode; returns how to undo it."""
+    """Append a field to everything that these machines encode; returns how to undo it."""
     original = msgspec.to_builtins
 
     def to_builtins(value: Any, **kwargs: Any) -> Any:

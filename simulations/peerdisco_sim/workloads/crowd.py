@@ -1,7 +1,7 @@
 """Many small jobs at once, of several users; some are killed or purged on the way.
 
-What a kill leaves behind is looked for by the job checker; here its user must be told that the job
-is dead, or that it was ready before.
+The job checker finds what a killed job leaves on nodes; here its user must see that the job is
+dead, or was ready before.
 """
 
 from __future__ import annotations
@@ -10,13 +10,12 @@ import asyncio
 import contextlib
 from collections.abc import Mapping
 
-from peerdisco_sim.play.client import Client, ClientError, Refused
-from peerdisco_sim.play.schedule import Value
-from peerdisco_sim.rules.job_model import Kill, Purge
+from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads import programs
 from peerdisco_sim.workloads.jobs import JobRunner
-from peerdisco_sim.workloads.work import API, CALM_PATIENCE_S, Work
+from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
 from peerdisco_webui.job_messages import JobPage, JobState
 
 DEFAULTS: Mapping[str, Value] = {"users": 4, "jobs_max": 15, "pause_s": 1.5}
@@ -35,12 +34,12 @@ class CrowdWork(Work):
         self._kept: dict[str, None] = {}
 
     async def work(self) -> None:
-        """Let all users work, then see whether all their jobs are known."""
+        """Let all users work, then check that all their jobs are listed."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._onlooker())
             for number in range(self.number("users")):
                 group.create_task(self._user(number))
-        await self.calm()
+        await self.recovered()
         await self._list()
 
     async def _user(self, number: int) -> None:
@@ -52,7 +51,7 @@ class CrowdWork(Work):
                 return
 
     async def _onlooker(self) -> None:
-        """Somebody else who looks at jobs now and then, at whatever node answers."""
+        """Another client that sometimes reads the states of jobs, through any node."""
         client, draws = self.client(), self.draws("onlooker")
         runner = JobRunner(self, client)
         while not self.stopping:
@@ -70,26 +69,12 @@ class CrowdWork(Work):
         if dice < KILL_CHANCE + PURGE_CHANCE:
             if job := await runner.submit(job, program):
                 await asyncio.sleep(draws.uniform(0.0, KILL_S_MAX))
-                await self._end(client, runner, job, purge=dice < PURGE_CHANCE)
+                await self._end(runner, job, purge=dice < PURGE_CHANCE)
         elif (finished := await runner.run(job, program)) is not None:
             self._kept[finished.view.name] = None
 
-    async def _end(self, client: Client, runner: JobRunner, job: str, *, purge: bool) -> None:
-        method, path = ("DELETE", f"/jobs/{job}") if purge else ("POST", f"/jobs/{job}/kill")
-        history = runner.history(job)
-        actions = (Kill(), Purge()) if purge else (Kill(),)
-        asked = [history.began(client.name, self.now, action) for action in actions]
-        try:
-            await client.request(
-                method, f"{API}{path}", timeout_s=40.0, patience_s=120.0, repeatable=True
-            )
-        except ClientError as error:
-            self.unanswered(f"ending {job}", error)
-            return
-        self.operations += 1
-        for number in asked:
-            history.ended(number, self.now, None)
-        if purge:
+    async def _end(self, runner: JobRunner, job: str, *, purge: bool) -> None:
+        if not await runner.end(job, purge=purge) or purge:
             return
         view = await runner.wait(job)
         if view is not None and view.state not in (JobState.DEAD, JobState.READY):
@@ -99,7 +84,7 @@ class CrowdWork(Work):
         """Every job that was ready is in the list of jobs."""
         missing = dict(self._kept)
         client = self.client()
-        end = self.now + CALM_PATIENCE_S
+        end = self.now + RECOVERY_PATIENCE_S
         while missing and self.now < end:
             try:
                 page = await client.call("GET", f"{API}/jobs?prefix=small&limit=1000", JobPage)

@@ -1,4 +1,4 @@
-"""Whether the machines gave a job a reason to die. Pure; the workloads that run jobs ask."""
+"""Whether faults explain the failure of a job. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from peerdisco_sim.world.recorder import TimedEvent
 from peerdisco_webui.job_messages import ErrorView
 
 LINGER_S = 10.0
-"""So long after a fault a job may still meet what it left: a lost copy, a worker that leaked."""
+"""For so long after a fault, a job may still be affected by it: by a lost copy, or a worker that
+leaked."""
 
 ENDS_WORKERS = ("worker_crash", "worker_kill", "worker_hang", "worker_leak")
 DISKS = ("disk_error", "disk_full", "disk_low")
@@ -18,17 +19,17 @@ EXCUSES = {
     "node": (*DISKS, *ENDS_WORKERS),
     "input": ("bit_rot", "disk_error", "disk_full", "disk_loss"),
 }
-"""Kinds of faults that may exhaust a job's budget, by the kind of error that it then dies of."""
+"""Kinds of faults that may exhaust a job's budget, by the kind of error with which it then
+fails."""
 
 
 def is_excused(error: ErrorView, events: Iterable[TimedEvent], since: float) -> bool:
-    """Whether a fault that can cause this error was there while the job ran.
+    """Whether there was a fault that can cause this error while the job ran.
 
-    Workers fail alone: a fault of theirs excuses only what failed on their own node. Disks are
-    read and written by others as well.
+    A fault of a worker explains only errors on its own node. One of a disk affects others, too.
 
     Args:
-        error: What the job died of.
+        error: The error of the job.
         events: The record until then.
         since: When the job was submitted.
     """

@@ -1,8 +1,8 @@
-"""Somebody on the network who is not of the cluster: noise, forgery, replay, a foreign node.
+"""A host on the network that is not in the cluster: noise, forgery, replay, a foreign node.
 
-Nothing of it may show: no view ever holds a stranger (M7), no node logs an error or answers 500
-(N1), nobody tells a stranger anything, and whatever else the cluster is asked for goes on. The
-intruder records real datagrams and sends them again, as they are, cut, and with flipped bits.
+It must have no effect: it never appears in a view (M7), no node logs an error or responds with 500
+(N1) or reveals anything to it, and all other requests succeed. The intruder records real datagrams
+and sends them again, as they are, cut, and with flipped bits.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from peerdisco.security.secrets import ClusterSecret
 from peerdisco.worker.service import Service
 from peerdisco_sim.network.addresses import Address
 from peerdisco_sim.network.transport_security import PlaintextSecurity
-from peerdisco_sim.play.daemon import HTTP_PORT, PEER_PORT
-from peerdisco_sim.play.schedule import Value
+from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT
+from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.work import Work
 from peerdisco_sim.world.machine import sim_machine
@@ -43,11 +43,11 @@ class IntruderWork(Work):
         self._recorded: list[bytes] = []
 
     async def work(self) -> None:
-        """Annoy everybody until told to stop."""
+        """Attack all nodes until the fault phase ends."""
         arena = self.arena
         assert arena.world.network.tap is None
         arena.world.network.tap = self._record
-        SimNode(arena.world, "stranger").boot(self._stranger)
+        SimNode(arena.world, "stranger").boot(self._foreign_node)
         transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
             asyncio.DatagramProtocol,
             local_addr=("0.0.0.0", 0),  # noqa: S104 - simulated
@@ -87,7 +87,7 @@ class IntruderWork(Work):
         return data[:place] + bytes((data[place] ^ 1 << draws.randrange(8),)) + data[place + 1 :]
 
     async def _call(self, session: aiohttp.ClientSession, draws: Stream) -> None:
-        """Call a peer method without a right proof: it must be refused."""
+        """Call a peer method without a valid proof: it must be refused."""
         name = draws.choice(self.arena.cluster.names)
         url = f"http://{self.arena.cluster.node(name).ip}:{PEER_PORT}/call/{draws.choice(METHODS)}"
         proof = PlaintextSecurity(FOREIGN.raw, b"i" * 32).request_headers(ANY_NODE)
@@ -98,12 +98,12 @@ class IntruderWork(Work):
                 url, data=draws.randbytes(draws.randrange(200)), headers=headers, timeout=timeout
             ) as response:
                 if response.status < 400 or response.status >= 500:
-                    self.wrong("M7 stranger answered", f"{url}: {response.status}", name)
+                    self.wrong("M7 intruder answered", f"{url}: {response.status}", name)
         except (OSError, aiohttp.ClientError):
             pass
 
     async def _talk(self, draws: Stream) -> None:
-        """Say nonsense on a TCP port, or half a request."""
+        """Send random bytes to a TCP port, or half a request."""
         name = draws.choice(self.arena.cluster.names)
         ip = self.arena.cluster.node(name).ip
         words = draws.choice((b"", b"GET / HT", draws.randbytes(100), b"POST /x HTTP/1.1\r\n\r\n"))
@@ -116,8 +116,8 @@ class IntruderWork(Work):
         except OSError:
             pass
 
-    async def _stranger(self) -> None:
-        """A node of another cluster that was told, wrongly, to join this one."""
+    async def _foreign_node(self) -> None:
+        """A node of another cluster that was configured, wrongly, to join this one."""
         machine = self.arena.world.current
         assert machine is not None
         foreign = sim_machine(machine, Service)
@@ -132,6 +132,6 @@ class IntruderWork(Work):
             local=True,
         )
         try:
-            await run_node(foreign, config, lambda _: self.wrong("M7 stranger joined", "it is in"))
+            await run_node(foreign, config, lambda _: self.wrong("M7 intruder joined", "it is in"))
         except PeerdiscoError:
             return

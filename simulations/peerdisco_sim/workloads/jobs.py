@@ -1,8 +1,8 @@
 """Running jobs as a user does: submit, wait, fetch, compare with the truth (J1).
 
-A submission is repeated until it is acknowledged, at any node: that is the same job. While it runs
-the client watches it through whatever node answers. What it got must equal the single-process run,
-record for record; a job may end as dead only if its author, or the machines, gave it a reason.
+A submission is repeated until it is acknowledged, at any node: that is the same job. While it runs,
+the client reads its state from any node. The results must equal the single-process run, record for
+record; a job may fail only because of its own code or of faults.
 """
 
 from __future__ import annotations
@@ -12,18 +12,20 @@ from collections import Counter
 from dataclasses import dataclass
 from io import BytesIO
 from typing import Any
+from urllib.parse import quote
 
+from peerdisco.coordination.state.kept_outputs import SCHEME
 from peerdisco.dataflow import read_records
 from peerdisco.jobpack import PYTHON, build
-from peerdisco.messages import Grouping, JobSpec, Stage
-from peerdisco_sim.play.client import Client, ClientError, Refused
-from peerdisco_sim.play.stored import has_intact
+from peerdisco.messages import WIRE, Grouping, JobSpec, Stage
 from peerdisco_sim.rules.histories import JobHistory
-from peerdisco_sim.rules.job_model import ACTIVE, UNKNOWN, Look, Submit
+from peerdisco_sim.rules.job_model import ACTIVE, UNKNOWN, Kill, Look, Purge, Submit
+from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.workloads.excuses import is_excused
 from peerdisco_sim.workloads.programs import Program, raw
 from peerdisco_sim.workloads.work import API, Work
-from peerdisco_webui.job_messages import JobState, JobView, Submitted
+from peerdisco_webui.job_messages import JobState, JobView, OutputView, Submitted
 
 OWNER = "simulation"
 SUBMIT_PATIENCE_S = 150.0
@@ -33,9 +35,9 @@ RUN_S_MAX = 400.0
 RESULT_PATIENCE_S = 120.0
 
 GIVEN_UP = "was given up"
-"""A submission that took longer than a minute of tries is given up by whoever has half of it."""
+"""After a minute, a node gives up an incomplete submission."""
 NAMES_MAX = 3
-"""Under so many names one after the other a job is submitted then."""
+"""A job is then submitted again, under so many names in turn."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,9 +45,9 @@ class Finished:
     """How a job ended.
 
     Attributes:
-        view: What its user was told last.
+        view: The last response to its user.
         records: All that its results hold, in order, result by result.
-        urls: Where they lie.
+        urls: Their URLs.
     """
 
     view: JobView
@@ -54,16 +56,17 @@ class Finished:
 
 
 class JobRunner:
-    """Runs jobs for one workload."""
+    """Runs jobs for one workload; `taken` are those that were acknowledged."""
 
     def __init__(self, work: Work, client: Client) -> None:
+        self.taken: list[str] = []
         self._work = work
         self._client = client
 
     async def run(
         self, name: str, program: Program, *, inputs: tuple[tuple[str, ...], ...] = ()
     ) -> Finished | None:
-        """Run a program to its end and judge it; None when it has no right result."""
+        """Run a program to its end and check it; None when it has no right result."""
         began = self._work.now
         name = await self.submit(name, program, inputs=inputs)
         if not name:
@@ -78,12 +81,13 @@ class JobRunner:
         finished = await self.fetch(view)
         if finished is not None:
             self._judge(finished, program)
+            await self._judge_side_results(view, program)
         return finished
 
     async def submit(
         self, name: str, program: Program, *, inputs: tuple[tuple[str, ...], ...] = ()
     ) -> str:
-        """Submit until it is acknowledged; its name then, empty when nobody took it in time."""
+        """Submit until it is acknowledged; its name, or empty when no node accepted it in time."""
         for number in range(NAMES_MAX):
             alias = f"{name}-again{number}" if number else name
             pack = _pack(alias, program, inputs)
@@ -110,12 +114,13 @@ class JobRunner:
             history.ended(asked, self._work.now, None)
             if answer.name != alias:
                 self._work.wrong("J1 wrong name", f"{answer.name} for {alias}")
+            self.taken.append(alias)
             return alias
         self._work.wrong("J5 job never taken", f"{name} was given up {NAMES_MAX} times")
         return ""
 
     async def wait(self, name: str) -> JobView | None:
-        """The job's last status; None when nobody told it in time."""
+        """The job's last status; None when no node answered in time."""
         view: JobView | None = None
         end = self._work.now + RUN_S_MAX
         while view is None or not view.state.is_final:
@@ -136,7 +141,7 @@ class JobRunner:
     async def look(self, name: str, since: int, *, patience_s: float) -> JobView:
         """The job's status, when it is newer than that, or soon; noted for R7. Raises ClientError.
 
-        Since an answer may be long in coming, it is what was true at any time meanwhile.
+        The response may be delayed: it is the state at any time since the request.
         """
         history = self.history(name)
         asked = history.began(self._client.name, self._work.now, Look())
@@ -155,14 +160,32 @@ class JobRunner:
         return view
 
     def history(self, name: str) -> JobHistory:
-        """What clients did to a job and saw of it."""
+        """The history of a job."""
         histories = self._work.arena.histories
         found = histories.setdefault(f"job {name}", JobHistory())
         assert isinstance(found, JobHistory)
         return found
 
+    async def end(self, name: str, *, purge: bool) -> bool:
+        """Kill or purge a job; whether that was acknowledged, as it must be in the end."""
+        method, path = ("DELETE", f"/jobs/{name}") if purge else ("POST", f"/jobs/{name}/kill")
+        history = self.history(name)
+        actions = (Kill(), Purge()) if purge else (Kill(),)
+        asked = [history.began(self._client.name, self._work.now, action) for action in actions]
+        try:
+            await self._client.request(
+                method, f"{API}{path}", timeout_s=40.0, patience_s=120.0, repeatable=True
+            )
+        except ClientError as error:
+            self._work.unanswered(f"ending {name}", error)
+            return False
+        self._work.operations += 1
+        for number in asked:
+            history.ended(number, self._work.now, None)
+        return True
+
     async def fetch(self, view: JobView) -> Finished | None:
-        """All results, read record by record; None when one could not be had in time."""
+        """All results, read record by record; None when one was not available in time."""
         records, urls = [], []
         for (url,) in view.results:
             body = await self._blob(view.name, url)
@@ -177,19 +200,25 @@ class JobRunner:
         end = self._work.now + RESULT_PATIENCE_S
         while True:
             try:
+                if url.startswith(SCHEME):  # it may have moved
+                    found = f"{API}/outputs?url={quote(url, safe='')}"
+                    path = (await self._client.call("GET", found, OutputView)).path
                 return (await self._client.request("GET", path, patience_s=20.0)).body
             except ClientError as error:
                 # 404 too: the holders may be down together for a while.
+                if self._work.now > end and url.startswith(SCHEME):
+                    self._work.wrong("J1 output not made again", f"{job}: {url}: {error}")
+                    return None
                 if self._work.now > end:
                     arena = self._work.arena
                     machines = [arena.cluster.node(name) for name in arena.core]
                     if not any(has_intact(each, url.removeprefix("blob:")) for each in machines):
-                        return None  # rot and a node lost for good have taken both copies
+                        return None  # both copies were lost by corruption and a lost machine
                     self._work.wrong("J1 result unreadable", f"{job}: {url[:20]}: {error}")
                     return None
             await asyncio.sleep(0.5)
 
-    # -- judging ------------------------------------------------------------------------------
+    # -- judging -----------------------------------------------------------------------------
 
     def _judge(self, finished: Finished, program: Program) -> None:
         found = Counter(record for result in finished.records for record in result)
@@ -205,6 +234,18 @@ class JobRunner:
             if keys != sorted(keys):
                 self._work.wrong("J1 not sorted", finished.view.name)
 
+    async def _judge_side_results(self, view: JobView, program: Program) -> None:
+        """The side results of tasks are there as well, once for each task."""
+        found: dict[str, bytes] = {}
+        for url in dict.fromkeys(url for _, url in view.side_results):
+            body = await self._blob(view.name, url)
+            if body is None:
+                return
+            found.update(read_records(BytesIO(body)))
+        if found != program.side_results:
+            detail = f"{view.name}: {found} for {program.side_results}"
+            self._work.wrong("J1 wrong side results", detail)
+
     def _judge_death(self, view: JobView, program: Program, began: float) -> None:
         error = view.error
         if view.state is not JobState.DEAD:
@@ -213,7 +254,7 @@ class JobRunner:
             self._work.wrong("J3 died without a cause", view.name)
         elif program.fails and error.kind == "user":
             if program.fails.strip() not in f"{error.message} {error.traceback}":
-                detail = f"{view.name} says {error.message!r}, not {program.fails!r}"
+                detail = f"{view.name} failed with {error.message!r}, not {program.fails!r}"
                 self._work.wrong("J3 wrong cause", detail)
         elif not is_excused(error, self._work.arena.recorder.events, began):
             detail = f"{view.name}: {error.kind}: {error.message}"
@@ -221,8 +262,8 @@ class JobRunner:
 
 
 def _pack(name: str, program: Program, inputs: tuple[tuple[str, ...], ...]) -> bytes:
-    stages = [Stage("map", Grouping.SPLIT)]
-    if program.has_reduce:
+    stages = [*(program.stages or (Stage("map", Grouping.SPLIT),))]
+    if program.has_reduce and not program.stages:
         stages.append(Stage("reduce", Grouping.GROUP_LABEL))
     spec = JobSpec(
         name=name,
@@ -231,5 +272,8 @@ def _pack(name: str, program: Program, inputs: tuple[tuple[str, ...], ...]) -> b
         inputs=inputs or tuple((raw(text),) for text in program.texts),
         partitions=program.partitions,
         python=PYTHON,
+        wire=WIRE if program.stages or any(one.startswith(SCHEME) for one, *_ in inputs) else 1,
+        temporary=program.temporary,
+        options=program.options,
     )
     return build(spec, program.functions)

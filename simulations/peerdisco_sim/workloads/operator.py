@@ -1,7 +1,7 @@
-"""An operator who sends nodes away and brings them back, one at a time.
+"""An operator who drains, removes and adds nodes, one at a time.
 
-Draining moves data while everything else goes wrong. Whoever is away when the storm ends stays
-so. A small cluster cannot do without anybody: there it is only asked what would move.
+Draining moves data while other things fail. A node that is drained when the fault phase ends stays
+drained. A small cluster cannot spare a node: there, only a preview is requested.
 """
 
 from __future__ import annotations
@@ -12,22 +12,22 @@ from collections.abc import Mapping
 
 import msgspec
 
-from peerdisco_sim.play.client import Client, ClientError, Refused
-from peerdisco_sim.play.schedule import Value
+from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.workloads.work import API, Work
 from peerdisco_webui.upkeep_messages import LayoutAction, LayoutRequest
 
 DEFAULTS: Mapping[str, Value] = {"pause_s": 4.0, "nodes_min": 5}
-"""Of five nodes one may be away by will, another one by misfortune, and three have copies."""
+"""Of five nodes, one may be drained and another one down, and three have copies."""
 
 PATIENCE_S = 10.0
 
 AMBIGUOUS = 400
-"""Two nodes have that name: a machine has lost its disk, and is another node since."""
+"""Two nodes have that name: a machine has lost its disk, and is a new node since."""
 
 TRIES = {LayoutAction.DRAIN: 1, LayoutAction.REMOVE: 5, LayoutAction.ADD: math.inf}
-"""How often each is asked for, in this order: data takes time to move, and nobody else is sent away
-before this one is back."""
+"""How often each request is repeated, in this order: data takes time to move, and no other node is
+drained before this one is back."""
 
 MARKS = {
     LayoutAction.DRAIN: "layout.drained",
@@ -57,7 +57,7 @@ class OperatorWork(Work):
                     await self.pause(draws, self.seconds("pause_s"))
 
     async def _ask(self, client: Client, action: LayoutAction, name: str, *, is_real: bool) -> bool:
-        """Whether it was done, or never can be; else whoever is asked later may know better."""
+        """Whether it was done, or never can be; otherwise a later request may succeed."""
         path = f"{API}/layout" if is_real else f"{API}/layout/plan"
         body = msgspec.json.encode(LayoutRequest(action=action, node=name))
         try:

@@ -1,4 +1,4 @@
-"""The programs that simulated users run, and what they must come to: the single-process truth.
+"""The programs that simulated users run, and their right results, from a single process.
 
 Functions travel to the workers by reference, as this package is installed there. Inputs are made
 from a random stream; `truth` computes in one process what the cluster computes in many.
@@ -12,7 +12,14 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
+from peerdisco import messages
+from peerdisco.client.submitting.packing import planned
+from peerdisco.client.submitting.stages import Stage
+from peerdisco.foreign import DISCO_PACK
+from peerdisco.foreign.packs import build_disco
+from peerdisco.functions import Task, put
 from peerdisco_sim.streams import Stream
+from peerdisco_sim.world.foreign import STAGES
 
 Pairs = list[tuple[Any, Any]]
 Functions = Mapping[str, object]
@@ -30,7 +37,10 @@ class Program:
         truth: All records of the result, in any order.
         ordered: Whether each result must be sorted by its keys.
         fails: When the user's code is to blame: a part of the error's message.
-        combined: Whether the map combines, so that reduces read fewer records than maps wrote.
+        stages: A pipeline instead of map and reduce.
+        options: About failures and resources.
+        side_results: What its tasks `put`.
+        temporary: Whether its results stay on the nodes that made them.
     """
 
     functions: Functions
@@ -40,6 +50,10 @@ class Program:
     truth: Counter[Any] = field(default_factory=Counter)
     ordered: bool = False
     fails: str = ""
+    stages: tuple[messages.Stage, ...] = ()
+    options: messages.RunOptions = field(default_factory=messages.RunOptions)
+    side_results: Mapping[str, bytes] = field(default_factory=dict)
+    temporary: bool = False
 
 
 def raw(text: str) -> str:
@@ -47,7 +61,7 @@ def raw(text: str) -> str:
     return "raw://" + quote(text, safe="")
 
 
-# -- word count -------------------------------------------------------------------------------
+# -- word count -----------------------------------------------------------------------------
 
 
 def count_words(text: str, params: object) -> Iterator[tuple[str, int]]:
@@ -67,7 +81,7 @@ def add_up(pairs: Iterator[tuple[str, int]], params: object) -> Iterator[tuple[s
 
 
 def word_count(draws: Stream, inputs: int = 6) -> Program:
-    """The job that everybody knows."""
+    """The usual example."""
     words = [f"w{number}" for number in range(draws.choice((3, 40, 300)))]
     texts = tuple(
         "\n".join(" ".join(draws.choices(words, k=8)) for _ in range(draws.choice((1, 20, 120))))
@@ -78,7 +92,7 @@ def word_count(draws: Stream, inputs: int = 6) -> Program:
     return Program(functions, texts, draws.choice((1, 3, 8)), truth=Counter(truth.items()))
 
 
-# -- sort -------------------------------------------------------------------------------------
+# -- sort -----------------------------------------------------------------------------------
 
 
 def keyed(text: str, params: object) -> Iterator[tuple[str, str]]:
@@ -90,7 +104,7 @@ def keyed(text: str, params: object) -> Iterator[tuple[str, str]]:
 
 
 def same(pairs: Iterator[tuple[str, str]], params: object) -> Iterator[tuple[str, str]]:
-    """Reduce: everything as it comes."""
+    """Reduce: everything in the given order."""
     del params
     yield from pairs
 
@@ -112,7 +126,7 @@ def sort(draws: Stream, inputs: int = 5) -> Program:
     return Program(functions, tuple(texts), draws.choice((1, 4)), truth=truth, ordered=True)
 
 
-# -- join -------------------------------------------------------------------------------------
+# -- join -----------------------------------------------------------------------------------
 
 
 def sides(text: str, params: object) -> Iterator[tuple[str, tuple[str, str]]]:
@@ -157,7 +171,7 @@ def inner_join(draws: Stream, inputs: int = 4) -> Program:
     return Program(functions, texts, truth=Counter(truth))
 
 
-# -- PageRank ---------------------------------------------------------------------------------
+# -- PageRank -------------------------------------------------------------------------------
 
 DAMPING = 85
 SCALE = 1_000_000
@@ -211,7 +225,129 @@ def next_ranks(ranks: Pairs) -> Pairs:
     return list(gather_rank(iter(spread), None))
 
 
-# -- users' own mistakes ----------------------------------------------------------------------
+# -- a pipeline with failures of its own ----------------------------------------------------
+
+FLAKY = 7
+"""One of so many attempts finds that a server has gone away."""
+
+
+class Throttled(Exception):
+    """What a client of that server raises."""
+
+
+def _ask_server() -> None:
+    if Task.attempt % FLAKY == 0:
+        raise ConnectionResetError("the server has restarted")
+    if Task.attempt % FLAKY == FLAKY // 2:  # not the next one: pauses between retries grow fast
+        raise Throttled("too many requests")
+
+
+def read_words(interface: Any, state: object, label: int, texts: Iterator[str]) -> None:
+    """The first stage: words under several labels, and their number as a side result."""
+    del state, label
+    _ask_server()
+    words = [word for text in texts for word in text.split()]
+    for word in words:
+        interface.output(len(word) % 3).add(word, 1)
+    put(f"words-{Task.taskid}", str(len(words)).encode())
+
+
+def double(interface: Any, state: object, label: int, pairs: Iterator[tuple[str, int]]) -> None:
+    """A stage that runs along with the first."""
+    del state
+    for word, number in pairs:
+        interface.output(label).add(word, 2 * number)
+
+
+def total(interface: Any, state: object, label: int, pairs: Iterator[tuple[str, int]]) -> None:
+    """Sums, first for each node and then for each label."""
+    del state
+    _ask_server()
+    for record in add_up(pairs, None):
+        interface.output(label).add(*record)
+
+
+def no_totals(interface: Any, params: object) -> Counter[str]:
+    """The state of a task that has read nothing."""
+    del interface, params
+    return Counter()
+
+
+def count_in(
+    interface: Any, totals: Counter[str], label: int, pairs: Iterator[tuple[str, int]]
+) -> None:
+    """Add one input, as soon as it is there."""
+    del interface, label
+    _ask_server()
+    for word, number in pairs:
+        totals[word] += number
+
+
+def write_totals(interface: Any, totals: Counter[str]) -> None:
+    """The sums of all inputs."""
+    for record in totals.items():
+        interface.output(0).add(*record)
+
+
+def pipeline(draws: Stream, inputs: int = 6) -> Program:
+    """Word counts in four stages, whose functions depend on a server."""
+    counted = word_count(draws, inputs)
+    plan = planned(
+        {
+            "pipeline": [
+                ("split", Stage("read", process=read_words)),
+                ("split", Stage("double", process=double), True),
+                (
+                    draws.choice(("group_node_label", "group_node", "group_label")),
+                    Stage("partial", process=total, combine=True, sort=True),
+                    draws.choice((True, False)),
+                ),
+                (
+                    draws.choice(("group_label", "group_all")),
+                    Stage("total", init=no_totals, process=count_in, done=write_totals),
+                    True,
+                ),
+            ],
+            "retry_on": Throttled,
+            "retries": 20,
+            "max_cores": draws.choice((None, 2, 5)),
+            "priority": draws.choice((None, 1)),
+        }
+    )
+    return Program(
+        plan.functions,
+        counted.texts,
+        truth=Counter((word, 2 * number) for word, number in counted.truth),
+        stages=plan.stages,
+        options=plan.options,
+        side_results={
+            f"words-{number}": str(len(text.split())).encode()
+            for number, text in enumerate(counted.texts)
+        },
+        temporary=draws.choice((True, False)),
+    )
+
+
+def again(pair: tuple[str, int], params: object) -> Iterator[tuple[str, int]]:
+    """Map: each record of another job."""
+    del params
+    yield pair
+
+
+def reader(truth: Counter[Any]) -> Program:
+    """A program that reads the results of another one, which are sums of words."""
+    return Program({"map": again, "reduce": add_up}, (), 2, truth=truth)
+
+
+def foreign(draws: Stream) -> Program:
+    """Word counts by a worker in another language."""
+    counted = word_count(draws)
+    jobdict = {"prefix": "foreign", "owner": "", "worker": "job", "pipeline": [], "inputs": []}
+    pack = build_disco(jobdict, {"job": b""}, {})
+    return Program({DISCO_PACK: pack}, counted.texts, truth=counted.truth, stages=STAGES)
+
+
+# -- users' own mistakes --------------------------------------------------------------------
 
 
 def raise_on_poison(text: str, params: object) -> Iterator[tuple[str, int]]:
@@ -224,7 +360,7 @@ def raise_on_poison(text: str, params: object) -> Iterator[tuple[str, int]]:
 
 
 def yield_rubbish(text: str, params: object) -> Iterator[Any]:
-    """Map: what it yields is no pair."""
+    """Map: what it yields is not a pair."""
     del params
     yield from text.split()
 
@@ -243,7 +379,7 @@ def reduce_badly(pairs: Iterator[tuple[str, int]], params: object) -> Iterator[t
 
 
 for _raises in (raise_on_poison, reduce_badly):
-    # Tracebacks are told in a job's status: a play must not depend on where this file lies.
+    # Tracebacks are part of a job's status, and a run must not depend on the path of this file.
     _raises.__code__ = _raises.__code__.replace(co_filename="mistakes.py")
 
 MISTAKES: tuple[tuple[Functions, str], ...] = (
@@ -253,11 +389,11 @@ MISTAKES: tuple[tuple[Functions, str], ...] = (
     ({"map": count_words, "reduce": reduce_badly}, "ZeroDivisionError"),
     ({"map": count_words}, "no reduce function"),
 )
-"""Functions that fail, and a part of what their author must be told."""
+"""Functions that fail, and a part of the message that their author must get."""
 
 
 def mistake(draws: Stream) -> Program:
-    """A job that must die of its author's fault, and say so."""
+    """A job that must fail because of its own code, with that message."""
     functions, message = draws.choice(MISTAKES)
     texts = ["some words to read", "and some more", "words and words"]
     texts.insert(draws.randrange(4), "here is poison for you")
@@ -268,5 +404,7 @@ PROGRAMS: Mapping[str, Callable[[Stream], Program]] = {
     "wordcount": word_count,
     "sort": sort,
     "join": inner_join,
+    "pipeline": pipeline,
+    "foreign": foreign,
     "mistake": mistake,
 }

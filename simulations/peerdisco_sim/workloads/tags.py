@@ -1,8 +1,8 @@
-"""Tags under concurrent clients: lists that only grow, and tags to which anything happens.
+"""Tags under concurrent clients: lists that only grow, and tags with all operations.
 
-Everything is written down in `arena.histories` and judged by `checkers/tags.py`. Appends carry the
-client's session and number, so that repeating one after an unknown outcome must not double it.
-Now and then an append brings so many entries that the head of the tag has to be sealed.
+Everything is recorded in `arena.histories` and judged by `checkers/tags.py`. Appends carry the
+client's session and number, so that repeating one after an unknown outcome must not double it. Now
+and then an append brings so many entries that the head of the tag has to be compacted.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ from collections import Counter
 from collections.abc import Mapping
 
 from peerdisco_dht.tags.head import TAIL_MAX
-from peerdisco_sim.play.client import Client, ClientError, Refused, Unavailable
-from peerdisco_sim.play.schedule import Value
 from peerdisco_sim.rules.histories import AppendHistory, TagHistory
 from peerdisco_sim.rules.linearizability import NEVER
 from peerdisco_sim.rules.list_append import Append, Read
 from peerdisco_sim.rules.tag_model import Append as Put
 from peerdisco_sim.rules.tag_model import Delete, Done, Get, Replace, Seen, Undelete
+from peerdisco_sim.run.client import Client, ClientError, Refused, Unavailable
+from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
-from peerdisco_sim.workloads.work import API, CALM_PATIENCE_S, Work
+from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
 from peerdisco_webui.messages import Append as AppendBody
 from peerdisco_webui.messages import Replace as ReplaceBody
 from peerdisco_webui.messages import TagPage, TagView
@@ -55,7 +55,7 @@ class TagsWork(Work):
         async with asyncio.TaskGroup() as group:
             for number in range(self.number("clients")):
                 group.create_task(_Program(self, number).run())
-        await self.calm()
+        await self.recovered()
         await self._read_all()
 
     async def _read_all(self) -> None:
@@ -71,7 +71,7 @@ class TagsWork(Work):
     async def _final(self, client: Client, name: str) -> tuple[str, ...] | None:
         try:
             view = await client.call(
-                "GET", f"{API}/tags/{name}", TagView, patience_s=CALM_PATIENCE_S
+                "GET", f"{API}/tags/{name}", TagView, patience_s=RECOVERY_PATIENCE_S
             )
         except Refused as error:
             self.wrong("B5 tag lost", f"{name} was appended to, and now: {error}")
@@ -82,10 +82,10 @@ class TagsWork(Work):
         return None
 
     async def _list_all(self, client: Client) -> None:
-        """Every list that was appended to stands in the listing."""
+        """Every list that was appended to is in the listing."""
         try:
             page = await client.call(
-                "GET", f"{API}/tags?prefix=sim:list", TagPage, patience_s=CALM_PATIENCE_S
+                "GET", f"{API}/tags?prefix=sim:list", TagPage, patience_s=RECOVERY_PATIENCE_S
             )
         except ClientError as error:
             self.unanswered("listing tags", error)
@@ -110,7 +110,7 @@ class _Program:
         self._counter = 0
 
     async def run(self) -> None:
-        """Do something now and then until told to stop."""
+        """Send operations until the fault phase ends."""
         work = self._work
         names = [*work._lists, *work._mixed]
         while not work.stopping:
@@ -123,7 +123,7 @@ class _Program:
             work.operations += 1
             await work.pause(self._draws, work.seconds("pause_s"))
 
-    # -- lists --------------------------------------------------------------------------------
+    # -- lists -------------------------------------------------------------------------------
 
     async def _on_list(self, name: str, history: AppendHistory) -> None:
         if self._draws.random() < 0.6:
@@ -172,7 +172,7 @@ class _Program:
             values = values_of(view)
         history.reads.append(Read(call, self._work.now, values, self._name))
 
-    # -- mixed --------------------------------------------------------------------------------
+    # -- mixed -------------------------------------------------------------------------------
 
     async def _on_mixed(self, name: str, history: TagHistory) -> None:
         if len(history.operations) >= MIXED_OPERATIONS_MAX:
@@ -186,7 +186,7 @@ class _Program:
             await self._replace(name, history)
         else:
             await self._delete(name, history)
-            if dice > 0.96:  # now, as somebody will soon have made a new one
+            if dice > 0.96:  # now, since another client will soon have created it again
                 await self._undelete(name, history)
 
     async def _get(self, name: str, history: TagHistory) -> int:
@@ -247,7 +247,7 @@ class _Program:
             if error.status == 404 and b"no deleted tag" in error.body:
                 history.ended(number, self._work.now, Done(refused=True))
             elif error.status == 404:
-                # Carried out; then somebody deleted the tag before the answer was read.
+                # Carried out; then another client deleted the tag before the answer was read.
                 history.ended(number, self._work.now, Done())
             elif error.status == 409 and b"operation on tag" not in error.body:
                 self._work.marks["tag.conflict"] += 1
@@ -261,7 +261,7 @@ class _Program:
         else:
             history.ended(number, self._work.now, Done(version=view.version))
 
-    # -- help ---------------------------------------------------------------------------------
+    # -- help --------------------------------------------------------------------------------
 
     async def _send(self, method: str, name: str, body: object, *, repeatable: bool) -> TagView:
         path = f"{API}/tags/{name}"

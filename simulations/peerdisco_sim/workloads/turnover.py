@@ -1,8 +1,8 @@
-"""Blobs that come and go, in plays where a lease is over in seconds instead of a day.
+"""Blobs that become garbage, in runs with leases of seconds instead of a day.
 
-What was put is named late or never. A tag that only grows keeps some of it: that must be there,
-whole, whenever it is read. Another one names its newest blob only; what it named before is garbage,
-unless the first one names it after all, maybe just when a collection has condemned it.
+Blobs are named late or never. A tag that only grows keeps some of them: they must always be
+readable. Another one names its newest blob only; the earlier ones are garbage, unless the first tag
+names them after all, maybe just after a collection marked them for deletion.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 
-from peerdisco_sim.play.client import Client, ClientError
-from peerdisco_sim.play.schedule import Value
+from peerdisco_sim.run.client import Client, ClientError
+from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.blobs import PATIENCE_S, BlobsWork
 from peerdisco_sim.workloads.work import API
@@ -23,12 +23,12 @@ SHORT_LIVES: Mapping[str, Value] = {
     "storage.collection_interval_s": 4.0,
     "storage.mark_timeout_s": 3.0,
 }
-"""The knobs of such a play."""
+"""The knobs of such a run."""
 
 NEWEST = "sim:newest"
 HESITATION_S = 2.0
 KEPT, AGAIN = 0.3, 0.6
-"""Shares of what is kept at once, and of the times at which something older is."""
+"""The chances that a new blob is kept at once, and that an older one is."""
 
 
 class TurnoverWork(BlobsWork):
@@ -39,7 +39,7 @@ class TurnoverWork(BlobsWork):
         self._passing: list[str] = []
 
     def lasting(self) -> list[str]:
-        """What the growing tag names for certain."""
+        """Blobs that the growing tag certainly names."""
         return [url.removeprefix("blob:") for url in self._named]
 
     async def _put(self, client: Client, draws: Stream) -> None:

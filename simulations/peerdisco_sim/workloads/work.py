@@ -1,4 +1,4 @@
-"""What all workloads share: clients, a pace, and patience that ends well before the play does."""
+"""What all workloads share: clients, a pace, and patience that ends well before the run does."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ import asyncio
 from collections.abc import Mapping
 from typing import TypeVar
 
-from peerdisco_sim.play.arena import Arena, Phase
-from peerdisco_sim.play.client import Client, ClientError
-from peerdisco_sim.play.schedule import Value, check_params
+from peerdisco_sim.run.arena import Arena, Phase
+from peerdisco_sim.run.client import Client, ClientError
+from peerdisco_sim.run.schedule import Value, check_params
 from peerdisco_sim.streams import Stream
 
 T = TypeVar("T")
 API = "/api/v1"
-CALM_PATIENCE_S = 120.0
-"""How long a request may take once the core is healed; then not answering is a violation."""
+RECOVERY_PATIENCE_S = 120.0
+"""How long a request may take once the core is healed; then a missing response is a violation."""
 
 
 class Work:
-    """A base for workloads: counts, parameters and clients. Raises BadSchedule for strange ones.
+    """A base for workloads: counts, parameters and clients. Raises BadSchedule for unknown ones.
 
     Args:
         name: Its key in `WORKLOADS`.
@@ -44,7 +44,7 @@ class Work:
 
     @property
     def arena(self) -> Arena:
-        """Where it works; only after `run` has begun."""
+        """The arena; only after `run` has begun."""
         assert self._arena is not None
         return self._arena
 
@@ -63,16 +63,16 @@ class Work:
         self.done = True
 
     async def work(self) -> None:
-        """What it does."""
+        """The work itself."""
         raise NotImplementedError
 
     def verify(self) -> None:
         """See Workload; most compare as they go."""
 
-    # -- help ---------------------------------------------------------------------------------
+    # -- help --------------------------------------------------------------------------------
 
     def client(self) -> Client:
-        """Another program on the machine that runs this: it prefers another node."""
+        """Another client on this workload's machine, which prefers another node."""
         machine = self.arena.world.current
         assert machine is not None
         client = Client(self.arena, machine)
@@ -90,7 +90,7 @@ class Work:
 
     @property
     def stopping(self) -> bool:
-        """Whether it is time to come to an end."""
+        """Whether it is time to stop."""
         return self.arena.stopping
 
     async def pause(self, draws: Stream, mean_s: float) -> None:
@@ -99,15 +99,15 @@ class Work:
         while not self.stopping and (left := end - self.now) > 0.001:  # noqa: ASYNC110 - virtual time
             await asyncio.sleep(min(left, 0.25))
 
-    async def calm(self) -> None:
+    async def recovered(self) -> None:
         """Return when the core is healed: from now on everything must succeed."""
-        while self.arena.phase in (Phase.BOOT, Phase.STORM):  # noqa: ASYNC110 - virtual time
+        while self.arena.phase in (Phase.BOOT, Phase.FAULTS):  # noqa: ASYNC110 - virtual time
             await asyncio.sleep(0.1)
 
     def wrong(self, rule: str, detail: str, node: str = "") -> None:
-        """Something was answered that must not be."""
+        """A response was wrong."""
         self.arena.fail(rule, f"{self.name}: {detail}", node)
 
     def unanswered(self, what: str, error: ClientError) -> None:
-        """The healed core did not answer in time."""
+        """The healed core did not respond in time."""
         self.wrong("L1 no answer from a healed core", f"{what}: {error}")

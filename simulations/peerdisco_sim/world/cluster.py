@@ -1,4 +1,4 @@
-"""A cluster of nodes that run one program, and the disasters that can befall it.
+"""A cluster of nodes that run one program, and its faults.
 
 The program is an async function; every boot calls it anew with the arguments of its node, so a
 restarted node begins as a real daemon does: with its disk and nothing else. All methods may be
@@ -26,7 +26,7 @@ class Cluster:
     """Nodes of one program in one world.
 
     Args:
-        world: Where they live.
+        world: Their world.
         main: Called as `main(node, *arguments)` at every boot; the daemon's main coroutine.
     """
 
@@ -39,7 +39,7 @@ class Cluster:
         self._clocks = world.stream("clocks")
         self._clients = 0
 
-    # -- nodes --------------------------------------------------------------------------------
+    # -- nodes -------------------------------------------------------------------------------
 
     def start(self, name: str, *arguments: Any) -> SimNode:
         """Add a node with clocks of its own and boot it."""
@@ -64,7 +64,7 @@ class Cluster:
         """The nodes whose process runs."""
         return [name for name in self._arguments if self.node(name).is_running]
 
-    # -- disasters ----------------------------------------------------------------------------
+    # -- faults ------------------------------------------------------------------------------
 
     def kill(self, name: str) -> None:
         """`kill -9`: connections are reset, the page cache survives."""
@@ -72,7 +72,7 @@ class Cluster:
         self.node(name).kill()
 
     def cut_power(self, name: str) -> None:
-        """Silence, and what was not synced is lost or torn."""
+        """No more packets, and data that was not synced is lost or torn."""
         self._count("power cut")
         self.node(name).cut_power()
 
@@ -125,7 +125,7 @@ class Cluster:
         """Undo every network fault."""
         self.world.network.heal()
 
-    # -- clients ------------------------------------------------------------------------------
+    # -- clients -----------------------------------------------------------------------------
 
     def client(self, function: Callable[[], Coroutine[Any, Any, T]], *, timeout: float) -> T:
         """Run a coroutine on a machine of its own until it is done; its result or exception.

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Step = tuple[str, str, int]
-"""What is done, to which path, with how many bytes."""
+"""The step, its path and its bytes."""
 
 Steps = Generator[Step, None, T]
 """A call: yields each step before its effect, and gets the step's OSError thrown in."""
@@ -38,15 +38,15 @@ _SYNC_S_MIN, _SYNC_S_MAX = 0.5e-3, 5e-3
 
 CAPACITY_BYTES = 32 << 30
 TROUBLE = (errno.EIO, errno.ENOSPC)
-"""What a disk that is there may fail with."""
+"""The errors of a disk that is present."""
 
 TROUBLE_S = 10.0
-"""So long after an error of its disk a node may still speak of it, or end of it."""
+"""For so long after a disk error, a node may log it or end because of it."""
 
 
 @dataclass(slots=True)
 class DiskFaults:
-    """What is wrong with a disk at the moment.
+    """The current faults of a disk.
 
     Attributes:
         read_error: errno of every read, 0 for none.
@@ -78,7 +78,7 @@ class SimDisk:
         self.files.metadata_bytes = reserve_of(capacity_bytes)
         self._durations = node.world.stream(node.name, "disk durations")
 
-    # -- the interface ------------------------------------------------------------------------
+    # -- the interface -----------------------------------------------------------------------
 
     async def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
         """See Disk."""
@@ -98,6 +98,10 @@ class SimDisk:
         del lasting, cached  # no hurry, and all reading costs the same
         step = ("create", check_path(path), 0)
         return SimWriter(self, path, await self.call(_after(step, lambda: self.files.create(path))))
+
+    async def sync(self, path: str) -> None:
+        """See Disk."""
+        await self.call(sync(self.files.open(check_path(path)), path))
 
     async def rename(self, source: str, target: str) -> None:
         """See Disk."""
@@ -131,7 +135,7 @@ class SimDisk:
         step = ("stat", "", 0)
         return await self.call(_after(step, lambda: Space(files.free_bytes, files.capacity_bytes)))
 
-    # -- calls of several steps ---------------------------------------------------------------
+    # -- calls of several steps --------------------------------------------------------------
 
     def _write(self, path: str, data: bytes) -> Steps[None]:
         temporary = path + _TEMPORARY_SUFFIX
@@ -158,7 +162,7 @@ class SimDisk:
             self.count_error()
             raise
 
-    # -- time and trouble ---------------------------------------------------------------------
+    # -- time and faults ---------------------------------------------------------------------
 
     async def call(self, steps: Steps[T]) -> T:
         """Let each step take its time, then fail if it must."""
@@ -176,7 +180,7 @@ class SimDisk:
         self.world.push(self.world.now + self.duration(operation, size), self._go_on, call)
 
     def _go_on(self, call: _Call) -> None:
-        """The device has done a step: what is left of it is there, whoever still waits."""
+        """The device has done a step: its effect is there, even if no task waits for it."""
         if call.loop.is_closed():
             return
         operation, path, _ = call.step
@@ -225,12 +229,12 @@ class SimDisk:
 
     @property
     def has_just_failed(self) -> bool:
-        """Whether what goes wrong on the machine now may come from its disk."""
+        """Whether an error on the machine may now be caused by its disk."""
         return self.world.now - self.failed_at <= TROUBLE_S
 
-    def rot(self, path: str) -> None:
+    def corrupt(self, path: str) -> None:
         """Flip one bit of a file, silently."""
-        self.files.rot(path)
+        self.files.corrupt(path)
 
     def process_died(self) -> None:
         """The page cache outlives the process."""

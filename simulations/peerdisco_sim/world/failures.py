@@ -10,12 +10,12 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """One thing that must not happen.
+    """A violation.
 
     Attributes:
         at: Virtual second.
         name: Which rule was broken, a short stable word.
-        detail: What was seen, possibly many lines.
+        detail: The observation, possibly many lines.
         node: Name of the node, empty when it concerns none in particular.
     """
 
@@ -36,7 +36,7 @@ class Failure:
 
 
 def describe(context: Mapping[str, Any]) -> str:
-    """What asyncio's exception handler was told, with the traceback when there is one."""
+    """The message for asyncio's exception handler, with the traceback if there is one."""
     message = str(context.get("message", "unhandled exception"))
     error = context.get("exception")
     if not isinstance(error, BaseException):

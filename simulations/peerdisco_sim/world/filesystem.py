@@ -61,7 +61,7 @@ class Inode:
         self.pending.clear()
         self.data = bytearray(self.durable)
 
-    def rot(self, draws: random.Random) -> None:
+    def corrupt(self, draws: random.Random) -> None:
         """Flip one bit, on the disk and in the cache."""
         if not self.data:
             return
@@ -129,9 +129,9 @@ class Tree:
 
     def copy(self) -> Tree:
         """The same names for the same files."""
-        twin = Tree()
-        twin._root = _copy(self._root)
-        return twin
+        copy = Tree()
+        copy._root = _copy(self._root)
+        return copy
 
 
 class FileSystem:
@@ -140,11 +140,11 @@ class FileSystem:
     def __init__(self, draws: random.Random, capacity_bytes: int) -> None:
         self.capacity_bytes = capacity_bytes
         self.reserved_bytes = 0
-        """What others than files take up: the stores."""
+        """Bytes of the stores."""
         self.foreign_bytes = 0
-        """What strangers have filled it with."""
+        """Bytes of other programs' files."""
         self.metadata_bytes = 0
-        """What neither files nor strangers can have: see `peerdisco.room`."""
+        """Bytes that are reserved: see `peerdisco.room`."""
         self._draws = draws
         self._tree = Tree()
         self._durable = Tree()
@@ -246,15 +246,15 @@ class FileSystem:
         self._tree = self._durable.copy()
         self._used_bytes = sum(len(inode.data) for inode in self._tree.inodes())
 
-    def rot(self, path: str) -> None:
+    def corrupt(self, path: str) -> None:
         """Flip one bit of a file, and of an older one whose place it has not taken durably yet.
 
-        Whoever counts good copies would rely on that one, which is about to go.
+        Otherwise that copy, which is about to go, would count as a good one.
         """
         inode, older = self.open(path), self._durable.find(path)
-        inode.rot(self._draws)
+        inode.corrupt(self._draws)
         if isinstance(older, Inode) and older is not inode:
-            older.rot(self._draws)
+            older.corrupt(self._draws)
 
     def _require(self, path: str) -> None:
         if self._tree.find(path) is None:

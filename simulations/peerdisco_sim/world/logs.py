@@ -1,4 +1,4 @@
-"""What the nodes log goes into the record, with the name of the machine that said it."""
+"""What the nodes log goes into the record, with the name of the machine."""
 
 from __future__ import annotations
 

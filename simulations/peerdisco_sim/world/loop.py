@@ -1,4 +1,4 @@
-"""One node's event loop: the stock asyncio loop with its engine room exchanged.
+"""One node's event loop: the stock asyncio loop with another engine.
 
 Everything above the operating system is inherited from `BaseEventLoop` (servers, connecting,
 name resolution order, TLS, sendfile fallback, argument checks), so it cannot drift from what runs
@@ -57,7 +57,7 @@ class NodeLoop(base_events.BaseEventLoop):
         self.generator_hooks = (self._asyncgen_firstiter_hook, self._asyncgen_finalizer_hook)  # type: ignore[attr-defined]  # private to asyncio
         self._executor_delays = node.stream("executor")
 
-    # -- scheduling ---------------------------------------------------------------------------
+    # -- scheduling --------------------------------------------------------------------------
 
     def time(self) -> float:
         """Seconds on this node's monotonic clock, which drifts."""
@@ -126,7 +126,7 @@ class NodeLoop(base_events.BaseEventLoop):
         task = SimTask(coro, order=order, loop=self, name=name, context=context)
         self.world.tasks.add(task)
         if self.dead:
-            # A finalizer of the dead process: what it starts never runs, and nobody is to blame.
+            # A finalizer of the dead process: what it starts never runs.
             coro.close()
             task._log_destroy_pending = False  # type: ignore[attr-defined]  # private to asyncio
         return task
@@ -164,7 +164,7 @@ class NodeLoop(base_events.BaseEventLoop):
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:
         """Nothing to do: there are no threads."""
 
-    # -- life ---------------------------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------
 
     def is_running(self) -> bool:
         """Whether this loop's handle is being executed."""
@@ -179,7 +179,7 @@ class NodeLoop(base_events.BaseEventLoop):
             raise RuntimeError("Event loop is closed")
 
     def close(self) -> None:
-        """The world ends loops; nobody inside can."""
+        """Does nothing: only the world ends loops."""
 
     def stop(self) -> None:
         """Refused: a node ends by returning from its main coroutine."""
@@ -199,7 +199,7 @@ class NodeLoop(base_events.BaseEventLoop):
         self.world.escaped("loop.run_until_complete")
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """An exception that nobody handles is a failure of the world."""
+        """An unhandled exception is a failure of the world."""
         if not self.dead:
             self.world.fail("unhandled exception", describe(context), self.node.name)
 
@@ -216,7 +216,7 @@ class NodeLoop(base_events.BaseEventLoop):
     def __del__(self) -> None:
         """Nothing to warn about: no file descriptor is open."""
 
-    # -- names and sockets --------------------------------------------------------------------
+    # -- names and sockets -------------------------------------------------------------------
 
     async def getaddrinfo(
         self,

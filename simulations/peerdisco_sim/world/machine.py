@@ -1,4 +1,4 @@
-"""The simulated `Machine`: what `peerdisco.host.machine` is on real ones.
+"""The simulated `Machine`: the counterpart of `peerdisco.host.machine`.
 
 Disk, stores and the process table belong to the node and outlive its processes; random streams
 and entropy are new at every boot and follow from `seed/node/boot/name`.
@@ -21,10 +21,10 @@ def sim_machine(
     costs: WorkerCosts | None = None,
     knob: Knob = as_shipped,
 ) -> Machine:
-    """What a process on this node gets from outside.
+    """The environment of a process on this node.
 
     Args:
-        node: Where it runs; call this once per boot, after it has begun.
+        node: Its node; call this once per boot, after it has begun.
         service: Makes the code inside a worker process.
         costs: How long that code takes in virtual time.
         knob: Turns the product's settings.

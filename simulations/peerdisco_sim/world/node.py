@@ -1,9 +1,9 @@
 """A simulated machine: an address, clocks, disks that outlive its processes, and one process.
 
-`boot` starts a process with an event loop of its own. `kill` is `kill -9`: the kernel lives on,
-resets the connections and keeps its page cache. `cut_power` is silence, and what was not synced is
-at the mercy of the disk. Either way the dead process's tasks stay referenced until the world ends:
-dropping them would run `finally` blocks, which no crash ever does.
+`boot` starts a process with an event loop of its own. `kill` is `kill -9`: the kernel still runs,
+resets the connections and keeps its page cache. After `cut_power` no packet is sent, and data that
+was not synced may be lost. Either way the dead process's tasks stay referenced until the world
+ends: dropping them would run `finally` blocks, which no crash ever does.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ class Device(Protocol):
     """A part of the machine that outlives processes: a disk, stores, the process table."""
 
     def process_died(self) -> None:
-        """The daemon is gone; the kernel lives."""
+        """The process has ended; the kernel still runs."""
 
     def power_failed(self) -> None:
-        """Everything volatile is gone."""
+        """Everything volatile is lost."""
 
 
 class SimNode:
@@ -82,15 +82,11 @@ class SimNode:
         """Whether a process runs here."""
         return self.loop is not None and not self.loop.dead
 
-    # -- clocks and randomness ----------------------------------------------------------------
+    # -- clocks and randomness ---------------------------------------------------------------
 
     def monotonic(self) -> float:
         """This machine's monotonic clock."""
         return self.world.now * self.clock_rate + self.clock_offset
-
-    def world_time(self, local: float) -> float:
-        """When, in world time, the monotonic clock will show `local`."""
-        return (local - self.clock_offset) / self.clock_rate
 
     def wall_time(self) -> float:
         """This machine's calendar, in seconds since the epoch."""
@@ -111,7 +107,7 @@ class SimNode:
         """What libraries get when they ask the operating system for randomness."""
         return self.stream("ambient")
 
-    # -- processes ----------------------------------------------------------------------------
+    # -- processes ---------------------------------------------------------------------------
 
     def boot(self, main: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
         """Start a process; its end, with or without an exception, ends everything it has open.
@@ -134,7 +130,7 @@ class SimNode:
         return task
 
     def run(self, function: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
-        """Like `boot`, for a client: its result or exception is for whoever awaits the task."""
+        """Like `boot`, for a client: its result or exception is for the task that awaits it."""
         return self._start_process(function)
 
     def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
@@ -158,7 +154,7 @@ class SimNode:
         callback, arguments = self.loop.signal_handlers[number]
         self.loop.call_soon(callback, *arguments)
 
-    # -- trouble ------------------------------------------------------------------------------
+    # -- faults ------------------------------------------------------------------------------
 
     def pause(self, seconds: float) -> None:
         """Give the process no CPU for a while, as SIGSTOP or a long collection would."""

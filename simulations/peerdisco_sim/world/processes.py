@@ -2,9 +2,9 @@
 
 A worker is a `Service`: one request frame in, response frames out, synchronously. Each response
 leaves after a modelled cost: a base, plus so much per byte of the request and of the files that
-were read and written for it. A worker can be killed, told to hang, or crash, and it dies with its
-node's daemon. Between response and pipe nothing is lost: what was written before a kill can still
-be read, as from a real pipe.
+were read and written for it. A worker can be killed, hang or crash, and it ends with its node's
+daemon. Between response and pipe nothing is lost: what was written before a kill can still be read,
+as from a real pipe.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ import collections
 import io
 import signal
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import redirect_stderr, redirect_stdout, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from peerdisco.machine import Output
-from peerdisco.worker.messages import Progress, encode
+from peerdisco.worker.messages import InputsWanted, Progress, encode
 from peerdisco_sim.world.files import SimFiles
 
 if TYPE_CHECKING:
@@ -30,14 +30,15 @@ if TYPE_CHECKING:
 _OUTBOX_FRAMES_MAX = 16
 _INBOX_BYTES_MAX = 64 * 1024
 _FIRST_PID = 1000
+_INPUTS_WANTED = encode(InputsWanted())
 _LIES = (-1, 0, 7, 1 << 60)
 
 
 class WorkerService(Protocol):
-    """What runs inside a worker (`peerdisco.worker.service.Service`)."""
+    """The code inside a worker (`peerdisco.worker.service.Service`)."""
 
-    def handle(self, frame: bytes) -> Iterator[bytes]:
-        """Answer a request frame, one response frame after the other."""
+    def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
+        """Handle a request frame: yields the response frames."""
 
 
 ServiceFactory = Callable[[SimFiles], WorkerService]
@@ -62,10 +63,10 @@ class WorkerCosts:
 
 @dataclass(slots=True)
 class WorkerFaults:
-    """What goes wrong in the workers of a node, drawn before each response frame.
+    """The faults of a node's workers, drawn before each response frame.
 
     Attributes:
-        hang: Probability that the worker stops answering for ever.
+        hang: Probability that the worker stops responding.
         crash: Probability that it dies with a segmentation fault.
         leak: Share of the memory that it may have which it loses with each response; when nothing
             is left, the kernel kills it.
@@ -94,7 +95,7 @@ class SimProcesses:
         self.costs = costs or WorkerCosts()
         self.faults = WorkerFaults()
         self.running: dict[int, SimProcess] = {}
-        """By process id; nemeses choose their victims here."""
+        """By process id; faults choose their victims here."""
         self._disk = disk
         self._service = service
         self._draws = node.world.stream(node.name, "workers")
@@ -123,7 +124,7 @@ class SimProcesses:
         return self._jittered(self.costs.frame_s + size * self.costs.byte_s)
 
     def fate(self) -> str:
-        """`run`, `hang` or `crash`: what the next response meets."""
+        """`run`, `hang` or `crash`: the fault before the next response."""
         if self.faults.hang and self._draws.random() < self.faults.hang:
             return "hang"
         if self.faults.crash and self._draws.random() < self.faults.crash:
@@ -163,8 +164,9 @@ class SimProcess:
         self._service: WorkerService | None = None
         self._inbox: collections.deque[bytes] = collections.deque()
         self._outbox: collections.deque[bytes] = collections.deque()
-        self._responses: Iterator[bytes] | None = None
+        self._responses: Generator[bytes, bytes | None, None] | None = None
         self._request_bytes = 0
+        self._is_asking = False
         self._computing = False
         self._hanging = False
         self._leaked = 0.0
@@ -172,7 +174,7 @@ class SimProcess:
         self._changed = asyncio.Event()
         self._printed = _Printed()
 
-    # -- the interface ------------------------------------------------------------------------
+    # -- the interface -----------------------------------------------------------------------
 
     @property
     def pid(self) -> int:
@@ -211,10 +213,10 @@ class SimProcess:
         """See Process."""
         return self._leaked >= 1.0
 
-    # -- trouble ------------------------------------------------------------------------------
+    # -- faults ------------------------------------------------------------------------------
 
     def hang(self) -> None:
-        """Stop answering, without ending."""
+        """Stop responding, without ending."""
         self._hanging = True
 
     def crash(self, status: int = -signal.SIGSEGV) -> None:
@@ -222,13 +224,14 @@ class SimProcess:
         self._printed.write(f"worker {self._pid} ended with status {status}\n")
         self._end(status)
 
-    # -- computing ----------------------------------------------------------------------------
+    # -- computing ---------------------------------------------------------------------------
 
     def _continue(self) -> None:
         """Compute the next response if there is one to compute and room for it."""
         if self._computing or self._status.done() or self._hanging:
             return
-        if len(self._outbox) >= _OUTBOX_FRAMES_MAX or not (self._responses or self._inbox):
+        needs_frame = self._responses is None or self._is_asking
+        if len(self._outbox) >= _OUTBOX_FRAMES_MAX or (needs_frame and not self._inbox):
             return
         self._computing = True
         self._world.push(self._world.now, self._compute, None)
@@ -245,13 +248,7 @@ class SimProcess:
             redirect_stderr(printed),
         ):
             try:
-                if self._service is None:
-                    self._service = self._factory(self._files)
-                if self._responses is None:
-                    frame = self._inbox.popleft()
-                    self._request_bytes = len(frame)
-                    self._responses = iter(self._service.handle(frame))
-                response = next(self._responses, None)
+                response = self._respond()
             except Exception as error:
                 printed.write("".join(traceback.format_exception(error)))
                 self._end(1)
@@ -260,6 +257,24 @@ class SimProcess:
         self._request_bytes = 0
         delay = self._processes.duration(size) if response is not None else 0.0
         self._world.push(self._world.now + delay, self._emit, response)
+
+    def _respond(self) -> bytes | None:
+        """The next response of the worker's code; None when it has handled its request."""
+        if self._service is None:
+            self._service = self._factory(self._files)
+        answer = None
+        if self._responses is None:
+            self._responses = self._service.handle(self._next_frame())
+        elif self._is_asking:
+            answer = self._next_frame()
+        response = next(self._responses, None) if answer is None else self._responses.send(answer)
+        self._is_asking = response == _INPUTS_WANTED
+        return response
+
+    def _next_frame(self) -> bytes:
+        frame = self._inbox.popleft()
+        self._request_bytes = len(frame)
+        return frame
 
     def _emit(self, response: bytes | None) -> None:
         if self._status.done():
@@ -284,7 +299,7 @@ class SimProcess:
         self._notify()
         self._continue()
 
-    # -- ending -------------------------------------------------------------------------------
+    # -- ending ------------------------------------------------------------------------------
 
     def _end(self, status: int) -> None:
         if self._status.done():

@@ -1,8 +1,8 @@
-"""What happened, in order: the one list that the timeline shows and checkers look through.
+"""The events of a run, in order, for the timeline and the checkers.
 
-Append-only, in virtual time. Not every message is here (turn those on in `timeline.py`): only what
-a colleague would tell, such as faults, elections, changes of members, phases of jobs, operations
-and violations.
+Append-only, in virtual time. Not every message is here (turn those on in `timeline.py`): only the
+important events, such as faults, elections, changes of members, phases of jobs, operations and
+violations.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ Data = dict[str, float | int | str | bool]
 
 @dataclass(frozen=True, slots=True)
 class TimedEvent:
-    """One thing that happened.
+    """One event.
 
     Attributes:
         at: Virtual second, from the world's beginning.
@@ -44,7 +44,7 @@ class Recorder:
         self._subscribers: list[Callable[[TimedEvent], None]] = []
 
     def note(self, kind: str, detail: str, node: str = "", /, **data: float | str | bool) -> None:
-        """Record one event now, unless the play is over."""
+        """Record one event now, unless the run is over."""
         if self.closed:
             return
         assert len(self.events) < EVENTS_MAX, "a recorder is full; something repeats for ever"
@@ -56,7 +56,3 @@ class Recorder:
     def subscribe(self, callback: Callable[[TimedEvent], None]) -> None:
         """Call back after each event."""
         self._subscribers.append(callback)
-
-    def of_kind(self, kind: str) -> list[TimedEvent]:
-        """All events of one kind, in order."""
-        return [event for event in self.events if event.kind == kind]

@@ -2,7 +2,7 @@
 
 What `StoreFile` holds is on the disk and outlives processes. A commit that returned is durable;
 the group that was being synced when the process or the power went is there wholly or not at all,
-by chance; so is one whose commit failed, and the store is poisoned until it is opened anew.
+by chance; so is one whose commit failed, and the store fails until it is opened again.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _PENDING_BATCHES_MAX = 100_000
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """What one caller of `commit` wants, and where it waits."""
+    """The pairs of one call of `commit`, and its future."""
 
     writes: tuple[Write, ...]
     done: asyncio.Future[None]
@@ -50,7 +50,7 @@ class StoreFile:
         self._opened: SimStore | None = None
 
     def open(self) -> SimStore:
-        """The store as a process sees it; one at a time, as SQLite's lock would have it."""
+        """The store as a process sees it; only one at a time, as with SQLite's lock."""
         if self._opened is not None and not self._opened.is_closed:
             raise OSError(errno.EBUSY, os.strerror(errno.EBUSY), self.name)
         self._decide()
@@ -89,7 +89,7 @@ class StoreFile:
         self._decide()
 
     def power_failed(self) -> None:
-        """Nothing more is lost: what was committed was synced."""
+        """No further loss: committed data was synced."""
 
     def _decide(self) -> None:
         if self._doubtful and self._draws.random() < 0.5:
@@ -151,7 +151,7 @@ class SimStore:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._pending.append(Batch(tuple(writes), done))
         self._start()
-        await done  # whoever is cancelled here gives up waiting; the writes go on
+        await done  # a cancelled caller stops waiting; the writes go on
 
     async def close(self) -> None:
         """See Store."""
@@ -205,12 +205,12 @@ class SimStore:
         raise failure
 
     def _poison(self, failure: OSError) -> None:
-        """Nobody knows what the disk holds: this commit and all later ones fail."""
+        """The state of the disk is unknown: this commit and all later ones fail."""
         self._failure = failure
         batches = self._in_flight + self._pending
         self._in_flight, self._pending = [], []
         for batch in batches:
             if not batch.done.done():
                 batch.done.set_exception(failure)
-                batch.done.exception()  # the caller may be gone; the next one is told
+                batch.done.exception()  # for a caller that was cancelled
         self._start()

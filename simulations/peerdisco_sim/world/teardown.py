@@ -1,10 +1,10 @@
-"""The end of a world: every task, also those of crashed nodes, is brought to an end quietly.
+"""The end of a world: every task, also those of crashed nodes, is ended quietly.
 
 Left alone, suspended coroutines would be closed by the garbage collector at some later time, with
-their `finally` blocks complaining into somebody else's test. So dead loops are revived, every task
+their `finally` blocks complaining during another test. So dead loops are revived, every task
 is cancelled, and the world runs on for a bounded while. A revived loop has lost its timers, so a
 `finally` block may wait for ever: each further round of cancelling ends one such wait. Nothing is
-judged or recorded any more.
+checked or recorded any more.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _CLOSES_MAX = 10
 
 
 def tear_down(world: World, run: Callable[[float], None]) -> None:
-    """Cancel everything and let it finish; what refuses is closed by force."""
+    """Cancel everything and let it finish; the others are closed by force."""
     loops = [node.loop for node in world.nodes.values() if node.loop is not None]
     buried = [grave for grave in world.graveyard if isinstance(grave, tuple)]
     loops += [loop for loop, _ in buried if loop not in loops]

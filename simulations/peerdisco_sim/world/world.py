@@ -5,7 +5,7 @@ so a whole cluster runs on one thread in one order. Time is virtual: it jumps to
 Everything random comes from streams named after the seed. The digest covers all wire bytes, their
 times and the order in which nodes were dispatched; equal seeds must give equal digests.
 
-The world knows nothing of disks, processes or peerdisco. Read `loop.py` next, then `network.py`
+The world does not depend on disks, processes or peerdisco. Read `loop.py` next, then `network.py`
 and `node.py`; `cluster.py` is what scenarios use.
 """
 
@@ -79,7 +79,9 @@ class World:
         self.current: SimNode | None = None
         self.failures: list[Failure] = []
         self.on_failure: Callable[[Failure], None] = lambda _: None
-        """Told of each, whoever recorded it."""
+        """Called for each."""
+        self.run_handle: Callable[[NodeLoop, asyncio.Handle], None] | None = None
+        """Runs callbacks in place of the world, to measure them."""
         self.steps = 0
         self.closing = False
         self.steps_per_instant_max = _STEPS_PER_INSTANT_MAX
@@ -101,7 +103,7 @@ class World:
         self._instant_steps = 0
         self._collector_was_on: bool | None = None
 
-    # -- what scenarios use -------------------------------------------------------------------
+    # -- what scenarios use ------------------------------------------------------------------
 
     def stream(self, *names: object) -> Stream:
         """The random stream `seed/names...`."""
@@ -162,7 +164,7 @@ class World:
             return hashlib.blake2b(both, digest_size=16).hexdigest()
         return self._final_digest
 
-    # -- what the engine uses -----------------------------------------------------------------
+    # -- what the engine uses ----------------------------------------------------------------
 
     def push(self, when: float, function: Callable[[Any], None], argument: Any) -> None:
         """Queue an engine event. The running loop is unspecified while it is executed."""
@@ -217,7 +219,7 @@ class World:
     def record_wire(self, kind: int, source: int, target: int, data: bytes) -> None:
         """Add one delivery to the digest."""
         wire = self._wire
-        place = self._ordered + len(self._order)  # steps would count what onlookers do
+        place = self._ordered + len(self._order)  # steps would include those of observers
         wire += _DELIVERY.pack(kind, self.now, place, source, target, len(data))
         wire += data
         if len(wire) > _WIRE_BYTES_MAX:
@@ -243,7 +245,7 @@ class World:
         source = self._outside if self.current is None else self.current.ambient
         return source.randbytes(size)
 
-    # -- the heart ----------------------------------------------------------------------------
+    # -- the main loop -----------------------------------------------------------------------
 
     def _run(self, until: float) -> None:
         self._take_over_collection()
@@ -259,9 +261,9 @@ class World:
                 sys.set_asyncgen_hooks(*outer_hooks)
 
     def _drive(self, until: float) -> None:
-        """Dispatch in order until time is up, nothing is left, or somebody halts the world."""
+        """Dispatch in order until time is up, nothing is left, or the world is halted."""
         ready, heap, pop = self.ready, self._heap, heapq.heappop
-        order = self._order
+        order, run_handle = self._order, self.run_handle
         next_collection = self.steps + _COLLECT_YOUNG_STEPS
         while not self._halted:
             if ready:
@@ -279,7 +281,10 @@ class World:
                 if loop is not self._entered:
                     self.enter(loop)
                 order.append(loop.number)
-                handle._run()
+                if run_handle is None:
+                    handle._run()
+                else:
+                    run_handle(loop, handle)
                 # An exception's traceback may keep this frame: it must not keep the task in turn.
                 del handle
             else:
@@ -347,7 +352,7 @@ class World:
     def _halt_for(self, _: asyncio.Future[Any]) -> None:
         self._halted = True
 
-    # -- birth and death ----------------------------------------------------------------------
+    # -- start and end -----------------------------------------------------------------------
 
     def _take_over_collection(self) -> None:
         if self._collector_was_on is None:

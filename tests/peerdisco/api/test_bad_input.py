@@ -1,7 +1,6 @@
-"""What may come from anybody: one table of it, over all routes of tags and blobs.
+"""Bad input to the routes of jobs, tags and blobs: each request is refused and changes nothing.
 
-Each line is refused with a status and a word of explanation, without a trace in the cluster. The
-table over names and access is in `test_security.py`, that of Disco's own words in `test_disco.py`.
+`test_security.py` covers hosts and access, `test_disco.py` Disco's REST interface.
 """
 
 from __future__ import annotations
@@ -21,6 +20,7 @@ TAG, BLOBS, CHUNKS = "/api/v1/tags/t", "/api/v1/blobs", "/api/v1/tags/t/chunks"
 TOKEN = "X-Peerdisco-Tag-Token"
 USER, OPERATION = "X-Peerdisco-User", "X-Peerdisco-Operation"
 UPLOAD = "X-Peerdisco-Upload"
+JOBS = "/api/v1/jobs"
 MANY = "[" * 200_000
 EMPTY: dict[str, Any] = {"urls": []}
 
@@ -37,7 +37,13 @@ TABLE: list[Row] = [
     ("PUT", "/api/v1/tags/%C3%A4", {}, EMPTY, 400, "name"),
     ("DELETE", "/api/v1/tags/%2Bdeleted%20", {}, None, 400, "name"),
     ("GET", "/api/v1/tags/..%2F..%2Fetc%2Fpasswd/history", {}, None, 400, "A-Z a-z 0-9 _ - @ :"),
+    ("POST", "/api/v1/tags/%F0%9F%98%80", {}, EMPTY, 400, "name"),
+    ("POST", "/api/v1/tags/<b>", {}, EMPTY, 400, "name"),
+    ("POST", "/api/v1/tags/%2F", {}, EMPTY, 400, "name"),
+    ("GET", "/api/v1/tags?prefix=%00", {}, None, 400, "invalid tag name"),
+    ("GET", "/api/v1/jobs/..%2f..%2fetc", {}, None, 404, "unknown job"),
     ("GET", "/api/v1/blobs/..%2F..%2Fetc%2Fpasswd", {}, None, 404, "invalid blob id"),
+    ("GET", "/api/v1/blobs/b3-" + "0" * 64, {}, None, 404, "does not exist on any reachable node"),
     ("GET", "/static/..%2Fsecurity.py", {}, None, 404, "file not found"),
     ("GET", "/api/v1/../../etc/passwd", {}, None, 404, "page not found"),
     # JSON that is none, is another, or is built to hurt.
@@ -56,11 +62,33 @@ TABLE: list[Row] = [
     ("PUT", TAG, {}, {"urls": [], "if_version": "1"}, 400, "if_version"),
     ("PUT", TAG + "/attributes/a", {}, {"value": 1}, 400, "value"),
     ("PUT", TAG + "/tokens/read", {}, {"token": None}, 400, "token"),
+    # Packs that are damaged, or of another version.
+    ("POST", JOBS, {}, b"garbage", 400, "not a job pack"),
+    ("POST", JOBS, {}, b"\x89PDJOB\n\x01", 400, "truncated"),
+    ("POST", JOBS, {}, b"\x89PDJOB\n\x09" + bytes(20), 400, "version 9"),
+    ("POST", JOBS, {}, b"\x89PDJOB\n\x01\0\0\0\4junkjunk", 400, "header is damaged"),
+    # Jobs of commands, tasks, and actions on jobs and nodes.
+    ("POST", JOBS, {}, b"{", 400, "invalid job"),
+    ("POST", JOBS, {}, b'{"input": ' + MANY.encode() + b"}", 400, "invalid job"),
+    ("POST", JOBS, {}, {"map": "cat", "input": [[]]}, 400, "input"),
+    ("POST", JOBS, {}, {"map": "cat", "input": [], "files": {"a": "?"}}, 400, "files"),
+    ("GET", "/api/v1/jobs/j/stages/" + "9" * 5000, {}, None, 400, "stage"),
+    ("GET", "/api/v1/jobs/j/stages/0/tasks?only=bad", {}, None, 400, "only"),
+    ("GET", "/api/v1/jobs/j/stages/" + "9" * 5000 + "/tasks", {}, None, 400, "stage"),
+    ("GET", "/api/v1/jobs/..%2f..%2fetc/timeline", {}, None, 404, "unknown job"),
+    ("GET", "/api/v1/jobs/%00/timeline", {}, None, 404, "unknown job"),
+    ("GET", "/api/v1/segments?url=segment://x/segments/..%2f..%2fidentity/0", {}, None, 400, "URL"),
+    ("POST", "/api/v1/jobs/..%2f..%2fetc/rerun", {}, None, 404, "unknown job"),
+    ("POST", "/api/v1/jobs/j/rerun?name=a%20b", {}, None, 400, "invalid job name"),
+    ("POST", "/api/v1/nodes/none/pause", {}, None, 404, "does not exist"),
+    ("POST", "/api/v1/nodes/" + "x" * 5000 + "/pause", {}, None, 404, "does not exist"),
+    ("POST", "/api/v1/nodes/none/pause", {}, {"reason": 5}, 400, "reason"),
     # URLs that are none, and entries that are too much.
     ("POST", TAG, {}, {"urls": [[]]}, 400, "at least one"),
     ("POST", TAG, {}, {"urls": [[""]]}, 400, "invalid URL"),
     ("POST", TAG, {}, {"urls": [["no-scheme"]]}, 400, "invalid URL"),
     ("POST", TAG, {}, {"urls": [["raw://a\nb"]]}, 400, "invalid URL"),
+    ("POST", TAG, {}, {"urls": [["raw://\x1b[2J"]]}, 400, "invalid URL"),
     ("POST", TAG, {}, b'{"urls": [["raw://\\ud800"]]}', 400, ""),
     ("POST", TAG, {}, {"urls": [["raw://" + "x" * 16384]]}, 413, "blob"),
     ("PUT", TAG, {}, {"urls": [["raw://" + "x" * 100] * 200]}, 413, "blob"),
@@ -83,6 +111,9 @@ TABLE: list[Row] = [
     ("GET", "/api/v1/tags?limit=" + "9" * 30, {}, None, 400, "limit"),
     ("GET", "/api/v1/tags?limit=0", {}, None, 400, "at least 1"),
     ("GET", "/api/v1/jobs?limit=0", {}, None, 400, "at least 1"),
+    ("GET", "/api/v1/jobs?limit=many", {}, None, 400, "limit"),
+    ("GET", "/api/v1/jobs/x?wait_s=-1", {}, None, 400, "wait_s"),
+    ("GET", "/api/v1/jobs/x?wait_s=nan", {}, None, 400, "wait_s"),
     ("GET", "/api/v1/jobs/j/events?limit=0", {}, None, 400, "at least 1"),
     ("POST", BLOBS + "?replicas=two", {}, b"x", 400, "replicas"),
     ("POST", BLOBS + "?owner=a/b", {}, b"x", 400, "owner"),
@@ -101,7 +132,7 @@ TABLE: list[Row] = [
     ("PATCH", TAG, {}, EMPTY, 405, "Method"),
     ("POST", "/api/v1/nothing", {}, EMPTY, 404, "page not found"),
     ("GET", CHUNKS, {}, None, 405, "Method"),
-    ("GET", TAG + "/tokens/read", {}, None, 405, "Method"),
+    ("POST", TAG + "/tokens/read", {}, None, 405, "Method"),
 ]
 
 
@@ -125,14 +156,7 @@ async def put(web, data):
     ids=[f"{row[0]} {row[1][:40]} {number}" for number, row in enumerate(TABLE)],
 )
 async def test_bad_input_is_explained_and_leaves_nothing_behind(
-    web,
-    caplog,
-    method,
-    path,
-    headers,
-    body,
-    status,
-    word,
+    web, caplog, method, path, headers, body, status, word
 ):
     blob = await put(web, b"eight by")
     before = await stored(web)
@@ -148,7 +172,7 @@ async def test_bad_input_is_explained_and_leaves_nothing_behind(
 
 
 async def raw(web, request):
-    """What a node answers to bytes that no client library would send."""
+    """The node's response to raw bytes that no client library would send."""
     assert web._base_url is not None
     reader, writer = await asyncio.open_connection(web._base_url.host, web._base_url.port)
     writer.write(request)
@@ -162,9 +186,7 @@ def head(method, path, *lines):
     return "\r\n".join(lines).encode("latin-1")
 
 
-async def test_a_body_over_the_limit_is_refused_before_it_is_sent(
-    web,
-):
+async def test_a_body_over_the_limit_is_refused_before_it_is_sent(web):
     before = await stored(web)
     size = f"Content-Length: {wire.JSON_BYTES_MAX + 1}"
     for method, path in [
@@ -183,7 +205,7 @@ async def test_a_body_over_the_limit_is_refused_before_it_is_sent(
     ("method", "path", "status"),
     [("POST", BLOBS, b" 400 "), ("POST", CHUNKS, b" 400 "), ("PUT", "/ddfs/a$1-2-3", b" 403 ")],
 )
-async def test_a_durability_that_is_none_is_refused_before_the_body(web, method, path, status):
+async def test_an_invalid_durability_is_refused_before_the_body(web, method, path, status):
     size = "Content-Length: 1000000"
     assert status in await raw(web, head(method, f"{path}?durability=most", size))
     assert status not in await raw(web, head(method, f"{path}?durability=all", size) + bytes(10**6))
@@ -204,20 +226,21 @@ async def test_a_body_of_unknown_length_is_cut_off_at_the_limit(web, monkeypatch
         head("POST", TAG, "Content-Length: 10", "Content-Length: 11"),
         head("POST", TAG, "Content-Length: -1"),
         head("POST", TAG, "Content-Length: 5", "Transfer-Encoding: chunked"),
+        head("POST", "/api/v1/tags/%2e%2e", "Content-Length: 12") + b'{"urls": []}',
         head("GET", "/" + "x" * 20_000),
         head("GET", TAG, "X-Long: " + "x" * 20_000),
         b"GET\x00/ HTTP/9.9\r\n\r\n",
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
     ],
 )
-async def test_what_is_no_http_is_refused(web, request_bytes):
+async def test_malformed_http_is_refused(web, request_bytes):
     before = await stored(web)
     assert b" 400 " in await raw(web, request_bytes + b"\r\n\r\n")
     assert await stored(web) == before
 
 
 @pytest.mark.parametrize("path", [TAG, BLOBS, CHUNKS, "/ddfs/tag/t"])
-async def test_a_client_that_stops_sending_is_not_waited_for(web, monkeypatch, path):
+async def test_a_client_that_stops_sending_times_out(web, monkeypatch, path):
     before = await stored(web)
     monkeypatch.setattr(wire, "BODY_SILENCE_S", 0.05)
     answer = await raw(web, head("POST", path, "Content-Length: 100") + b'{"urls": [')
@@ -226,7 +249,7 @@ async def test_a_client_that_stops_sending_is_not_waited_for(web, monkeypatch, p
 
 
 @pytest.mark.parametrize("path", [TAG, BLOBS])
-async def test_a_client_that_sends_a_byte_now_and_then_is_not_waited_for(web, monkeypatch, path):
+async def test_a_client_that_sends_very_slowly_times_out(web, monkeypatch, path):
     before = await stored(web)
     monkeypatch.setattr(wire, "BODY_SILENCE_S", 0.2)
     assert web._base_url is not None
@@ -245,7 +268,7 @@ async def test_a_client_that_sends_a_byte_now_and_then_is_not_waited_for(web, mo
     assert await stored(web) == before
 
 
-async def test_a_client_that_stops_reading_is_not_waited_for_for_ever(web, monkeypatch):
+async def test_a_client_that_stops_reading_times_out(web, monkeypatch):
     monkeypatch.setattr(blobs, "READER_SILENCE_S", 0.05)
     blob = await put(web, bytes(32 << 20))
     assert web._base_url is not None
@@ -258,7 +281,7 @@ async def test_a_client_that_stops_reading_is_not_waited_for_for_ever(web, monke
 
 
 @pytest.mark.parametrize("sent", [b"", b"GET /healthz HTTP/1.1\r\nHost: loc"])
-async def test_a_client_that_never_asks_is_not_waited_for(whole_node, monkeypatch, sent):
+async def test_a_connection_without_a_request_times_out(whole_node, monkeypatch, sent):
     monkeypatch.setattr(app, "IDLE_S", 0.05)
     with whole_node.serving(whole_node.app()) as address:
         reader, writer = await asyncio.open_connection(*address.split(":"))
@@ -267,7 +290,7 @@ async def test_a_client_that_never_asks_is_not_waited_for(whole_node, monkeypatc
         writer.close()
 
 
-async def test_a_client_that_goes_away_leaves_nothing_behind(web):
+async def test_a_client_that_disconnects_leaves_nothing_behind(web):
     before = await stored(web)
     assert web._base_url is not None
     for path in (TAG, BLOBS, CHUNKS):

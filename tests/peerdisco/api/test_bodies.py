@@ -1,4 +1,4 @@
-"""Bodies of many values: refused in time, or taken while others are served."""
+"""Large JSON bodies: refused early, or processed without blocking the node."""
 
 import asyncio
 import io
@@ -13,7 +13,7 @@ JSON = {"Content-Type": "application/json"}
 
 
 @pytest.mark.parametrize("path", ["/api/v1/tags/a", "/ddfs/tag/a"])
-async def test_a_body_that_would_unfold_to_gigabytes_is_refused(web, path):
+async def test_a_body_that_would_decode_to_gigabytes_is_refused(web, path):
     lists = b"[" + b"[]," * (ITEMS_MAX // 2) + b"[]]"
     body = lists if path.startswith("/ddfs") else b'{"urls":' + lists + b"}"
     async with web.post(path, data=io.BytesIO(body), headers=JSON) as response:
@@ -23,8 +23,8 @@ async def test_a_body_that_would_unfold_to_gigabytes_is_refused(web, path):
         assert response.status == 404
 
 
-async def test_a_long_list_of_blobs_is_taken_while_others_are_served(web, monkeypatch):
-    """The check goes on only once somebody else had an answer."""
+async def test_a_long_list_of_blobs_does_not_block_other_requests(web, monkeypatch):
+    """The check continues only after another request was answered."""
     served, check = threading.Event(), tags.entries_inward
 
     def patient(urls):

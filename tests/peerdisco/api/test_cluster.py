@@ -1,4 +1,4 @@
-"""The members of the cluster, as the web room is told of them."""
+"""Members and status as the REST API reports them."""
 
 from dataclasses import replace
 from types import SimpleNamespace
@@ -11,7 +11,7 @@ from peerdisco.codec import encode
 from peerdisco.config import NodeConfig
 from peerdisco.joining.identity import Identity
 from peerdisco.security.secrets import ClusterSecret
-from peerdisco.status.facts import LOAD_KEY, NodeLoad
+from peerdisco.status.facts import LOAD_KEY, NodeLoad, load_of
 from peerdisco_dht import Layout, NodeState, StorageNode
 from peerdisco_gossip import Member
 from peerdisco_gossip import MemberState as Belief
@@ -27,7 +27,7 @@ def member(node, belief=Belief.ALIVE):
 
 
 class Known:
-    """Members of whom nobody comes or goes."""
+    """A fixed list of members."""
 
     def __init__(self, members):
         self._members = members
@@ -36,6 +36,12 @@ class Known:
         return self._members
 
     def subscribe(self, callback):
+        pass
+
+    def of(self, member):
+        return load_of(member.metadata.get(LOAD_KEY))
+
+    async def refresh(self):
         pass
 
 
@@ -51,7 +57,7 @@ def views(members, nodes, voters=()):
     )
 
 
-def test_a_dead_node_is_busy_with_nothing():
+def test_a_dead_node_has_no_load():
     load = {LOAD_KEY: encode(NodeLoad(slots_busy=3, free_bytes=5, rebuild_bytes=7))}
     members = [replace(member(A, belief), metadata=load) for belief in Belief]
     told = [view for one in members for view in views([one], []).members()]
@@ -59,7 +65,7 @@ def test_a_dead_node_is_busy_with_nothing():
     assert [(3, 5, 7), (3, 5, 7), (0, -1, 0), (0, -1, 0)] == busy
 
 
-def test_who_was_drained_is_no_home_that_could_be_missed():
+def test_a_drained_node_is_not_missed():
     """Three healthy nodes were "out of reach" after two drained ones had been switched off."""
     members = [*map(member, (A, B)), member(C, Belief.DEAD), member(D, Belief.DEAD)]
     drained = [StorageNode(C, state=NodeState.DRAINING), StorageNode(D, state=NodeState.GONE)]
@@ -68,28 +74,28 @@ def test_who_was_drained_is_no_home_that_could_be_missed():
     assert "not responding" not in judge(cluster.status(), cluster.members()).headline
 
 
-def test_who_holds_data_is_missed_although_it_was_not_met_since_the_restart():
-    """One node of three that came back alone said that all was well but for its being so few."""
+def test_a_storage_node_not_seen_since_the_restart_is_missed():
+    """One node of three that restarted alone reported a healthy but small cluster."""
     cluster = views([member(A)], [StorageNode(node) for node in (A, B, C)])
     unmet = cluster.members()[1:]
     assert [(B, MemberState.DEAD), (C, MemberState.DEAD)] == [(one.id, one.state) for one in unmet]
     assert judge(cluster.status(), cluster.members()).level is Level.DANGER
 
 
-def test_who_is_being_drained_is_shown_although_it_was_not_met_since_the_restart():
+def test_a_draining_node_not_seen_since_the_restart_is_listed():
     nodes = [StorageNode(B, state=NodeState.DRAINING), StorageNode(C, state=NodeState.GONE)]
     unmet = views([member(A)], [StorageNode(A), *nodes]).members()[1:]
     assert [(B, MemberState.DEAD, False)] == [(one.id, one.state, one.storage) for one in unmet]
 
 
-def test_every_node_says_that_nobody_can_change_the_layout():
-    """Also one without a vote: `status` said that all was well while no node could be replaced."""
+def test_every_node_reports_a_layout_group_without_majority():
+    """Nodes that are not voters reported a healthy cluster while no node could be replaced."""
     members = [*map(member, (A, B)), member(C, Belief.DEAD), member(D, Belief.DEAD)]
     assert views(members, [], (B, C, D)).status().stuck == ("layout",)
     assert views(members, [], (A, B, D)).status().stuck == ()
 
 
-async def test_a_node_without_a_layout_says_why_no_request_should_be_sent_there():
+async def test_a_node_without_a_layout_says_why_it_is_not_ready():
     api = views([member(A)], [])
     request = make_mocked_request("GET", "/readyz")
     assert (await api._readyz(request)).status == 200

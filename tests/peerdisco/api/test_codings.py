@@ -1,6 +1,6 @@
-"""Compressed bodies, and bodies that wait to be asked for.
+"""Compressed request bodies and `Expect: 100-continue`.
 
-A blob is what was sent, text and JSON are what is in it.
+Blobs are stored as sent; text and JSON are decompressed.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ async def test_a_blob_is_stored_as_it_was_sent(web, more):
         ("identity", TEXT),
     ],
 )
-async def test_text_is_cut_into_the_lines_that_are_in_it(web, coding, packed):
+async def test_compressed_text_is_chunked_by_its_decompressed_lines(web, coding, packed):
     async with web.post(CHUNKS, data=packed, headers={"Content-Encoding": coding}) as response:
         assert response.status == 201, await response.text()
         [blob] = (await response.json())["blobs"]
@@ -52,7 +52,7 @@ async def test_text_is_cut_into_the_lines_that_are_in_it(web, coding, packed):
         assert decoded(io.BytesIO(await response.read()))[0].read() == TEXT
 
 
-async def test_a_request_in_json_may_be_compressed(web):
+async def test_a_json_body_may_be_compressed(web):
     body = gzip.compress(json.dumps({"urls": [["raw://a"]]}).encode())
     async with web.post("/api/v1/tags/json", data=body, headers=GZIP) as response:
         assert response.status == 200, await response.text()
@@ -68,13 +68,7 @@ async def test_a_request_in_json_may_be_compressed(web):
         ("gzip, gzip", gzip.compress(gzip.compress(TEXT)), 415, "send the body uncompressed"),
     ],
 )
-async def test_what_cannot_be_unpacked_whole_is_refused_in_words(
-    web,
-    coding,
-    body,
-    status,
-    words,
-):
+async def test_a_body_that_does_not_decompress_is_refused(web, coding, body, status, words):
     refused = "/api/v1/tags/refused"
     headers = {"Content-Encoding": coding}
     async with web.post(f"{refused}/chunks", data=body, headers=headers) as response:
@@ -84,13 +78,13 @@ async def test_what_cannot_be_unpacked_whole_is_refused_in_words(
         assert response.status == 404
 
 
-async def test_the_limit_of_a_route_is_for_what_is_inside(web):
+async def test_the_size_limit_applies_to_decompressed_bytes(web):
     body = gzip.compress(b" " * (33 << 20))
     async with web.post("/api/v1/tags/t", data=body, headers=GZIP) as response:
         assert response.status == 413
 
 
-async def test_what_was_compressed_comes_in_bounded_pieces_and_whole():
+async def test_decompression_yields_bounded_blocks():
     async def once(data):
         yield data
 
@@ -102,7 +96,7 @@ async def test_what_was_compressed_comes_in_bounded_pieces_and_whole():
 
 
 async def first_line(host, port, path, *fields):
-    """What a client hears that sends no body before it is asked for it."""
+    """The response to a client that waits for `100 Continue` before it sends its body."""
     reader, writer = await asyncio.open_connection(host, port)
     lines = [f"POST {path} HTTP/1.1", "Host: localhost", "X-Peerdisco: 1", *fields]
     head = [*lines, f"Content-Length: {len(BODY)}", "Expect: 100-continue", "", ""]
@@ -118,7 +112,7 @@ async def first_line(host, port, path, *fields):
         writer.close()
 
 
-async def test_a_body_is_asked_for_once_its_sender_may_send_it(web, whole_node):
+async def test_a_body_is_requested_only_from_an_authorized_sender(web, whole_node):
     quota = {"kind": "prefix", "name": "small:", "bytes": 10}
     async with web.put("/api/v1/quotas", json=quota) as response:
         assert response.status == 204

@@ -1,4 +1,4 @@
-"""Disco's own REST, as its programs speak it."""
+"""Disco's REST interface, as its programs use it."""
 
 import asyncio
 import base64
@@ -25,7 +25,7 @@ def member(name, state=MemberState.ALIVE, **more):
 
 @pytest.fixture
 async def disco(whole_node):
-    """A client that sends what Disco's Python client sends: nothing of ours."""
+    """A client that sends what Disco's Python client sends, without headers of peerdisco."""
     async with aiohttp.ClientSession(
         f"http://{whole_node.address}", skip_auto_headers=["Content-Type"]
     ) as client:
@@ -33,18 +33,12 @@ async def disco(whole_node):
 
 
 async def entries(disco, tag):
-    """What the tag keeps, in our words."""
+    """The entries of the tag as peerdisco's own API returns them."""
     return (await ask(disco, "GET", f"/api/v1/tags/{tag}"))[1]["urls"]
 
 
-async def ask(
-    client,
-    method,
-    path,
-    body=None,
-    token=None,
-):
-    """Status and answer: JSON where it is JSON, else text."""
+async def ask(client, method, path, body=None, token=None):
+    """Status and decoded body: JSON if it is JSON, else text."""
     headers = {}
     if token is not None:
         headers["Authorization"] = "Basic " + base64.b64encode(f"token:{token}".encode()).decode()
@@ -54,9 +48,7 @@ async def ask(
         return response.status, await (response.json() if is_json else response.text())
 
 
-async def test_a_blob_is_pushed_tagged_and_read_as_disco_does_it(
-    disco,
-):
+async def test_a_blob_is_pushed_tagged_and_read(disco):
     status, [place] = await ask(disco, "GET", "/ddfs/new_blob/log-1?replicas=1&exclude=gone")
     assert status == 200
     assert re.fullmatch(
@@ -86,7 +78,7 @@ async def test_a_blob_is_pushed_tagged_and_read_as_disco_does_it(
     assert await entries(disco, "logs") == [[f"blob:{blob}"]]
 
 
-async def test_a_node_that_failed_is_not_named_again(disco, whole_node, monkeypatch):
+async def test_an_excluded_node_is_not_offered_again(disco, whole_node, monkeypatch):
     listed = [
         member("node-a", me=True, free_bytes=1),
         member("node-b", http="10.0.0.2:8989", free_bytes=2),
@@ -109,9 +101,7 @@ async def test_a_node_that_failed_is_not_named_again(disco, whole_node, monkeypa
     assert await place("replicas=4") == none
 
 
-async def test_ranges_that_cannot_be_served_are_ignored_as_disco_did(
-    disco,
-):
+async def test_unsatisfiable_ranges_are_ignored(disco):
     for data, wanted, status, expected in (
         (b"", "bytes=0-10485759", 200, b""),
         (b"one\n", "bytes=0-10485759", 206, b"one\n"),
@@ -128,9 +118,7 @@ async def test_ranges_that_cannot_be_served_are_ignored_as_disco_did(
             assert (response.status, response.content_length) == (200, len(data))
 
 
-async def test_what_a_write_answers_can_be_read_until_the_next_write(
-    disco,
-):
+async def test_urls_that_a_write_returns_are_readable_until_the_next_write(disco):
     _, [first] = await ask(disco, "PUT", "/ddfs/tag/written", [["raw://a"]], token="s")
     path = first.removeprefix("disco://127.0.0.1")
     status, tag = await ask(disco, "GET", path, token="s")
@@ -140,7 +128,7 @@ async def test_what_a_write_answers_can_be_read_until_the_next_write(
     assert await ask(disco, "GET", path, token="s") == (404, "Tag not found.")
 
 
-async def test_a_tag_looks_as_disco_showed_it(disco):
+async def test_a_tag_has_the_format_of_disco(disco):
     status, [incarnation] = await ask(disco, "POST", "/ddfs/tag/look", [["raw://a"], ["raw://b"]])
     stamp = r"look\$[0-9a-f]+-[0-9a-f]+-[0-9a-f]+"
     assert status == 200
@@ -172,7 +160,7 @@ async def test_a_tag_looks_as_disco_showed_it(disco):
     assert await ask(disco, "GET", "/ddfs/tag/look") == (404, "Tag not found.")
 
 
-async def test_a_list_that_may_lack_names_is_refused(disco, whole_node, monkeypatch):
+async def test_an_incomplete_list_of_tags_is_an_error(disco, whole_node, monkeypatch):
     async def partly(*_, **__):
         return TagPage(("a",), None, (7, 11))
 
@@ -197,9 +185,7 @@ async def test_attributes_and_urls_are_read_and_written(disco):
     assert await ask(disco, "DELETE", "/ddfs/tag/gone/x") == (404, "Tag not found.")
 
 
-async def test_tokens_come_as_discos_basic_authorization(
-    disco,
-):
+async def test_tokens_are_read_from_basic_authorization(disco):
     wrong = (401, "Incorrect or missing token.")
     await ask(disco, "POST", "/ddfs/tag/tokens", [["raw://a"]], token="s:3")
     for method, path, body in (
@@ -214,8 +200,10 @@ async def test_tokens_come_as_discos_basic_authorization(
             assert await ask(disco, method, path, body, token) == wrong
     assert (await ask(disco, "GET", "/ddfs/tag/tokens", token="s:3"))[0] == 200
     assert (await ask(disco, "PUT", "/ddfs/tag/tokens/ddfs:write-token", "w", "s:3"))[0] == 200
-    status, text = await ask(disco, "GET", "/ddfs/tag/tokens/ddfs:write-token", token="w")
-    assert (status, "hashes" in text) == (403, True)
+    for kind, token in (("write", "w"), ("read", "s:3")):
+        told = await ask(disco, "GET", f"/ddfs/tag/tokens/ddfs:{kind}-token", token="w")
+        assert told == (200, token)
+    assert await ask(disco, "GET", "/ddfs/tag/tokens/ddfs:write-token", token="s:3") == wrong
     assert await ask(disco, "DELETE", "/ddfs/tag/tokens/ddfs:write-token", token="w") == (
         200,
         "deleted",
@@ -223,7 +211,9 @@ async def test_tokens_come_as_discos_basic_authorization(
     assert await ask(disco, "GET", "/ddfs/tag/tokens/ddfs:write-token", token="s:3") == (200, None)
 
 
-async def test_where_people_log_in_a_password_is_no_token_of_a_tag(whole_node, monkeypatch):
+async def test_where_the_api_needs_a_token_a_password_is_not_a_token_of_a_tag(
+    whole_node, monkeypatch
+):
     def verify(token):
         return Access.ADMIN if token == "cluster" else Access.PUBLIC
 
@@ -235,14 +225,17 @@ async def test_where_people_log_in_a_password_is_no_token_of_a_tag(whole_node, m
         assert (await ask(client, "GET", "/ddfs/tag/people", token="other"))[0] == 401
 
 
-async def test_garbage_collection_is_told_in_discos_words(tmp_path):
-    with two_nodes(tmp_path) as (node, _):
+async def test_garbage_collection_is_reported_in_the_format_of_disco():
+    with two_nodes() as (node, _):
         async with aiohttp.ClientSession(f"http://{node.address}", headers=OURS) as disco:
             assert await ask(disco, "GET", "/ddfs/ctrl/gc_status") == (200, "")
             assert await ask(disco, "GET", "/ddfs/ctrl/gc_stats") == (200, "")
             assert await ask(disco, "POST", "/ddfs/tag/t", [["raw://x"]])
             assert await ask(disco, "POST", "/ddfs/ctrl/gc_start") == (200, "GC has started")
             assert (await ask(disco, "GET", "/ddfs/ctrl/gc_start"))[0] == 405
+            curl = {"User-Agent": "curl/7.88"}
+            async with disco.get("/ddfs/ctrl/gc_start", headers=curl) as response:
+                assert response.status == 200
             stats = await collected(disco)
             assert re.fullmatch(r"\d{4}/\d\d/\d\d \d\d:\d\d:\d\d", stats["timestamp"])
             assert stats["stats"]["Tags kept"][0] >= 1
@@ -259,7 +252,7 @@ async def test_garbage_collection_is_told_in_discos_words(tmp_path):
 
 
 async def collected(disco):
-    """What the collection under way has done, at its end."""
+    """The report of the running collection, once it has ended."""
     while True:
         stats = (await ask(disco, "GET", "/ddfs/ctrl/gc_stats"))[1]
         if stats:
@@ -304,7 +297,7 @@ async def collected(disco):
         ),
     ],
 )
-async def test_what_disco_refused_is_refused_in_its_words(disco, method, path, body, status, text):
+async def test_errors_have_the_texts_of_disco(disco, method, path, body, status, text):
     await ask(disco, "POST", "/ddfs/tag/t", [])
     assert await ask(disco, method, path, body) == (status, text)
 
@@ -320,14 +313,7 @@ async def test_what_disco_refused_is_refused_in_its_words(disco, method, path, b
         (KeyError("x"), 500, "internal error in peerdisco; see the node's log for details"),
     ],
 )
-async def test_whatever_fails_is_told_in_one_line(
-    disco,
-    whole_node,
-    monkeypatch,
-    error,
-    status,
-    text,
-):
+async def test_every_error_is_one_line(disco, whole_node, monkeypatch, error, status, text):
     async def fail(*_, **__):
         raise error
 
@@ -336,18 +322,16 @@ async def test_whatever_fails_is_told_in_one_line(
         assert await ask(disco, "PUT", path, b"x") == (status, text)
 
 
-async def test_addresses_that_disco_did_not_have_are_refused_in_one_line(
-    disco,
-):
+async def test_unknown_paths_are_refused_in_one_line(disco):
     assert await ask(disco, "GET", "/ddfs/no/such") == (404, "page not found")
     async with disco.post("/ddfs/tags") as response:
-        assert (response.status, response.content_type) == (405, "text/plain")
+        assert (response.status, response.content_type) == (404, "text/plain")
         assert "GET" in response.headers["Allow"]
 
 
-async def test_a_minority_is_a_temporary_error(disco, whole_node, monkeypatch):
+async def test_a_missing_majority_is_a_temporary_error(disco, whole_node, monkeypatch):
     async def too_few(*_, **__):
-        raise TimeoutError("too few homes answer")
+        raise TimeoutError("too few replicas respond")
 
     monkeypatch.setattr(whole_node.node.storage.tags, "append", too_few)
     assert await ask(disco, "POST", "/ddfs/tag/t", []) == (

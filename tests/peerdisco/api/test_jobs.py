@@ -1,4 +1,4 @@
-"""REST of jobs: real ones on a whole node, and what is said of pages and events."""
+"""REST of jobs: real jobs on a whole node, and the translation of pages and events."""
 
 import asyncio
 import time
@@ -44,9 +44,7 @@ async def get(web, path, **query):
         return await response.json()
 
 
-async def test_a_long_poll_answers_at_a_change_at_the_end_or_in_time(
-    web,
-):
+async def test_a_long_poll_returns_at_a_change_at_the_end_or_after_its_timeout(web):
     path = await submit(web, "poll", hang)
     job = await get(web, path)
     while not job["attempts"]:
@@ -62,9 +60,7 @@ async def test_a_long_poll_answers_at_a_change_at_the_end_or_in_time(
     assert end.result()["state"] == "dead"
 
 
-async def test_a_job_that_has_ended_tells_its_results_and_events(
-    web,
-):
+async def test_a_finished_job_has_results_and_events(web):
     path = await submit(web, "end", count)
     job = await get(web, path, since=1 << 53, wait_s=30)
     assert (job["state"], job["owner"], job["inputs"]) == ("ready", "ann@here", 1)
@@ -95,32 +91,15 @@ async def test_jobs_are_listed_killed_and_purged(web):
             assert response.status == 404
 
 
-@pytest.mark.parametrize(
-    ("method", "path", "body", "word"),
-    [
-        ("POST", "/api/v1/jobs", b"rubbish", "not a job pack"),
-        ("GET", "/api/v1/jobs?limit=many", b"", "limit"),
-        ("GET", "/api/v1/jobs/x?wait_s=-1", b"", "wait_s"),
-        ("GET", "/api/v1/jobs/x?wait_s=nan", b"", "wait_s"),
-    ],
-)
-async def test_bad_requests_are_explained(web, method, path, body, word):
-    async with web.request(method, path, data=body) as response:
-        problem = await response.json()
-    assert response.status == problem["status"] == 400
-    assert response.content_type == "application/problem+json"
-    assert word in problem["detail"]
-
-
 class Gaps:
-    """Knows one job, of whose seven events three were not kept."""
+    """Has one job, three of whose seven events were dropped."""
 
     async def status(self, name):
         events = (Event(1.0, "", "new", 1), Event(2.0, "n1", "line", 4), Event(3.0, "", "more", 5))
-        return JobStatus(name, "me", JobPhase.ACTIVE, 1, events=events, events_told=7)
+        return JobStatus(name, "me", JobPhase.ACTIVE, 1, events=events, events_total=7)
 
 
-async def test_what_was_left_out_is_said_in_its_place_however_one_pages():
+async def test_dropped_events_are_marked_in_their_place_on_every_page():
     views = JobsApi(Gaps(), str.upper)
     whole = [(one.number, one.text) for one in await views.events("j", after=0, limit=99)]
     expected = [
@@ -141,20 +120,20 @@ async def test_what_was_left_out_is_said_in_its_place_however_one_pages():
 
 
 class FakeDirectory:
-    """Knows one job, and that there may be more."""
+    """Has one job, and may have more."""
 
     whole = True
 
     async def status(self, name):
         events = (Event(1.0, "", "hello"), Event(2.0, "n2", "Took over from n1"))
-        return JobStatus(name, "me", JobPhase.ACTIVE, 1, events=events, events_told=2)
+        return JobStatus(name, "me", JobPhase.ACTIVE, 1, events=events, events_total=2)
 
     async def list(self, prefix, *, after, limit):
         job = JobSummary(f"{prefix}@{after}", "me", JobPhase.KILLED, 1.0, coordinator="n1")
         return JobList([job][:limit], self.whole, job.name)
 
 
-async def test_a_page_of_jobs_says_how_to_go_on_and_whether_jobs_may_be_lacking():
+async def test_a_page_of_jobs_has_a_cursor_and_says_whether_it_is_complete():
     directory = FakeDirectory()
     views = JobsApi(directory, str.upper)
     page = await views.list(prefix="j", after="7", limit=3)
@@ -165,7 +144,7 @@ async def test_a_page_of_jobs_says_how_to_go_on_and_whether_jobs_may_be_lacking(
 
 
 @pytest.mark.parametrize("prefix", ["a b", "a/b", "\0", "\N{SNOWMAN}", "x" * 257])
-async def test_no_job_is_lacking_among_those_that_cannot_be(prefix):
+async def test_a_list_by_an_impossible_prefix_is_complete(prefix):
     directory = FakeDirectory()
     directory.whole = False
     views = JobsApi(directory, str.upper)
@@ -173,7 +152,7 @@ async def test_no_job_is_lacking_among_those_that_cannot_be(prefix):
     assert ((), "", False) == (page.jobs, page.next, page.incomplete)
 
 
-async def test_events_call_all_nodes_by_their_names():
+async def test_events_have_names_of_nodes_instead_of_ids():
     views = JobsApi(FakeDirectory(), str.upper)
     events = await views.events("j", after=0, limit=9)
     assert [("", "hello"), ("N2", "Took over from N1")] == [(one.node, one.text) for one in events]

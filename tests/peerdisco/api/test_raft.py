@@ -1,4 +1,4 @@
-"""Raft groups for people: real groups in one process, seen and recovered through any node."""
+"""Raft groups for operators: real groups in one process, shown and recovered through any node."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Handler = Callable[[str, bytes], Awaitable[bytes]]
 
 
 class Offices:
-    """The API of each node of a net, and calls between them."""
+    """The API of each node, and calls between them."""
 
     def __init__(self):
         self.net = Net(dataclasses.replace(BRISK, election_timeout=0.3))
@@ -52,7 +52,7 @@ class _Rpc:
 
 
 async def test_groups_are_listed_and_shown_through_any_node():
-    """Members, leader, matches, and the last election with its cause."""
+    """Members, leader, log positions, and the last election with its cause."""
     offices = Offices()
     async with offices.net.running("abcd"):
         groups = await offices.net.form("abc", "job/x")
@@ -80,8 +80,8 @@ async def test_groups_are_listed_and_shown_through_any_node():
             await views["a"].show("unheard of")
 
 
-async def test_a_group_without_a_majority_says_so_and_is_recovered_when_that_is_confirmed():
-    """Not before, not by a member that has less, and not while it is well."""
+async def test_a_group_without_a_majority_is_recovered_when_confirmed():
+    """A healthy group is not recovered, nor one from a member that is dead."""
     offices = Offices()
     async with offices.net.running("abc"):
         groups = await offices.net.form("abc", "job/x")
@@ -115,8 +115,8 @@ async def test_a_group_without_a_majority_says_so_and_is_recovered_when_that_is_
         assert (1, plan.consequence) == (shown.era, shown.recovery)
 
 
-async def test_the_survivor_with_more_must_be_kept():
-    """Entries that one survivor has are not thrown away for another that lacks them."""
+async def test_the_survivor_with_the_longer_log_must_be_kept():
+    """Otherwise entries that only it has would be lost."""
     offices = Offices()
     net = offices.net
     async with net.running("abcde"):
@@ -136,8 +136,8 @@ async def test_the_survivor_with_more_must_be_kept():
         assert 3 == await groups["b"].propose(b"z", timeout=9)
 
 
-async def test_a_voter_whose_log_is_damaged_does_not_keep_a_group_from_being_recovered():
-    """It lives, and will never help to elect anybody."""
+async def test_a_voter_with_a_damaged_log_does_not_block_recovery():
+    """It is alive but cannot vote."""
     offices = Offices()
     async with offices.net.running("abc"):
         groups = await offices.net.form("abc", "job/x")

@@ -1,4 +1,4 @@
-"""Ranges of blobs, as RFC 9110 wants them."""
+"""Ranges of blobs, as RFC 9110 defines them."""
 
 import pytest
 
@@ -20,25 +20,23 @@ from peerdisco_webui.http.conditions import byte_range
         ("", 8, None),
     ],
 )
-def test_a_range_is_what_the_standard_says(header, size, expected):
+def test_ranges_follow_the_standard(header, size, expected):
     assert byte_range(header, size) == expected
 
 
 @pytest.mark.parametrize("header", ["bytes=", "bytes=-", "bytes=5-2", "bytes=x-", "bytes=1-2-3"])
-def test_a_range_that_means_nothing_is_refused(header):
+def test_a_malformed_range_is_refused(header):
     with pytest.raises(BadRequest, match="bytes=first-last"):
         byte_range(header, 8)
 
 
 @pytest.mark.parametrize(("header", "size"), [("bytes=-0", 8), ("bytes=8-", 8), ("bytes=0-", 0)])
-def test_a_range_without_a_byte_cannot_be_served(header, size):
+def test_an_empty_range_is_unsatisfiable(header, size):
     with pytest.raises(RangeNotSatisfiable):
         byte_range(header, size)
 
 
-async def test_who_asks_for_bytes_behind_the_end_hears_where_it_is(
-    web,
-):
+async def test_a_range_beyond_the_end_is_answered_with_the_size(web):
     async with web.post("/api/v1/blobs", data=b"eight by") as response:
         blob = (await response.json())["id"]
     for header in ("bytes=-0", "bytes=8-"):

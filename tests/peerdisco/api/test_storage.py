@@ -1,4 +1,4 @@
-"""REST of the storage: its layout, quotas, usage and scrubs, and what is refused."""
+"""REST of the storage: layout, quotas, usage and scrubs."""
 
 from __future__ import annotations
 
@@ -51,14 +51,14 @@ async def test_a_quota_is_set_shown_with_its_use_and_removed(web):
         [],
     ],
 )
-async def test_a_quota_that_makes_no_sense_is_refused(web, wrong):
+async def test_an_invalid_quota_is_refused(web, wrong):
     async with web.put("/api/v1/quotas", json=wrong) as response:
         assert response.status == 400
         assert (await response.json())["detail"]
     assert [] == await quotas(web)
 
 
-async def test_storage_usage_and_scrubs_are_told(web):
+async def test_storage_usage_and_scrubs_are_reported(web):
     await put(web, "told:a", bytes(5000))
     async with web.get("/api/v1/storage") as response:
         (node,) = (await response.json())["nodes"]
@@ -88,7 +88,7 @@ async def quotas(web):
     return found
 
 
-async def test_a_node_that_does_not_answer_is_not_told_to_be_empty():
+async def test_a_node_that_does_not_respond_is_not_reported_as_empty():
     machine = LayoutMachine(lambda layout: None)
     machine.apply(0, encode(AddNodes((StorageNode("a"), StorageNode("b")))))
 
@@ -108,7 +108,7 @@ async def test_a_node_that_does_not_answer_is_not_told_to_be_empty():
     assert (b.blobs, b.bytes, b.leaving_blobs, b.leaving_bytes) == (-1, -1, -1, -1)
 
 
-async def test_only_who_is_silent_can_be_given_up_also_after_it_was_removed():
+async def test_only_a_dead_node_can_be_given_up_even_after_its_removal():
     machine = LayoutMachine(lambda layout: None)
     machine.apply(0, encode(AddNodes((StorageNode("a"), StorageNode("b")))))
     machine.apply(0, encode(RemoveNodes(("b",))))
@@ -131,8 +131,8 @@ async def test_only_who_is_silent_can_be_given_up_also_after_it_was_removed():
     assert changes == [GiveUp(("b",))]
 
 
-async def test_who_is_silent_is_not_made_a_home_again():
-    """With another node lost, some tags had lost the majority of their homes."""
+async def test_a_dead_node_cannot_be_added():
+    """When another node was lost, some tags lost the majority of their replicas."""
     machine = LayoutMachine(lambda layout: None)
     machine.apply(0, encode(AddNodes((StorageNode("a"), StorageNode("b")))))
     machine.apply(0, encode(SetState("b", NodeState.DRAINING)))
@@ -141,7 +141,7 @@ async def test_who_is_silent_is_not_made_a_home_again():
         await api.change(LayoutRequest(action=LayoutAction.ADD, node="b"))
 
 
-def test_only_who_has_nothing_left_to_move_is_removed_without_force():
+def test_only_a_drained_node_is_removed_without_force():
     machine = LayoutMachine(lambda layout: None)
     nodes = ("silent", "full", "moving", "empty")
     machine.apply(0, encode(AddNodes(tuple(map(StorageNode, nodes)))))

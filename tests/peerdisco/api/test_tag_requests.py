@@ -1,4 +1,4 @@
-"""The REST API of tags beyond reading and writing: tokens, history, conditions, repetitions."""
+"""The REST API of tags beyond reading and writing: tokens, history, conditions, idempotency."""
 
 from __future__ import annotations
 
@@ -9,12 +9,7 @@ import aiohttp
 import pytest
 
 from peerdisco_webui.errors import BadRequest, PreconditionFailed
-from peerdisco_webui.http.conditions import (
-    check_match,
-    expected_version,
-    not_modified,
-    range_holds,
-)
+from peerdisco_webui.http.conditions import check_match, expected_version, not_modified, range_holds
 from tests.whole_node import two_nodes
 
 TAGS = "/api/v1/tags"
@@ -24,7 +19,7 @@ OPERATION = "X-Peerdisco-Operation"
 
 @pytest.fixture
 def tag(request):
-    """The path of a tag of the test's own."""
+    """The path of a tag that only this test uses."""
     return f"{TAGS}/{request.node.name}"
 
 
@@ -33,7 +28,7 @@ async def status(web, method, path, **more):
         return response.status
 
 
-async def test_a_protected_tag_wants_its_token_in_a_header(web, tag, caplog):
+async def test_a_protected_tag_needs_its_token_in_a_header(web, tag, caplog):
     caplog.set_level("DEBUG")
     mine = {TOKEN: "s%20%C3%A4"}
     assert await status(web, "POST", tag, json={"urls": [["raw://x"]]}, headers=mine) == 200
@@ -50,6 +45,7 @@ async def test_a_protected_tag_wants_its_token_in_a_header(web, tag, caplog):
         ("PUT", tag, {"urls": []}),
         ("PUT", f"{tag}/attributes/a", {"value": "v"}),
         ("DELETE", f"{tag}/attributes/a", None),
+        ("GET", f"{tag}/tokens/read", None),
         ("PUT", f"{tag}/tokens/read", {"token": ""}),
         ("DELETE", f"{tag}/tokens/write", None),
         ("DELETE", tag, None),
@@ -66,7 +62,7 @@ async def test_a_protected_tag_wants_its_token_in_a_header(web, tag, caplog):
     assert await status(web, "PUT", f"{tag}/tokens/other", json={"token": "x"}) == 404
 
 
-async def test_history_is_answered_newest_first(web, tag):
+async def test_history_is_newest_first(web, tag):
     ann = {"X-Peerdisco-User": "ann@here"}
     await status(web, "POST", tag, json={"urls": []}, headers=ann)
     await status(web, "PUT", f"{tag}/attributes/a", json={"value": "v"}, headers=ann)
@@ -76,7 +72,7 @@ async def test_history_is_answered_newest_first(web, tag):
     assert [event["what"] for event in history["events"]] == ["attribute", "append"]
 
 
-async def test_who_does_not_say_who_it_is_goes_by_its_address(web, tag):
+async def test_a_client_without_a_user_header_is_recorded_by_address(web, tag):
     await status(web, "POST", tag, json={"urls": []})
     await status(web, "POST", "/ddfs/tag/disco", json=[], headers={"X-Peerdisco-User": ""})
     for path in (tag, f"{TAGS}/disco"):
@@ -84,7 +80,7 @@ async def test_who_does_not_say_who_it_is_goes_by_its_address(web, tag):
             assert (await response.json())["owner"] == "anonymous@127.0.0.1"
 
 
-async def test_a_deleted_tag_is_brought_back_unless_it_is_deleted_for_good(web, tag):
+async def test_a_deleted_tag_can_be_restored_unless_deleted_for_good(web, tag):
     async def deleted():
         prefix = tag.rpartition("/")[2]
         async with web.get(TAGS, params={"deleted": "1", "prefix": prefix}) as response:
@@ -101,12 +97,9 @@ async def test_a_deleted_tag_is_brought_back_unless_it_is_deleted_for_good(web, 
     assert await status(web, "POST", f"{tag}/undelete") == 404
 
 
-async def test_every_change_is_applied_once_however_often_it_is_sent(web, tag):
+async def test_a_repeated_change_is_applied_once(web, tag):
     for number, (method, path, body) in enumerate(
-        [
-            ("POST", tag, {"urls": [["raw://x"]]}),
-            ("PUT", tag, {"urls": [["raw://y"]]}),
-        ]
+        [("POST", tag, {"urls": [["raw://x"]]}), ("PUT", tag, {"urls": [["raw://y"]]})]
     ):
         headers = {OPERATION: f"me/{number}"}
         versions = []
@@ -149,9 +142,9 @@ async def test_tags_are_read_and_written_under_conditions(web, tag):
         assert await status(web, "PUT", tag, json=body, headers={"If-Match": wrong}) == 400
 
 
-async def test_a_stale_answer_has_no_etag(tmp_path):
+async def test_a_stale_answer_has_no_etag():
     headers = {"X-Peerdisco": "1"}
-    with two_nodes(tmp_path) as (first, second):
+    with two_nodes() as (first, second):
         async with aiohttp.ClientSession(f"http://{first.address}", headers=headers) as web:
             assert await status(web, "POST", f"{TAGS}/t", json={"urls": []}) == 200
             second.close()
@@ -198,7 +191,7 @@ def test_conditions_follow_the_rfc():
             not_modified({"If-None-Match": header}, "1")
 
 
-async def test_a_blob_that_is_named_by_a_url_of_disco_is_named_by_its_own_too(web, tag):
+async def test_a_url_of_disco_for_a_blob_is_stored_with_the_blobs_own_url(web, tag):
     async with web.post("/api/v1/blobs", data=b"notes") as response:
         blob = (await response.json())["id"]
     disco = f"disco://host/ddfs/vol0/blob/{blob}/notes.txt$1-2-3"

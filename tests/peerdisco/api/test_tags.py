@@ -1,4 +1,4 @@
-"""REST of tags and blobs: what is answered, whoever else writes and however few answer."""
+"""REST of tags and blobs under concurrent writers and missing replicas."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from peerdisco_webui import errors
 from peerdisco_webui.http.wire import Caller as WebCaller
 from peerdisco_webui.messages import Append, Replace, TagView
 
-NOBODY = Caller()
+ANONYMOUS = Caller()
 
 
 class Tags:
-    """One tag, of which a minority answers or all homes do."""
+    """One tag, for which a minority or all replicas respond."""
 
     def __init__(self, *, minority):
         self.minority = minority
 
-    async def get(self, name, *, brief=False, stale_ok=False, caller=NOBODY):
-        assert caller == NOBODY
+    async def get(self, name, *, brief=False, stale_ok=False, caller=ANONYMOUS):
+        assert caller == ANONYMOUS
         if self.minority and not stale_ok:
             raise Unavailable("one of three homes answers")
         return Tag(name, 1, (), {}, 0.0)
@@ -43,17 +43,17 @@ def answered_by(*, minority):
 
 
 @pytest.mark.parametrize("stale_ok", [True, False])
-async def test_a_tag_that_all_homes_answer_for_is_not_stale(stale_ok):
+async def test_an_answer_of_all_replicas_is_not_stale(stale_ok):
     assert not (await answered_by(minority=False).tag("t", stale_ok=stale_ok)).stale
 
 
-async def test_a_minority_answers_those_who_are_content_with_that():
+async def test_a_minority_answers_requests_that_accept_stale_data():
     assert (await answered_by(minority=True).tag("t", stale_ok=True)).stale
     with pytest.raises(errors.Unavailable):
         await answered_by(minority=True).tag("t", stale_ok=False)
 
 
-async def test_a_listing_names_the_partitions_that_did_not_answer():
+async def test_a_listing_says_which_partitions_did_not_respond():
     class Listing(Tags):
         async def list(self, prefix, *, after, limit, deleted):
             assert not deleted
@@ -63,8 +63,8 @@ async def test_a_listing_names_the_partitions_that_did_not_answer():
     assert (page.names, page.missing, page.partitions) == (("a",), 2, (7, 11))
 
 
-def test_a_change_is_done_although_nobody_can_read_the_tag_after_it(world):
-    """Disco's programs repeat what fails, and each of their tries is a new append."""
+def test_a_change_succeeds_although_the_tag_cannot_be_read_afterwards(world):
+    """Disco's programs repeat failed requests, and each repetition would append again."""
 
     async def story(cluster):
         storage = cluster[0].storage
@@ -100,8 +100,8 @@ CHANGES: dict[str, Change] = {
 
 
 @pytest.mark.parametrize("kind", CHANGES)
-def test_a_change_is_answered_with_the_version_that_it_made(world, kind):
-    """Also one that is repeated, since its answer was lost: others have changed the tag since."""
+def test_a_change_returns_the_version_that_it_created(world, kind):
+    """Also if it is repeated after a lost response, and others have changed the tag since."""
 
     async def story(cluster):
         files = [tags_of(node.storage) for node in cluster.nodes.values()]
@@ -122,7 +122,7 @@ def test_a_change_is_answered_with_the_version_that_it_made(world, kind):
     world(story)
 
 
-def test_too_many_copies_are_refused_before_the_first_byte(world):
+def test_too_many_replicas_are_refused_before_the_first_byte(world):
     async def story(cluster):
         async def unread():
             raise AssertionError("it was read")
@@ -134,7 +134,7 @@ def test_too_many_copies_are_refused_before_the_first_byte(world):
     world(story)
 
 
-def test_blobs_that_are_stored_already_count_for_who_names_them(world):
+def test_existing_blobs_count_towards_the_quota_of_a_tag_that_adds_them(world):
     async def story(cluster):
         storage = cluster[0].storage
         files, ann = tags_of(storage), WebCaller(user="ann")
@@ -170,7 +170,7 @@ def test_blobs_that_are_stored_already_count_for_who_names_them(world):
     world(story)
 
 
-def test_a_token_from_a_shell_that_is_not_in_utf_8_is_a_token_like_any_other(world):
+def test_a_token_that_is_not_valid_utf_8_works(world):
     async def story(cluster):
         files = tags_of(cluster[0].storage)
         ann, bob = WebCaller(token="caf\udce9"), WebCaller(token="caf\udce8")
@@ -183,7 +183,7 @@ def test_a_token_from_a_shell_that_is_not_in_utf_8_is_a_token_like_any_other(wor
     world(story)
 
 
-def test_only_who_asks_for_the_urls_of_a_long_tag_waits_for_them(world):
+def test_a_change_of_a_long_tag_does_not_wait_for_its_urls(world):
     async def story(cluster):
         storage = cluster[0].storage
         files = tags_of(storage)
@@ -213,7 +213,7 @@ def test_only_who_asks_for_the_urls_of_a_long_tag_waits_for_them(world):
 
 
 class Blobs:
-    """Remembers what was put."""
+    """Keeps what was put."""
 
     def __init__(self):
         self.stored: list[bytes] = []

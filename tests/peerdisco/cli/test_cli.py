@@ -1,22 +1,27 @@
-"""The commands, as a script and as a person would use them."""
+"""The commands, as scripts and people use them."""
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
+from ast import literal_eval
 from collections.abc import Callable
 from pathlib import Path
 
 import click
+import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
+from peerdisco.api.jobs import JobsApi
 from peerdisco.cli.lazy import LazyGroup
 from peerdisco.cli.output import Output
 from peerdisco.cli.start import COMMANDS, peerdisco
-from peerdisco_webui.job_messages import EventView, JobState
+from peerdisco.foreign.packs import build_disco
+from peerdisco_webui.job_messages import EventView
 
 Run = Callable[..., Result]
 PROGRAM = """
@@ -28,6 +33,13 @@ def reduce(iter, params):
     from peerdisco.util import kvgroup
     for word, counts in kvgroup(sorted(iter)):
         yield word, sum(counts)
+"""
+HANGING = """
+import time
+
+def map(line, params):
+    time.sleep(600)
+    yield line, 1
 """
 
 
@@ -55,12 +67,10 @@ def test_a_table_keeps_names_and_addresses_whole_on_a_narrow_terminal(monkeypatc
     assert node not in shown
 
 
-def test_tokens(run):
-    assert run("token", "create").output == "pdc1.x.y@127.0.0.1:8989\n"
+def test_tokens(run, nodes):
+    assert run("token", "create").output == f"{nodes[0].address}\n", "everybody gets in"
     assert run("token", "join").output.startswith("peerdisco --join pd1.")
-    assert json.loads(run("token", "create", "--json").output) == {
-        "client": "pdc1.x.y@127.0.0.1:8989"
-    }
+    assert json.loads(run("token", "create", "--json").output) == {"client": nodes[0].address}
 
 
 def test_a_program_is_submitted_waited_for_shown_and_purged(run, tmp_path):
@@ -70,14 +80,14 @@ def test_a_program_is_submitted_waited_for_shown_and_purged(run, tmp_path):
     result = run("job", "submit", str(program), str(text), "-n", "words")
     name = result.output.strip()
     assert name.startswith("words@")
-    assert run("job", "results", name, "--records").output == "a\t1\nb\t2\n"
-    assert run("job", "results", "@", "--records").output == "a\t1\nb\t2\n"
-    assert run("job", "results", "@", "--records", "--json").output == '["a",1]\n["b",2]\n'
     waited = run("job", "wait", "@?words")
     assert waited.output.endswith("\n")
     assert "blob:b3-" in waited.output
+    assert run("job", "results", name, "--records").output == "a\t1\nb\t2\n"
+    assert run("job", "results", "@", "--records").output == "a\t1\nb\t2\n"
+    assert run("job", "results", "@", "--records", "--json").output == '["a",1]\n["b",2]\n'
     shown = run("job", "show", name).output
-    assert "ready, submitted 2027-01-15 08:00:00 UTC" in shown
+    assert re.search(r"ready, submitted [-0-9]{10} [:0-9]{8} UTC", shown)
     assert "map\t0\t0\t0\t1\t0" in shown
     assert json.loads(run("job", "show", name, "--json").output)["state"] == "ready"
     listed = run("job", "list", "words").output.rstrip("\n").split("\t")
@@ -86,7 +96,7 @@ def test_a_program_is_submitted_waited_for_shown_and_purged(run, tmp_path):
     assert run("job", "list").output == ""
 
 
-def test_what_is_odd_about_the_files_of_a_job_is_a_sentence(run, tmp_path):
+def test_a_suspicious_encoding_of_an_input_is_one_warning(run, tmp_path):
     (tmp_path / "counting.py").write_text(PROGRAM)
     (tmp_path / "text").write_bytes("a b\n".encode("utf-16-le"))
     told = run("job", "submit", str(tmp_path / "counting.py"), str(tmp_path / "text")).stderr
@@ -94,20 +104,20 @@ def test_what_is_odd_about_the_files_of_a_job_is_a_sentence(run, tmp_path):
     assert len(told.splitlines()) == 1
 
 
-def test_a_job_over_nothing_is_refused(run, tmp_path, backend):
+def test_a_job_without_input_is_refused(run, tmp_path):
     program = tmp_path / "counting.py"
     program.write_text(PROGRAM)
     result = run("job", "submit", str(program))
     assert result.exit_code == 2
     assert "no input: add files, tags or URLs after" in result.output
-    assert not backend.jobs.jobs
+    assert run("job", "list").output == ""
 
 
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [("def map(line:\n", "SyntaxError"), ("import nothing_of_this_name\n", "ModuleNotFoundError")],
 )
-def test_a_program_that_cannot_be_imported_is_told_from_its_own_line_on(
+def test_a_program_that_cannot_be_imported_fails_with_its_own_traceback(
     run, tmp_path, monkeypatch, text, complaint
 ):
     monkeypatch.chdir(tmp_path)
@@ -130,15 +140,15 @@ def test_the_events_of_a_job_are_lines(run, tmp_path):
     assert run("job", "events", "none").exit_code == 1
 
 
-def test_the_events_of_a_busy_job_come_to_an_end(run, backend, monkeypatch):
+def test_listing_the_events_of_a_busy_job_ends(run, monkeypatch):
     asked: list[int] = []
 
-    async def events(_name, *, after, limit):
+    async def events(_, _name, *, after, limit):
         asked.append(limit)
         assert len(asked) < 5, "each answer brings news"
         return [EventView(number=after + 1, at=1.0, node="n0", text="map:0 assigned")]
 
-    monkeypatch.setattr(backend.jobs, "events", events)
+    monkeypatch.setattr(JobsApi, "events", events)
     assert run("job", "events", "busy").output.endswith("\tn0\tmap:0 assigned\n")
 
 
@@ -159,7 +169,126 @@ def test_a_class_of_a_program_is_chosen_by_name(run, tmp_path):
     assert "not a Python file" in run("job", "submit", "nowhere.py").output
 
 
-def test_a_dead_job_ends_with_code_3_and_the_traceback(run, tmp_path, backend):
+OLD = """
+from disco.core import Job
+
+class Count(Job):
+    profile = True
+
+    @staticmethod
+    def map(line, params):
+        put("seen", line)
+        yield line, params
+
+class Fail(Count):
+    @staticmethod
+    def reduce(iter, params):
+        raise ValueError("no reduce")
+"""
+
+
+def test_commands_of_disco_work(run, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    monkeypatch.setattr(sys, "meta_path", sys.meta_path[:])
+    Path("old_jobs.py").write_text(OLD)
+    name = run("run", "old_jobs.Count", "-P", "params", "7", input="raw://a\n").output.strip()
+    assert "blob:b3-" in run("wait", "@").output
+    assert run("jobs").output.startswith(f"{name}\tready\t")
+    assert run("job", "results", "@", "--records").output == "a\t7\n"
+    described = run("jobdict", "@").output.splitlines()
+    assert described[:2] == [name, "\tprefix\tCount"]
+    assert "\tinputs\t['raw://a']" in described
+    events = run("events", "@").output.splitlines()
+    assert events[2:] == run("events", "-o", "2", "@").output.splitlines()
+    assert run("oob", "@").output.splitlines() == ["seen", "profile-map-0"]
+    assert run("oob", "@", "seen").output == run("oob", "get", "seen", "@").output == "a"
+    assert "old_jobs.py" in run("pstats", "@", "-k", "calls").output
+    assert run("run", "old_jobs.Fail", "raw://a", "--wait").exit_code == 3
+    assert run("stageresults", "@").output.partition("/Fail@")[0].startswith("job://")
+    run("ddfs", "-t", "secret", "tag", "listed", "raw://1 raw://2")
+    assert run("ddfs", "urls", "listed").exit_code == 1
+    assert run("ddfs", "-t", "secret", "urls", "listed").exit_code == 0
+    run("ddfs", "-t", "secret", "chtok", "listed", "--remove")
+    assert run("deref", "listed", "raw://3").output == "raw://1\traw://2\nraw://3\n"
+
+
+@pytest.mark.parametrize(
+    ("program", "told"),
+    [
+        ("json.Nothing", "no Job class named Nothing"),
+        ("json", "neither a Python file on this machine nor"),
+        ("nowhere.Count", "neither a Python file on this machine nor"),
+    ],
+)
+def test_a_module_without_the_job_is_refused(run, program, told):
+    refused = run("run", program, "raw://x")
+    assert refused.exit_code == 2
+    assert told in refused.output
+
+
+def test_a_job_pack_of_disco_runs(run, tmp_path):
+    worker = b"#!/bin/sh\necho 'FATAL 6 \"told\"'\n"
+    described = {"prefix": "packed", "owner": "", "worker": "./job", "save_results": False}
+    described |= {"inputs": [[0, 0, ["raw://x"]]], "pipeline": [["map", "split", False]]}
+    (tmp_path / "pack").write_bytes(build_disco(described, {"job": worker}, {}))
+    assert run("submit", str(tmp_path / "pack")).output.startswith("packed@")
+    assert "told" in run("job", "wait", "@?packed").output
+    given = (tmp_path / "pack").read_bytes()
+    assert run("submit", input=given).output.startswith("packed@")
+    refused = run("submit", input=b"no pack")
+    assert (refused.exit_code, "no job pack" in refused.output) == (2, True)
+
+
+def test_options_of_disco_change_a_job(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    monkeypatch.setattr(sys, "meta_path", sys.meta_path[:])
+    monkeypatch.setattr("peerdisco.client.resolve.find", lambda peer: None)
+    Path("more_functions.py").write_text("def one(*_): ...\ndef two(*_): ...\n")
+    Path("optional.py").write_text(
+        "from peerdisco import Job\n"
+        "class Told(Job):\n"
+        "    def run(self, **given):\n"
+        "        named = {key: getattr(one, '__name__', one) for key, one in given.items()}\n"
+        "        self.name = repr(named)\n"
+    )
+    options = ("-m", "more_functions.one", "-r", "more_functions:two", "--save", "True")
+    more = ("--profile", "True", "-S", "max_cores", "3", "-P", "combiner", "more_functions.two")
+    words = ["run", "optional.Told", "raw://x", *options, *more]
+    done = CliRunner().invoke(peerdisco, words)
+    assert literal_eval(done.output) == {
+        "input": ["raw://x"],
+        "map": "one",
+        "reduce": "two",
+        "save": True,
+        "profile": True,
+        "max_cores": 3,
+        "combiner": "two",
+    }
+
+
+PIPELINE = """
+from peerdisco import Stage
+
+encoding = "latin-1"
+
+def map(interface, state, label, lines):
+    for line in lines:
+        interface.output(0).add(line, label)
+
+pipeline = [("split", Stage("only", process=map))]
+"""
+
+
+def test_a_module_may_have_a_pipeline_and_an_encoding(run, tmp_path):
+    (tmp_path / "stages.py").write_text(PIPELINE)
+    (tmp_path / "text").write_bytes(b"caf\xe9\n")
+    run("job", "submit", str(tmp_path / "stages.py"), str(tmp_path / "text"), "--wait")
+    assert run("job", "results", "@", "--records").output == "café\t0\n"
+
+
+def test_a_dead_job_ends_with_code_3_and_the_traceback(run, tmp_path):
     program = tmp_path / "failing.py"
     program.write_text("def map(e, p):\n    raise ValueError('bad line')\n")
     result = run("job", "submit", str(program), "raw://x", "--wait")
@@ -167,18 +296,19 @@ def test_a_dead_job_ends_with_code_3_and_the_traceback(run, tmp_path, backend):
     assert "bad line" in result.output
     assert "Traceback (most recent call last)" in result.output
     assert "bad line" in run("job", "show", "@").output
-    [name] = backend.jobs.jobs
-    assert backend.jobs.jobs[name].state is JobState.DEAD
-    assert run("job", "kill", name).exit_code == 0
+    [dead] = json.loads(run("job", "list", "--json").output)
+    assert dead["state"] == "dead"
+    assert run("job", "kill", dead["name"]).exit_code == 0
 
 
 @pytest.mark.parametrize(
     "command", [("job", "results"), ("job", "results", "--records"), ("ddfs", "xcat", "-j")]
 )
-def test_results_that_are_not_there_never_look_empty(run, backend, tmp_path, command):
-    backend.jobs.runs_jobs = False
-    (tmp_path / "count.py").write_text(PROGRAM)
+def test_missing_results_never_look_empty(run, tmp_path, command):
+    (tmp_path / "count.py").write_text(HANGING)
     name = run("job", "submit", str(tmp_path / "count.py"), "raw://a").output.strip()
+    waited = run("job", "wait", name, "--timeout", "0.2")
+    assert (waited.exit_code, "still running after 0.2 s" in waited.stderr) == (5, True)
     running = run(*command, name)
     assert (running.exit_code, f"job {name} is still running\n" in running.output) == (5, True)
     run("job", "kill", name)
@@ -186,49 +316,57 @@ def test_results_that_are_not_there_never_look_empty(run, backend, tmp_path, com
     assert (dead.exit_code, "it was killed" in dead.output) == (3, True)
 
 
-def test_the_newest_job_is_not_guessed(run, tmp_path, backend):
-    """`purge @` purged the newest but one when the node of the newest was slow."""
+def test_the_newest_job_is_not_guessed(run, tmp_path, monkeypatch):
+    """`purge @` purged the second newest when the node of the newest one was slow."""
     program = tmp_path / "counting.py"
     program.write_text(PROGRAM)
     name = run("job", "submit", str(program), "raw://x").output.strip()
-    backend.jobs.incomplete = True
-    for newest in ("@", "@?counting"):
-        result = run("job", "purge", newest)
-        assert result.exit_code == 1
-        assert "use its full name" in result.output
-    backend.jobs.incomplete = False
+    whole = JobsApi.list
+
+    async def incomplete(*api, **query):
+        return msgspec.structs.replace(await whole(*api, **query), incomplete=True)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(JobsApi, "list", incomplete)
+        for newest in ("@", "@?counting"):
+            result = run("job", "purge", newest)
+            assert result.exit_code == 1
+            assert "use its full name" in result.output
     unset = run("job", "purge", "@?")
     assert unset.exit_code == 2
     assert "@?TEXT" in unset.output
-    assert [name] == list(backend.jobs.jobs)
     assert run("job", "purge", name).exit_code == 0
 
 
-def test_files_go_in_and_come_out(run, tmp_path):
+def test_files_are_stored_and_read(run, tmp_path):
     text = tmp_path / "text"
     text.write_bytes(b"one\ntwo\n")
-    assert run("ddfs", "push", "t", str(text)).output.startswith("blob:b3-")
-    assert run("ddfs", "chunk", "t", "-", "--format", "plain", input=b"three\n").exit_code == 0
-    assert run("ddfs", "cat", "t").stdout_bytes == b"three\none\ntwo\n"
-    assert run("ddfs", "ls").output == "t\n"
+    assert run("ddfs", "push", "texts", str(text)).output.startswith("blob:b3-")
+    assert run("ddfs", "chunk", "texts", "-", "--format", "plain", input=b"three\n").exit_code == 0
+    assert run("ddfs", "cat", "texts").stdout_bytes == b"three\none\ntwo\n"
+    assert run("ddfs", "ls").output == "texts\n"
     assert json.loads(run("ddfs", "ls", "nothing", "--json").output) == []
-    assert len(run("ddfs", "urls", "t").output.splitlines()) == 2
-    assert run("ddfs", "blobs", "t").output == run("ddfs", "urls", "t").output
-    assert json.loads(run("ddfs", "get", "t").output)["version"] == 2
-    assert run("ddfs", "stat", "t").output.startswith("t: version 2, 2 entries, 14 B, of ")
-    assert run("ddfs", "tag", "u", "tag://t", "-u").output == "u: 1 entries\n"
+    assert len(run("ddfs", "urls", "texts").output.splitlines()) == 2
+    assert run("ddfs", "blobs", "texts").output == run("ddfs", "urls", "texts").output
+    assert json.loads(run("ddfs", "get", "texts").output)["version"] == 2
+    assert run("ddfs", "stat", "texts").output.startswith("texts: version 2, 2 entries, 14 B, of ")
+    assert run("ddfs", "tag", "u", "tag://texts", "-u").output == "u: 1 entries\n"
     assert run("ddfs", "cat", "u").stdout_bytes == b"three\none\ntwo\n"
-    assert run("ddfs", "exists", "t").output == "True\n"
-    assert run("ddfs", "rm", "t").output == "deleted t\n"
-    assert run("ddfs", "exists", "t").exit_code == 1
+    assert run("ddfs", "exists", "texts").output == "True\n"
+    assert json.loads(run("ddfs", "stat", "texts", "--json").output)["bytes"] == 14
+    assert json.loads(run("ddfs", "rm", "u", "--json").output) == {"deleted": "u"}
+    assert run("ddfs", "rm", "texts").output == "deleted texts\n"
+    assert run("ddfs", "exists", "texts").exit_code == 1
 
 
 def test_attributes(run):
     run("ddfs", "tag", "t")
-    assert run("ddfs", "setattr", "t", "owner", "ann").exit_code == 0
-    assert run("ddfs", "getattr", "t", "owner").output == "ann\n"
-    assert run("ddfs", "attrs", "t").output == "owner\tann\n"
+    assert run("ddfs", "setattr", "t", "owner", "Ännchen / x").exit_code == 0
+    assert run("ddfs", "getattr", "t", "owner").output == "Ännchen / x\n"
+    assert run("ddfs", "attrs", "t").output == "owner\tÄnnchen / x\n"
     assert run("ddfs", "delattr", "t", "owner").exit_code == 0
+    assert "no attribute owner" in run("ddfs", "getattr", "t", "owner").output
+    assert "at most 4096" in run("ddfs", "setattr", "t", "owner", "x" * 5000).output
     run("ddfs", "tag", "t", "raw://1 raw://2", "raw://3")
     assert run("ddfs", "getattr", "t", "ddfs:urls").output == "raw://1\traw://2\nraw://3\n"
     for change in (("setattr", "t", "ddfs:urls", "x"), ("delattr", "t", "ddfs:urls")):
@@ -238,17 +376,18 @@ def test_attributes(run):
     assert run("ddfs", "getattr", "t", "owner").exit_code == 1
 
 
-def test_errors_have_words_and_codes(run):
+def test_errors_have_messages_and_exit_codes(run):
     result = run("ddfs", "get", "nothing")
-    assert (result.exit_code, result.output) == (1, "peerdisco: there is no tag nothing\n")
+    assert (result.exit_code, result.output) == (1, "peerdisco: tag 'nothing' does not exist\n")
     assert run("job", "show", "@").exit_code == 1
     assert run("status", "--peer", "not an address").exit_code == 2
+    assert "pdc1." in run("status", "--peer", "a:b:c@d").stderr
     assert run("job").exit_code == 2
     assert run("nonsense").exit_code == 2
     assert "option for starting a node" in run("--slots", "3", "status").output
 
 
-def test_what_is_not_in_utf_8_is_refused_in_one_line(run):
+def test_an_argument_that_is_not_valid_utf_8_is_refused_in_one_line(run):
     result = run("ddfs", "ls", os.fsdecode(b"caf\xe9"))
     assert result.exit_code == 1
     assert result.stderr == "peerdisco: 'caf\\udce9' cannot be encoded in utf-8\n"
@@ -281,11 +420,34 @@ def test_no_summary_of_a_command_is_cut_off_in_help():
             assert "..." not in shown.partition("\nCommands:\n")[2]
 
 
-def test_a_mistyped_command_is_answered_with_the_one_that_was_meant():
-    assert "Did you mean 'status'?" in CliRunner().invoke(peerdisco, ["statsu"]).output
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("nodeinfo", "peerdisco nodes"),
+        ("start", "peerdisco"),
+        ("restart", "peerdisco"),
+        ("test", "python -m peerdisco.disco -m unittest"),
+        ("push", "peerdisco ddfs push"),
+        ("show", "peerdisco job show` or `peerdisco layout show"),
+    ],
+)
+def test_a_command_that_is_elsewhere_is_named(old, new):
+    result = CliRunner().invoke(peerdisco, [old, "x"], prog_name="peerdisco")
+    assert result.exit_code == 2
+    assert f"use `{new}`" in result.output
 
 
-def test_a_group_closed_to_others_asks_no_entry_points():
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [("statsu", "status"), ("evnts", "events"), ("jbos", "jobs"), ("stagresults", "stageresults")],
+)
+def test_a_mistyped_command_gets_a_suggestion(typed, meant):
+    output = CliRunner().invoke(peerdisco, [typed]).output
+    assert "Did you mean" in output
+    assert f"'{meant}'" in output
+
+
+def test_a_group_without_plugins_ignores_entry_points():
     group = LazyGroup("x", lazy={"v": COMMANDS["version"]})
     assert group.list_commands(click.Context(group)) == ["v"]
     assert group.get_command(click.Context(group), "simulate") is None
@@ -304,15 +466,14 @@ def test_the_version_as_a_process(arguments):
     assert "\x1b" not in done.stdout
 
 
-def test_no_cluster_is_code_4_as_a_process(servers):
-    servers.close()
+def test_without_a_cluster_the_exit_code_is_4():
     done = subprocess.run(
         [sys.executable, "-m", "peerdisco", "nodes"],
         capture_output=True,
         text=True,
         check=False,
         cwd=Path(__file__).parents[3],
-        env={**os.environ, "PEERDISCO": servers.addresses[0]},
+        env={**os.environ, "PEERDISCO": "127.0.0.1:1"},
     )
     assert done.returncode == 4
     assert done.stdout == ""

@@ -1,4 +1,4 @@
-"""What other users of the machine can read of a command: its arguments, as `ps` shows them."""
+"""Other users see the arguments of a command in `ps`: no secret may be among them."""
 
 import os
 import socket

@@ -1,4 +1,4 @@
-"""Settings from files, the environment and options: which one wins, and what is refused."""
+"""Settings from files, the environment and options: precedence and errors."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def shown():
 
 @pytest.fixture
 def started(monkeypatch):
-    """The options with which nodes were to start."""
+    """The options with which nodes would have started."""
     seen: list[peerdisco.process.daemon.Options] = []
 
     def note(options):
@@ -54,9 +54,7 @@ def started(monkeypatch):
     return seen
 
 
-def test_the_user_wins_over_the_machine_then_the_environment_then_options(
-    files, started, monkeypatch
-):
+def test_options_win_over_the_environment_and_that_over_files(files, started, monkeypatch):
     files.system.write_text('http = "127.0.0.1:1"\nslots = 1\nzone = "a"\nname = "one"\n')
     files.user.write_text('slots = 2\nzone = "b"\nname = "two"\n')
     monkeypatch.setenv("PEERDISCO_ZONE", "c")
@@ -76,7 +74,7 @@ def test_the_user_wins_over_the_machine_then_the_environment_then_options(
     assert settings["log-level"] == ("info", "default")
 
 
-def test_numbers_of_files_and_of_options_are_set_together(files, started):
+def test_settings_from_files_and_options_are_combined(files, started):
     files.system.write_text("[set]\nraft.append_bytes_max = 70000\nstorage.call_timeout_s = 4\n")
     files.user.write_text('[set.storage]\ncall_timeout_s = 5\nrepair_bytes_per_s = "1M"\n')
     run("--set", "storage.repair_bytes_per_s=2M")
@@ -99,7 +97,7 @@ def test_numbers_of_files_and_of_options_are_set_together(files, started):
         ("[set]\nraft.votes = 1", "unknown setting 'raft.votes'"),
     ],
 )
-def test_a_mistake_is_refused_with_the_name_of_its_file(files, text, message):
+def test_an_error_names_its_file(files, text, message):
     files.user.write_text(text)
     result = run("config")
     assert result.exit_code != 0
@@ -107,7 +105,7 @@ def test_a_mistake_is_refused_with_the_name_of_its_file(files, text, message):
     assert str(files.user) in "".join(result.output.split("\n"))
 
 
-def test_a_file_may_be_saved_by_another_system_and_spelt_like_a_variable(files):
+def test_a_file_may_have_a_byte_order_mark_and_names_of_variables(files):
     files.user.write_bytes(b"\xef\xbb\xbfLOG_LEVEL = 'debug'\r\nno_storage = true\r\n")
     assert shown()["log-level"][0] == "debug"
     assert shown()["no-storage"][0] is True
@@ -122,7 +120,7 @@ def test_commands_use_the_cluster_that_a_file_names(files, servers, monkeypatch)
     assert shown()["peer"] == (servers.addresses[0], "PEERDISCO")
 
 
-def test_one_named_file_counts_in_place_of_the_others(files, tmp_path, monkeypatch):
+def test_a_named_file_replaces_the_default_ones(files, tmp_path, monkeypatch):
     files.user.write_text("slots = 2\n")
     (tmp_path / "own.toml").write_text('zone = "x"\n')
     monkeypatch.setenv("PEERDISCO_CONFIG", str(tmp_path / "own.toml"))

@@ -10,11 +10,14 @@ import sys
 import tarfile
 import time
 from collections.abc import Callable
+from unittest.mock import AsyncMock
 
 import click
+import msgspec
 import pytest
 from click.testing import Result
 
+from peerdisco.api.tags import TagsApi
 from peerdisco.cli.ddfs import ddfs
 from peerdisco_webui.messages import TagView
 
@@ -49,10 +52,10 @@ def test_all_of_discos_commands_are_there():
 
 def test_tags_are_put_copied_touched_and_found(run):
     assert run("ddfs", "put", "a", "raw://1", "raw://2").output == "a: 2 entries\n"
-    assert run("ddfs", "put", "a", "raw://3", "--if-version", "7").exit_code == 1
-    assert (
-        as_json(run("ddfs", "put", "a", "raw://3", "--if-version", "1", "--json"))["version"] == 2
-    )
+    version = as_json(run("ddfs", "get", "a"))["version"]
+    changing = ("ddfs", "put", "a", "raw://3", "--json", "--if-version")
+    assert run(*changing, str(version + 1)).exit_code == 1
+    assert as_json(run(*changing, str(version)))["version"] == version + 1
     assert run("ddfs", "setattr", "a", "colour", "red").exit_code == 0
     assert run("ddfs", "cp", "a", "b").output == "b: 1 entries\n"
     assert run("ddfs", "attrs", "b").output == ""
@@ -75,7 +78,7 @@ def test_tags_are_put_copied_touched_and_found(run):
     assert run("ddfs", "ls").output == "c\n"
 
 
-def test_deleted_tags_are_listed_and_brought_back(run):
+def test_deleted_tags_are_listed_and_restored(run):
     run("ddfs", "tag", "a", "raw://1")
     run("ddfs", "touch", "b")
     run("ddfs", "rm", "a", "b")
@@ -100,23 +103,24 @@ def test_an_empty_prefix_deletes_nothing(run):
     assert run("ddfs", "rm", "-p", "a").output == "deleted a\n"
 
 
-def test_a_put_says_what_it_waits_for(run, backend, tmp_path):
+def test_the_durability_of_a_push_is_an_option(run, puts, tmp_path):
     (tmp_path / "a").write_text("one\n")
     for command, durability in [("push", "local"), ("chunk", "all")]:
         done = run("ddfs", command, "t", str(tmp_path / "a"), "--durability", durability)
         assert done.exit_code == 0, done.output
         assert run("ddfs", command, "t", "nowhere", "--durability", "most").exit_code == 2
-    assert backend.files.durabilities == ["local", "all"]
+    assert run("ddfs", "push", "t", str(tmp_path / "a")).exit_code == 0
+    assert [asked["durability"] for asked in puts.asked] == ["local", "all", None]
 
 
-def test_copies_that_a_put_asks_for_are_kept_by_the_tag(run, tmp_path):
+def test_a_tag_keeps_the_number_of_replicas_of_a_push(run, tmp_path):
     (tmp_path / "x").write_text("text\n")
     for verb in ("push", "chunk"):
         assert run("ddfs", verb, verb, str(tmp_path / "x"), "-n", "5").exit_code == 0
         assert run("ddfs", "getattr", verb, "ddfs:replicas").output == "5\n"
 
 
-def test_scripts_for_disco_name_replicas_and_nodes(run):
+def test_options_of_disco_for_replicas_and_nodes_are_accepted(run):
     run("ddfs", "put", "t", "http://a/x  http://b/x", "raw://two words")
     assert run("ddfs", "urls", "t").output == "http://a/x\thttp://b/x\nraw://two words\n"
     assert run("ddfs", "push", "u", "-F", "node-b", "-", input=b"x").exit_code == 0
@@ -124,7 +128,7 @@ def test_scripts_for_disco_name_replicas_and_nodes(run):
     assert run("ddfs", "cat", "u").stdout_bytes == b"y\nx"
 
 
-def test_the_tags_of_jobs_do_not_bury_those_of_people_on_a_terminal(run, monkeypatch):
+def test_a_terminal_lists_tags_of_jobs_only_on_request(run, monkeypatch):
     run("ddfs", "touch", "disco:input:j@1", "disco:job:j@1", "logs")
     assert run("ddfs", "ls").output == "disco:input:j@1\ndisco:job:j@1\nlogs\n"
     monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
@@ -135,37 +139,38 @@ def test_the_tags_of_jobs_do_not_bury_those_of_people_on_a_terminal(run, monkeyp
     assert run("ddfs", "ls", "disco:").stdout == "disco:input:j@1\ndisco:job:j@1\n"
 
 
-def test_a_listing_that_lacks_parts_is_printed_and_fails(run, backend):
+def test_an_incomplete_listing_is_printed_and_fails(run, monkeypatch):
     run("ddfs", "touch", "a")
-    backend.files.missing = 12
+    whole = TagsApi.list
+
+    async def incomplete(*api, **query):
+        return msgspec.structs.replace(await whole(*api, **query), missing=12)
+
+    monkeypatch.setattr(TagsApi, "list", incomplete)
     result = run("ddfs", "ls")
     assert result.exit_code == 1
     assert result.stdout == "a\n"
     assert "12 of the 4096 key partitions" in result.stderr
 
 
-def test_tags_that_may_not_be_read_keep_no_others_from_being_listed(run, backend):
+def test_unreadable_tags_do_not_prevent_a_listing(run):
     for name in ("a", "b", "c"):
         run("ddfs", "put", name, f"raw://{name}")
-    backend.files.tokens["b"] = {"read": "s3cret", "write": None}
+    assert run("ddfs", "chtok", "b", "-r", "s3cret").exit_code == 0
     listed = run("ddfs", "ls", "-r")
     assert (listed.stdout, listed.exit_code) == ("a\n\traw://a\nc\n\traw://c\n", 1)
-    assert listed.stderr == "the tag b needs its read token\n"
+    assert listed.stderr == "missing or wrong read token for tag 'b'\n"
     assert run("ddfs", "ls", "-r", "--token", "s3cret").exit_code == 0
     assert "set DDFS_READ_TOKEN or" in run("ddfs", "cat", "b").stderr
 
 
-def test_the_entries_of_a_changed_tag_that_may_not_be_read_are_not_guessed(
-    run, backend, monkeypatch
-):
-    async def append(name, *_change, **_caller):
-        return TagView(name=name, version=3)
-
-    monkeypatch.setattr(backend.files, "append", append)
+def test_a_write_to_an_unreadable_tag_prints_its_version(run, monkeypatch):
+    answer = AsyncMock(return_value=TagView(name="t", version=3))
+    monkeypatch.setattr(TagsApi, "append", answer)
     assert run("ddfs", "tag", "t", "raw://x").output == "t: version 3\n"
 
 
-def test_tokens_come_from_the_option_or_the_environment(run, backend, monkeypatch):
+def test_tokens_come_from_the_option_or_the_environment(run, monkeypatch):
     assert run("ddfs", "tag", "t", "raw://x", "-t", "s3cret").exit_code == 0
     denied = run("ddfs", "urls", "t")
     assert (denied.exit_code, denied.stdout) == (1, "")
@@ -178,28 +183,35 @@ def test_tokens_come_from_the_option_or_the_environment(run, backend, monkeypatc
     assert run("ddfs", "tag", "t", "raw://y").exit_code == 1
     monkeypatch.setenv("DDFS_WRITE_TOKEN", "s3cret")
     assert run("ddfs", "tag", "t", "raw://y").exit_code == 0
+
+    def opened_by(*tokens):
+        """What a token gives access to: nothing, reading, or writing too."""
+        urls, tag = ("ddfs", "urls", "t", "-t"), ("ddfs", "tag", "t", "-t")
+        return [run(*urls, each).exit_code + run(*tag, each).exit_code for each in tokens]
+
     assert run("ddfs", "chtok", "t", "-r", "other").exit_code == 0
-    assert backend.files.tokens["t"] == {"read": "other", "write": "s3cret"}
+    assert opened_by("other", "s3cret", "") == [1, 0, 2]
     assert run("ddfs", "chtok", "t", input="from a pipe\n").exit_code == 0
-    assert backend.files.tokens["t"] == {"read": "from a pipe", "write": "from a pipe"}
+    assert opened_by("other", "s3cret", "from a pipe") == [2, 2, 0]
+    told = run("ddfs", "getattr", "t", "ddfs:read-token", "-t", "from a pipe")
+    assert told.stdout == "from a pipe\n"
     assert run("ddfs", "chtok", "t", "--remove", "-t", "from a pipe").exit_code == 0
-    assert backend.files.tokens["t"] == {"read": None, "write": None}
+    assert opened_by("", "any") == [0, 0]
     assert run("ddfs", "chtok", "t", "--remove", "x").exit_code == 2
-    refused = run("ddfs", "getattr", "t", "ddfs:read-token")
-    assert (refused.exit_code, "hashes" in refused.output) == (1, True)
+    assert run("ddfs", "getattr", "t", "ddfs:read-token").stdout == "\n"
 
 
 def test_history_shows_who_changed_what(run):
-    run("ddfs", "tag", "t", "raw://x")
-    run("ddfs", "setattr", "t", "colour", "red")
-    rows = [line.split("\t") for line in run("ddfs", "history", "t").output.splitlines()]
+    run("ddfs", "tag", "changed", "raw://x")
+    run("ddfs", "setattr", "changed", "colour", "red")
+    rows = [line.split("\t") for line in run("ddfs", "history", "changed").output.splitlines()]
     assert [row[0] for row in rows] == ["2", "1"]
     assert [row[3] for row in rows] == ["attribute", "append"]
     assert all(row[1].endswith(" UTC") for row in rows)
-    assert as_json(run("ddfs", "history", "t", "--json"))["name"] == "t"
+    assert as_json(run("ddfs", "history", "changed", "--json"))["name"] == "changed"
 
 
-def test_inputs_are_pushed_from_directories_and_archives(run, tmp_path, backend):
+def test_directories_and_archives_are_pushed(run, tmp_path):
     (tmp_path / "d" / "e").mkdir(parents=True)
     for name in ("d/b", "d/a", "d/e/c"):
         (tmp_path / name).write_text(name)
@@ -215,12 +227,12 @@ def test_inputs_are_pushed_from_directories_and_archives(run, tmp_path, backend)
     assert run("ddfs", "cat", "u").stdout_bytes == b"d/e/c"
     assert run("ddfs", "push", "v", "-x", "-z", str(archive)).exit_code == 0
     urls = as_json(run("ddfs", "urls", "v", "--json"))
-    stored = [backend.files.blobs[url.removeprefix("blob:")] for url, _ in urls]
+    stored = [run("ddfs", "cat", url).stdout_bytes for url, _ in urls]
     assert "/d_a_gz$" in "".join(name for _, name in urls)
     assert sorted(map(gzip.decompress, stored)) == [b"d/a", b"d/b", b"d/e/c"]
 
 
-def test_an_update_says_what_it_leaves_out(run, tmp_path):
+def test_an_update_lists_skipped_files(run, tmp_path):
     for name in ("июнь.csv", "июль.csv"):
         (tmp_path / name).write_text(name)
         pushed = run("ddfs", "push", "-u", "t", str(tmp_path / name))
@@ -231,7 +243,7 @@ def test_an_update_says_what_it_leaves_out(run, tmp_path):
     assert again.stdout == ""
 
 
-def test_a_person_sees_names_and_a_program_urls(run, tmp_path, monkeypatch):
+def test_a_terminal_shows_names_and_a_pipe_urls(run, tmp_path, monkeypatch):
     (tmp_path / "июнь.csv").write_text("x\n")
     [[url, named]] = as_json(run("ddfs", "chunk", "t", str(tmp_path / "июнь.csv"), "--json"))
     assert run("ddfs", "urls", "t").stdout == f"{url}\t{named}\n"
@@ -243,7 +255,7 @@ def test_a_person_sees_names_and_a_program_urls(run, tmp_path, monkeypatch):
     assert run("ddfs", "ls", "-r", "t").stdout == "t\n\tиюнь.csv\n"
 
 
-def test_files_out_of_an_archive_keep_their_names(run, tmp_path):
+def test_files_of_an_archive_keep_their_names(run, tmp_path):
     with tarfile.open(tmp_path / "x.tar", "w") as tar:
         for name in ("июнь.csv", "июль.csv"):
             (tmp_path / name).write_text(name)
@@ -253,7 +265,7 @@ def test_files_out_of_an_archive_keep_their_names(run, tmp_path):
     assert ("/name=июнь.csv.gz/" in urls, "/name=июль.csv.gz/" in urls) == (True, True)
 
 
-def test_what_is_no_archive_or_half_of_one_is_refused(run, tmp_path):
+def test_a_damaged_archive_is_refused(run, tmp_path):
     (tmp_path / "text").write_text("no archive\n" * 100)
     content = random.Random(5).randbytes(100_000)
     (tmp_path / "content").write_bytes(content)
@@ -270,7 +282,7 @@ def test_what_is_no_archive_or_half_of_one_is_refused(run, tmp_path):
     assert run("ddfs", "exists", "t").exit_code == 1
 
 
-def test_options_that_cannot_be_are_usage_errors(run):
+def test_invalid_options_are_usage_errors(run):
     for size in ("nan", "inf"):
         for option in ("-S", "-Z"):
             refused = run("ddfs", "chunk", "t", "-", option, size, input=b"x\n")
@@ -299,6 +311,9 @@ def test_records_are_chunked_by_a_reader_and_shown_by_xcat(run, tmp_path, monkey
     assert run("ddfs", "xcat", "lines").output == "a=1\nb=2\n"
     assert run("ddfs", "push", "raw", "-", input=b"c=3\n").exit_code == 0
     assert run("ddfs", "xcat", "raw", *reader).output == "c\t3\n"
+    assert run("ddfs", "xcat", "raw", "-R", "my_reader.pairs").output == "c\t3\n"
+    assert run("ddfs", "chunk", "dotted", "-", "-R", "my_reader.pairs", input=text).exit_code == 0
+    assert run("ddfs", "xcat", "dotted").output == "a\t1\nb\t2\n"
     for wrong in ("nowhere:x", "my_reader:nothing", "my_reader", ":"):
         done = run("ddfs", "chunk", "t", "-", "-R", wrong, input=b"")
         assert done.exit_code == 2
@@ -327,15 +342,15 @@ def test_cat_and_xcat_read_chunks_of_every_format(run, form):
     assert run("ddfs", "xcat", "t").stdout_bytes == text
 
 
-def test_xcat_shows_the_lines_in_what_was_pushed(run):
+def test_xcat_shows_the_lines_of_pushed_files(run):
     run("ddfs", "push", "t", "-", input=gzip.compress(b"one\ntwo\n"))
     assert run("ddfs", "xcat", "t").output == "one\ntwo\n"
     run("ddfs", "push", "u", "-", input=gzip.compress(b"one\ntwo\n")[:-5])
     assert "damaged or truncated" in run("ddfs", "xcat", "u").stderr
 
 
-def test_a_command_that_is_terminated_leaves_no_temporary_files(servers, tmp_path):
-    """As by `timeout`, or when the terminal goes away."""
+def test_a_terminated_command_leaves_no_temporary_files(servers, tmp_path):
+    """As by `timeout`, or when the terminal closes."""
     environment = {**os.environ, "PEERDISCO": servers.addresses[0], "TMPDIR": str(tmp_path)}
     command = [sys.executable, "-m", "peerdisco", "ddfs", "push", "t", "-"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, env=environment) as pushing:

@@ -1,4 +1,4 @@
-"""`peerdisco raft`: what it prints, and that it asks before it recovers."""
+"""`peerdisco raft`: its output, and the question before a recovery."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NAME = "test/count"
 
 @pytest.fixture(autouse=True)
 def group(whole_node):
-    """A group of three voters, two of which never come."""
+    """A group of three voters, two of which never start."""
     groups, me = whole_node.node.groups, whole_node.node.identity.node_id
     whole_node.do(groups.create, NAME, [me, "b" * 32, "c" * 32], Words(), campaign=True)
     yield
@@ -24,7 +24,7 @@ def group(whole_node):
 
 
 def test_groups_are_listed_as_lines_and_as_json(run_there):
-    """One line each, with tabs where there is no terminal."""
+    """One line each, with tabs if the output is not a terminal."""
     layout, count = run_there("raft", "list").output.splitlines()
     assert "layout\tled\tnode-a\t1\tnode-a" == layout
     *shown, voters = count.split("\t")
@@ -35,7 +35,7 @@ def test_groups_are_listed_as_lines_and_as_json(run_there):
 
 
 def test_a_group_is_shown_with_members_and_last_election(run_there):
-    """Unknown numbers are question marks."""
+    """Unknown numbers are shown as question marks."""
     output = run_there("raft", "show", "layout").output
     assert "layout: led by node-a, term 1" in output
     assert "node-a was a candidate in term 1 " in output
@@ -47,8 +47,8 @@ def test_a_group_is_shown_with_members_and_last_election(run_there):
     assert run_there("raft", "show", "unheard-of").exit_code == 1
 
 
-def test_recovering_names_what_may_be_lost_and_asks(run_there):
-    """No is the default."""
+def test_a_recovery_says_what_may_be_lost_and_asks(run_there):
+    """The default answer is no."""
     refused = run_there("raft", "recover", NAME, "--keep", "node-a", input="\n")
     assert refused.exit_code == 1
     assert "loses any later entries that only bbbbbbbb, cccccccc had" in refused.output
@@ -61,7 +61,7 @@ def test_recovering_names_what_may_be_lost_and_asks(run_there):
     assert "needs no recovery" in again.output
 
 
-def test_recovering_without_asking(run_there):
+def test_a_recovery_without_a_question(run_there):
     """For scripts."""
     output = run_there("raft", "recover", NAME, "--keep", "node-a", "--yes", "--json").output
     assert json.loads(output)["done"]

@@ -1,4 +1,4 @@
-"""`peerdisco ddfs gc`, `peerdisco layout` and `peerdisco dht`: what they print and ask for."""
+"""`peerdisco ddfs gc`, `peerdisco layout` and `peerdisco dht`: their output and questions."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture(scope="module")
-def whole_node(tmp_path_factory):
-    """One of two nodes, which collect what was stored just now."""
+def whole_node():
+    """One of two nodes, whose garbage collection deletes new blobs too."""
     settings = {"storage.lease_s": 0.0}
-    with two_nodes(tmp_path_factory.mktemp("data"), settings) as (first, _):
+    with two_nodes(settings) as (first, _):
         yield first
 
 
 @pytest.fixture
 def tell(whole_node, monkeypatch):
-    """Lets the node tell of troubles that no test can bring about."""
+    """Makes the node report conditions that a test cannot cause."""
     with contextlib.ExitStack() as stack:
 
         def tell(route, answer):
@@ -59,16 +59,15 @@ def push(run, tag, data, directory):
     return blob
 
 
-def test_blobs_that_no_tag_names_are_collected(run_there, tmp_path):
-    """A dry run says which would go, and why; a collection is followed to its end."""
+def test_unreferenced_blobs_are_collected(run_there, tmp_path):
+    """A dry run says which ones and why; a collection is followed until its end."""
     push(run_there, "gc:kept", b"kept", tmp_path)
     blob = push(run_there, "gc:gone", bytes(1 << 20), tmp_path)
     assert run_there("ddfs", "rm", "--now", "gc:gone").exit_code == 0
     output = run_there("ddfs", "gc", "--dry-run").output
     assert "a dry run" in output
-    assert (
-        f"{blob}\t1.0 MB\tcondemn: not referenced by a tag, and its lease has expired\n" in output
-    )
+    reason = "not referenced by a tag, and its lease has expired"
+    assert f"{blob}\t1.0 MB\tmoved to the trash: {reason}\n" in output
     done = run_there("ddfs", "gc")
     assert done.exit_code == 0
     assert "generation 2: done\n1 blobs referenced by " in done.output
@@ -117,7 +116,7 @@ def test_the_layout_is_shown_and_changes_are_planned_before_they_are_made(run_th
     assert (planned["moved"], planned["copies"]) == (0, 2)
 
 
-def test_a_plan_names_who_did_not_say_what_it_holds(run_there, tell):
+def test_a_plan_names_nodes_of_unknown_contents(run_there, tell):
     node = PlannedNode(
         id="1",
         name="node-a",
@@ -136,8 +135,8 @@ def test_a_plan_names_who_did_not_say_what_it_holds(run_there, tell):
     assert "node-c did not report" in done.stderr
 
 
-def test_a_node_is_given_up_only_by_who_has_read_what_may_be_lost(run_there, monkeypatch, tmp_path):
-    with two_nodes(tmp_path) as (first, second):
+def test_giving_up_a_node_needs_a_confirmation_of_the_loss(run_there, monkeypatch, tmp_path):
+    with two_nodes() as (first, second):
         monkeypatch.setenv("PEERDISCO", first.address)
         refused = run_there("layout", "give-up", "node-b", "--yes")
         assert "node-b is alive: drain it" in refused.output
@@ -160,7 +159,7 @@ def test_a_key_is_looked_up(run_there):
     assert "reported by node-b; nearest nodes that responded: node-b" in output
 
 
-def test_df_tells_what_nodes_hold_and_what_repair_has_left(run_there, tell, tmp_path):
+def test_df_shows_the_space_of_nodes_and_pending_repairs(run_there, tell, tmp_path):
     push(run_there, "df:data", b"data", tmp_path)
     first, second = (line.split("\t") for line in run_there("ddfs", "df").stdout.splitlines())
     assert ["node-a", "node-b"] == [first[0], second[0]]
@@ -187,7 +186,7 @@ def test_df_tells_what_nodes_hold_and_what_repair_has_left(run_there, tell, tmp_
     assert nodes[0]["repair"]["blobs_left"] == 3
 
 
-def test_scrub_tells_what_was_found_and_begins_when_asked(run_there, tell):
+def test_scrub_shows_its_findings_and_can_be_started(run_there, tell):
     begun = time.time()
     assert run_there("ddfs", "scrub", "--now").exit_code == 0
     passes: list[Any] = []
@@ -204,7 +203,7 @@ def test_scrub_tells_what_was_found_and_begins_when_asked(run_there, tell):
     assert other.split("\t") == ["node-b", "never", "", "silent", ""]
 
 
-def test_du_tells_what_tags_hold(run_there, tell, tmp_path):
+def test_du_shows_the_size_of_tags(run_there, tell, tmp_path):
     push(run_there, "du:1", bytes(3000), tmp_path)
     push(run_there, "du:2", bytes(2000), tmp_path)
     assert run_there("ddfs", "du", "du:").stdout == "5.0 kB\t2\t2\tdu:*\n"

@@ -1,4 +1,4 @@
-"""Commands show what values hold, on one line, and as JSON that others can read."""
+"""Values of results: readable, on one line, and as JSON for other programs."""
 
 from __future__ import annotations
 
@@ -61,24 +61,24 @@ def test_plain_values_look_as_in_python(value):
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_no_constructor_of_python_shows(value, text, encoded):
+def test_values_are_shown_without_constructors(value, text, encoded):
     assert text == as_text(value)
     is_text = encoded is None and value == value
     assert (text if is_text else encoded) == json.loads(as_json(value))
 
 
-def test_bytes_that_were_no_text_stay_distinct_in_json():
+def test_bytes_that_are_not_text_stay_distinct_in_json():
     assert ["caf\udce9", None] == json.loads(as_json(("caf\udce9", float("nan"))))
 
 
-def test_the_parts_of_a_record_are_apart_and_its_end_is_left_out():
+def test_a_record_is_separated_by_tabs_and_loses_its_line_end():
     assert as_line(("a", 1)) == "a\t1"
     assert as_line("a line\r\n") == "a line"
     assert as_line({"a": 1}) == "{'a': 1}"
     assert as_line(("a line\n", 1)) == "a line\t1"
 
 
-def test_a_value_that_holds_itself_is_shown():
+def test_a_recursive_value_is_shown():
     around: list[Any] = [1]
     around.append(around)
     assert as_text(around) == "[1, [...]]"
@@ -100,7 +100,7 @@ class Colour(enum.Enum):
 
 
 @pytest.mark.parametrize("with_code", [True, False])
-def test_objects_are_shown_though_their_classes_are_elsewhere(with_code, monkeypatch):
+def test_objects_of_missing_classes_are_shown(with_code, monkeypatch):
     value = [Order(1, PurePosixPath("a")), Pair(1, "b"), Colour.RED]
     module = sys.modules[__name__]
     if with_code:
@@ -117,7 +117,7 @@ def test_objects_are_shown_though_their_classes_are_elsewhere(with_code, monkeyp
     assert json.loads(as_json(shown)) == [{"number": 1, "path": "a"}, [1, "b"], encoded]
 
 
-def test_code_is_shown_and_not_run():
+def test_pickled_code_is_shown_and_not_run():
     class Evil:
         def __reduce__(self):
             return exec, ("raise AssertionError",)

@@ -1,73 +1,98 @@
-"""Fixtures for the client: two nodes over one memory, each the real application on loopback."""
+"""Fixtures for the client: two whole nodes, and records of the requests that they get."""
 
-from __future__ import annotations
+import io
 
-import importlib.util
-import sys
-from collections.abc import Callable
-from pathlib import Path
-from typing import TYPE_CHECKING
-
+import fsspec
 import pytest
 
-from peerdisco.client import Cluster
+from peerdisco.client import DDFS, Cluster
+from peerdisco.client.filesystem import DDFSFileSystem
 from peerdisco.client.session import Session
 from peerdisco.client.target import parse_target
-
-if TYPE_CHECKING:
-    from tests.webui.backend import Backend, Servers
-
-MODULE = "peerdisco_test_backend"
-
-
-def load_backend():
-    """The module `tests/webui/backend.py`; one module object for all conftest files."""
-    if MODULE not in sys.modules:
-        path = Path(__file__).parents[2] / "webui" / "backend.py"
-        spec = importlib.util.spec_from_file_location(MODULE, path)
-        assert spec is not None
-        assert spec.loader is not None
-        sys.modules[MODULE] = importlib.util.module_from_spec(spec)
-        spec.loader.exec_module(sys.modules[MODULE])
-    return sys.modules[MODULE]
+from peerdisco.coordination.jobs import Jobs
+from peerdisco.dataflow.format import Batch, RecordWriter
+from peerdisco.jobpack import parse
+from peerdisco_dht.tags.tags import Tags
+from tests.whole_node import Listeners
 
 
 @pytest.fixture
-def servers():
-    running: Servers = load_backend().Servers(2)
+def servers(nodes, monkeypatch):
+    running = Listeners(monkeypatch, nodes)
     yield running
     running.close()
 
 
 @pytest.fixture
-def strangers():
+def strangers(whole_node, monkeypatch):
     """A node of another cluster."""
-    running: Servers = load_backend().Servers(1, cluster="strangers")
+    running = Listeners(monkeypatch, [whole_node])
     yield running
     running.close()
-
-
-@pytest.fixture
-def make_backend():
-    """Makes a backend that nothing serves yet; to be called in a running loop."""
-    maker: Callable[[], Backend] = load_backend().Backend
-    return maker
-
-
-@pytest.fixture
-def backend(servers):
-    return servers.backend
 
 
 @pytest.fixture
 def cluster(servers):
-    """Knows the first node only."""
+    """Knows only the address of the first node."""
     made = Cluster(Session(parse_target(servers.addresses[0]), patience_s=0.5))
     yield made
     made.session.close()
 
 
 @pytest.fixture
+def ddfs(cluster):
+    return DDFS(cluster)
+
+
+@pytest.fixture
+def files(servers):
+    """`ddfs://` of the two nodes."""
+    fsspec.register_implementation("ddfs", DDFSFileSystem, clobber=True)
+    made = fsspec.filesystem("ddfs", peer=servers.addresses[0], skip_instance_cache=True)
+    yield made
+    made.ddfs.cluster.session.close()
+
+
+@pytest.fixture
+def packs(monkeypatch):
+    """The packs of all submitted jobs, by name."""
+    submit, seen = Jobs.submit, {}
+
+    async def watched(jobs, pack):
+        seen[parse(pack).spec.name] = pack
+        return await submit(jobs, pack)
+
+    monkeypatch.setattr(Jobs, "submit", watched)
+    return seen
+
+
+@pytest.fixture
+def operations(monkeypatch):
+    """The operation ids of all changes of tags: session and number."""
+    write, seen = Tags._write, []
+
+    async def watched(tags, name, action, op_id, **more):
+        seen.append(op_id)
+        return await write(tags, name, action, op_id, **more)
+
+    monkeypatch.setattr(Tags, "_write", watched)
+    return seen
+
+
+class Unclosed(io.BytesIO):
+    def close(self):
+        """Keep the contents."""
+
+
+@pytest.fixture
 def records():
     """Encodes (key, value) pairs as jobs write them."""
-    return load_backend().encode_records
+
+    def encode(pairs):
+        file = Unclosed()
+        writer = RecordWriter(file)
+        writer.write(Batch([key for key, _ in pairs], [value for _, value in pairs], None))
+        writer.close()
+        return file.getvalue()
+
+    return encode

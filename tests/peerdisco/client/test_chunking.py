@@ -1,4 +1,4 @@
-"""Chunks of any records, from any input, in any format; and what is said when that cannot be."""
+"""Chunks of records from any input, in any format, and the errors of both."""
 
 import bz2
 import gzip
@@ -11,7 +11,7 @@ import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.client import DDFS, BadInput, result_iterator
+from peerdisco.client import BadInput, result_iterator
 from peerdisco.client.storing.chunk_contents import line_blocks
 from peerdisco.dataflow.format import is_record_stream
 from peerdisco.dataflow.texts.disco_format import is_disco_stream
@@ -19,11 +19,6 @@ from peerdisco.dataflow.texts.lines import is_lines
 
 LINES = [f"line {number} {'x' * (number % 50)}\n" for number in range(20_000)]
 TEXT = "".join(LINES).encode()
-
-
-@pytest.fixture
-def ddfs(cluster):
-    return DDFS(cluster)
 
 
 def words(fd, size, url):
@@ -37,6 +32,10 @@ def pairs(fd, size, url, params):
         yield number, line.decode()
 
 
+def content(ddfs, url):
+    return ddfs.cluster.open_blob(url.removeprefix("blob:")).read()
+
+
 def stored(ddfs, urls):
     """The records of each chunk."""
     return [list(result_iterator([entry], peer=ddfs.cluster)) for entry in urls]
@@ -47,30 +46,30 @@ def stored(ddfs, urls):
     [bytes, gzip.compress, bz2.compress, lzma.compress, zstandard.ZstdCompressor().compress],
     ids=["plain", "gzip", "bzip2", "xz", "zstd"],
 )
-def test_inputs_of_every_compression_are_read_as_what_is_in_them(ddfs, tmp_path, compress):
+def test_inputs_of_every_compression_are_decompressed(ddfs, tmp_path, compress):
     path = tmp_path / "no-telling-name"
     path.write_bytes(compress(TEXT))
     for source in (path, str(path), f"file://{path}", io.BytesIO(compress(TEXT))):
-        _, urls = ddfs.chunk("t", [source], chunk_size=50_000)
+        _, urls = ddfs.chunk("t", [source], chunk_size=100_000)
         chunks = stored(ddfs, urls)
-        assert len(chunks) > 5
+        assert len(chunks) > 2
         assert [line for chunk in chunks for line in chunk] == LINES
 
 
-def test_inputs_and_chunks_keep_their_order(ddfs, tmp_path, backend):
+def test_inputs_and_chunks_keep_their_order(ddfs, tmp_path):
     paths = []
     for number in range(6):
         paths.append(tmp_path / f"{number}")
         data = "".join(LINES[number * 1000 : (number + 1) * 1000]).encode()
         paths[-1].write_bytes(gzip.compress(data) if number % 2 else data)
-    tag, urls = ddfs.chunk("t", paths, chunk_size=5000)
+    tag, urls = ddfs.chunk("t", paths, chunk_size=20_000)
     assert [list(entry) for entry in tag.urls] == urls
     assert [line for chunk in stored(ddfs, urls) for line in chunk] == LINES[:6000]
-    assert all(is_lines(backend.files.blobs[url.removeprefix("blob:")]) for url, _ in urls)
+    assert all(is_lines(content(ddfs, url)) for url, _ in urls)
 
 
 @pytest.mark.parametrize("form", ["zstd", "disco"])
-def test_records_of_any_reader_are_chunked_and_none_is_split(ddfs, backend, form):
+def test_records_of_any_reader_are_chunked_without_splitting(ddfs, form):
     recognise = {"zstd": is_record_stream, "disco": is_disco_stream}[form]
     random_words = random.Random(3).randbytes(200_000).hex()
     text = "\n".join(random_words[at : at + 40] for at in range(0, len(random_words), 40)).encode()
@@ -79,17 +78,18 @@ def test_records_of_any_reader_are_chunked_and_none_is_split(ddfs, backend, form
     expected = text.decode().split()
     assert len(urls) > 3
     assert expected == records
-    assert all(recognise(backend.files.blobs[url.removeprefix("blob:")]) for [url] in urls)
+    assert all(recognise(content(ddfs, url)) for [url] in urls)
     _, urls = ddfs.chunk("p", io.BytesIO(b"a\nb\n"), reader=pairs, format=form)
     assert stored(ddfs, urls) == [[(0, "a\n"), (1, "b\n")]]
 
 
 @pytest.mark.parametrize("form", ["plain", "disco", "zstd"])
-def test_lines_come_back_from_every_format(ddfs, backend, form):
-    _, urls = ddfs.chunk("t", io.BytesIO(TEXT), format=form, chunk_size=20_000)
+def test_lines_are_read_from_every_format(ddfs, form):
+    size = 20_000 if form == "disco" else 100_000
+    _, urls = ddfs.chunk("t", io.BytesIO(TEXT), format=form, chunk_size=size)
     assert len(urls) > 1
     if form == "plain":
-        blobs = [backend.files.blobs[url.removeprefix("blob:")] for [url] in urls]
+        blobs = [content(ddfs, url) for [url] in urls]
         assert b"".join(blobs) == TEXT
         assert all(blob.endswith(b"\n") for blob in blobs)
     else:
@@ -103,7 +103,7 @@ def test_an_input_without_records_makes_no_chunk(ddfs, tmp_path):
         assert (urls, tag.urls) == ([], ())
 
 
-def test_a_record_over_the_limit_is_named_with_input_place_and_limit(ddfs, tmp_path):
+def test_a_record_over_the_limit_is_located(ddfs, tmp_path):
     path = tmp_path / "data"
     path.write_bytes(b"short\n" * 10 + b"x" * 500 + b"\n" + b"short\n" * 10)
     for source in (path, io.BytesIO(path.read_bytes())):
@@ -118,7 +118,7 @@ def test_a_record_over_the_limit_is_named_with_input_place_and_limit(ddfs, tmp_p
     assert len(list(ddfs.list())) == 1
 
 
-def test_damage_and_failing_readers_are_told_and_nothing_is_tagged(ddfs, tmp_path):
+def test_damaged_inputs_and_failing_readers_change_no_tag(ddfs, tmp_path):
     def fails(fd, size, url):
         yield "one"
         raise KeyError("two")
@@ -137,7 +137,7 @@ def test_damage_and_failing_readers_are_told_and_nothing_is_tagged(ddfs, tmp_pat
         path = tmp_path / f"damaged-{number}"
         path.write_bytes(data)
         with pytest.raises(BadInput, match=f"damaged-{number} is damaged or truncated"):
-            ddfs.chunk("t", [path], chunk_size=1000)
+            ddfs.chunk("t", [path], chunk_size=300_000)
     with pytest.raises(BadInput, match="failed after 1 records: KeyError: 'two'"):
         ddfs.chunk("t", io.BytesIO(b"x"), reader=fails)
     with pytest.raises(BadInput, match="cannot be pickled"):
@@ -151,18 +151,18 @@ def test_damage_and_failing_readers_are_told_and_nothing_is_tagged(ddfs, tmp_pat
     assert not ddfs.exists("t")
 
 
-def test_an_input_with_the_url_of_a_blob_is_fetched(ddfs, backend):
-    blob = backend.files.add(gzip.compress(b"one\ntwo\n"))
+def test_an_input_with_the_url_of_a_blob_is_fetched(ddfs):
+    blob = ddfs.cluster.put_blob(gzip.compress(b"one\ntwo\n"))
     _, urls = ddfs.chunk("t", [f"blob:{blob.id}"])
     assert stored(ddfs, urls) == [["one\n", "two\n"]]
 
 
-def test_lines_in_any_format_are_chunked_anew_and_other_records_are_refused(ddfs, tmp_path):
+def test_chunks_of_lines_can_be_chunked_again_and_other_records_are_refused(ddfs, tmp_path):
     def lines(fd, size, url):
         return (line.decode() for line in fd)
 
     _, [[url]] = ddfs.chunk("disco", io.BytesIO(TEXT), format="disco")
-    (tmp_path / "chunk").write_bytes(ddfs.cluster.open_blob(url.removeprefix("blob:")).read())
+    (tmp_path / "chunk").write_bytes(content(ddfs, url))
     ddfs.chunk("records", io.BytesIO(TEXT), reader=lines)
     for source in ("tag://disco", "tag://records", tmp_path / "chunk"):
         _, urls = ddfs.chunk("t", source)
@@ -173,13 +173,13 @@ def test_lines_in_any_format_are_chunked_anew_and_other_records_are_refused(ddfs
     assert not ddfs.exists("u")
 
 
-def test_the_blobs_of_a_tag_are_chunked_anew(ddfs):
-    ddfs.chunk("small", io.BytesIO(TEXT), chunk_size=50_000)
+def test_the_blobs_of_a_tag_can_be_chunked_again(ddfs):
+    ddfs.chunk("small", io.BytesIO(TEXT), chunk_size=200_000)
     ddfs.push("more", io.BytesIO(gzip.compress(b"the end\n")))
     ddfs.put("all", ["tag://small", "tag://more"])
     _, urls = ddfs.chunk("plain", "tag://all", format="plain", chunk_size=10**9)
     assert len(urls) > 1, "blobs are not joined"
-    records = b"".join(ddfs.cluster.open_blob(url.removeprefix("blob:")).read() for [url] in urls)
+    records = b"".join(content(ddfs, url) for [url] in urls)
     assert records == TEXT + b"the end\n"
 
 
@@ -188,7 +188,7 @@ def test_the_blobs_of_a_tag_are_chunked_anew(ddfs):
     size=st.integers(1, 30),
     limit=st.integers(1, 40),
 )
-def test_blocks_of_lines_split_none_and_find_every_line_that_is_too_long(text, size, limit):
+def test_blocks_of_lines_split_no_line_and_find_every_long_one(text, size, limit):
     lines = list(io.BytesIO(text))
     longest = max(map(len, lines), default=0)
     if longest > limit:

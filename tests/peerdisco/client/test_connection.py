@@ -1,4 +1,4 @@
-"""Requests in one piece, and heads of answers as servers write them."""
+"""The client's HTTP: requests in one packet, and the heads of responses."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Speak = Callable[[bytes], Connection]
 
 @pytest.fixture
 def speak():
-    """A server that says just that to whoever connects, and then closes."""
+    """A server that sends these bytes to every client and closes the connection."""
     servers: list[tuple[socket.socket, threading.Thread]] = []
 
     def start(words):
@@ -60,7 +60,7 @@ def speak():
         ),
     ],
 )
-def test_an_answer_is_read_as_it_says(speak, words, body, will_close):
+def test_a_response_is_read_as_its_headers_say(speak, words, body, will_close):
     connection = speak(words)
     response = connection.exchange("GET", "/", b"", {}, 5)
     assert response.read() == body
@@ -79,14 +79,14 @@ def test_an_answer_is_read_as_it_says(speak, words, body, will_close):
         b"HTTP/1.1 200 OK\r\n" + b"".join(b"X%d: y\r\n" % n for n in range(FIELDS_MAX + 1)),
     ],
 )
-def test_what_is_no_answer_is_an_error_of_the_network(speak, words):
+def test_a_malformed_response_is_a_connection_error(speak, words):
     connection = speak(words)
     with pytest.raises((http.client.HTTPException, OSError)):
         connection.exchange("GET", "/", b"", {}, 5)
     connection.close()
 
 
-def test_a_small_request_is_one_piece():
+def test_a_small_request_is_one_packet():
     with socket.create_server(("127.0.0.1", 0)) as server:
         seen: list[bytes] = []
 
@@ -108,7 +108,7 @@ def test_a_small_request_is_one_piece():
     assert seen == [head.encode() + b"body"]
 
 
-def test_a_long_body_may_take_longer_than_a_node_may_be_silent():
+def test_a_long_body_may_take_longer_than_the_timeout():
     body = bytes(24 << 20)
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
@@ -133,7 +133,7 @@ def test_a_long_body_may_take_longer_than_a_node_may_be_silent():
             thread.join()
 
 
-def test_a_header_of_two_lines_is_refused():
+def test_a_header_with_a_line_break_is_refused():
     with socket.create_server(("127.0.0.1", 0)) as server:
         connection = Connection(("127.0.0.1", server.getsockname()[1]), None)
         with pytest.raises(ValueError, match="a single line"):

@@ -1,4 +1,4 @@
-"""A program that brings its own cluster ends with it, and leaves nothing behind."""
+"""An embedded node stops with its program and leaves nothing behind."""
 
 import os
 import subprocess
@@ -23,8 +23,8 @@ print(len(files.urls("t")))
 @pytest.mark.slow
 @pytest.mark.skipif(is_node(LOCAL), reason="needs this machine to run no node on port 8989")
 @pytest.mark.parametrize("before", ["", "del threading._register_atexit"], ids=["", "fallback"])
-def test_the_node_is_stopped_also_where_python_has_no_hook_for_it(tmp_path, before):
-    """The hook that `embedded.py` uses is Python's own, and may go."""
+def test_the_node_is_stopped_even_without_the_private_hook_of_python(tmp_path, before):
+    """`embedded.py` uses a hook of `threading` that is not public."""
     (tmp_path / "program.py").write_text(PROGRAM.format(before=before))
     environment = {k: v for k, v in os.environ.items() if not k.startswith("PEERDISCO")}
     done = subprocess.run(

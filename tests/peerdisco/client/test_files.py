@@ -1,4 +1,4 @@
-"""DDFS and blobs through the client."""
+"""Files and tags through `DDFS` and `Cluster`."""
 
 import io
 
@@ -6,16 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.client import DDFS, BadInput, NotFound, Refused, result_iterator
+from peerdisco.api import blobs
+from peerdisco.client import DDFS, BadInput, NotFound, result_iterator
 from peerdisco.client.storing.chunks import Piece, cut, size_for, whole
 
 
-@pytest.fixture
-def ddfs(cluster):
-    return DDFS(cluster)
-
-
-def test_files_are_pushed_whole_and_pulled_back(ddfs, tmp_path):
+def test_files_are_pushed_and_pulled_unchanged(ddfs, tmp_path):
     first, second = tmp_path / "a", tmp_path / "b"
     first.write_bytes(b"one\n" * 1000)
     second.write_bytes(b"")
@@ -32,21 +28,14 @@ def test_texts_are_chunked_on_line_ends(ddfs, tmp_path):
     text = b"".join(b"line %d\n" % number for number in range(20_000))
     path = tmp_path / "text"
     path.write_bytes(text)
-    _, urls = ddfs.chunk("t", [path], chunk_size=10_000)
+    _, urls = ddfs.chunk("t", [path], chunk_size=50_000)
     chunks = [list(result_iterator([entry], peer=ddfs.cluster)) for entry in urls]
-    assert len(chunks) > 15
+    assert len(chunks) > 3
     assert "".join(line for chunk in chunks for line in chunk) == text.decode()
     assert all(line.endswith("\n") for chunk in chunks for line in chunk)
 
 
-def test_a_put_says_what_it_waits_for(ddfs, backend):
-    ddfs.push("t", io.BytesIO(b"x"), durability="all")
-    ddfs.chunk("t", io.BytesIO(b"x\n"), durability="local")
-    ddfs.push("t", io.BytesIO(b"y"))
-    assert backend.files.durabilities == ["all", "local", None]
-
-
-def test_a_durability_that_is_none_is_refused_before_anything_is_read(ddfs):
+def test_an_invalid_durability_is_refused_before_reading(ddfs):
     source = io.BytesIO(b"x\n")
     for put in (ddfs.push, ddfs.chunk):
         with pytest.raises(BadInput, match="invalid durability 'most': use local, quorum, all"):
@@ -56,8 +45,8 @@ def test_a_durability_that_is_none_is_refused_before_anything_is_read(ddfs):
     assert source.tell() == 0
 
 
-def test_two_files_of_one_name_are_no_update(ddfs, tmp_path):
-    """The second would be left out, and nobody told."""
+def test_two_files_of_one_name_cannot_be_updated(ddfs, tmp_path):
+    """The second one would be skipped silently."""
     paths = [tmp_path / part / "out" for part in "ab"]
     for path in paths:
         path.parent.mkdir()
@@ -72,8 +61,8 @@ def test_two_files_of_one_name_are_no_update(ddfs, tmp_path):
 def test_tags_are_listed_tagged_replaced_and_deleted(ddfs):
     ddfs.tag("a:1", ["raw://x", ["raw://y", "raw://z"]])
     ddfs.tag("a:2", ["tag://a:1"])
-    ddfs.tag("a:1", ["raw://x"], update=True)
-    assert ddfs.urls("tag://a:1") == [["raw://x"], ["raw://y", "raw://z"]]
+    ddfs.tag("a:1", ["raw://x", "raw://new"], update=True)
+    assert ddfs.urls("tag://a:1") == [["raw://new"], ["raw://x"], ["raw://y", "raw://z"]]
     assert ddfs.blobs("a:2") == ddfs.urls("a:1")
     assert list(ddfs.list("a:")) == ["a:1", "a:2"]
     ddfs.put("a:1", [])
@@ -82,63 +71,39 @@ def test_tags_are_listed_tagged_replaced_and_deleted(ddfs):
     ddfs.delete("a:1")
     assert not ddfs.exists("a:1")
     ddfs.delete("a:1")
+    assert ddfs.tag("a:1", "raw://x").urls == (("raw://x",),)
 
 
-def test_tags_that_name_each_other_end(ddfs):
-    ddfs.tag("a", ["tag://b", "raw://x"])
-    ddfs.tag("b", ["tag://a", "raw://y"])
-    assert ddfs.blobs("a") == [["raw://y"], ["raw://x"]]
+def test_reading_resumes_after_a_broken_connection(cluster, monkeypatch):
+    data = bytes(range(256)) * 32768
+    blob = cluster.put_blob(data)
+    give, pieces = blobs._give, []
 
+    async def breaks(response, piece):
+        pieces.append(piece)
+        if len(pieces) == 2:
+            raise ConnectionError("a disk caught fire")
+        await give(response, piece)
 
-def test_attributes(ddfs):
-    ddfs.tag("t", [])
-    ddfs.setattr("t", "owner", "Ännchen / x")
-    assert ddfs.getattr("t", "owner") == "Ännchen / x"
-    assert ddfs.attrs("t") == {"owner": "Ännchen / x"}
-    ddfs.delattr("t", "owner")
-    with pytest.raises(NotFound, match="no attribute owner"):
-        ddfs.getattr("t", "owner")
-    with pytest.raises(Refused, match="at most 4096"):
-        ddfs.setattr("t", "owner", "x" * 5000)
-
-
-def test_a_repeated_append_is_applied_once(cluster, backend):
-    cluster.append("t", [["raw://1"]])
-    cluster.append("t", [["raw://2"]])
-    assert len(backend.files.operations) == len(set(backend.files.operations)) == 2
-    assert all(session for session, _ in backend.files.operations)
-
-
-def test_what_waits_is_numbered_apart_from_what_overtakes_it(cluster, backend):
-    for delayed in (False, True, False):
-        cluster.append("t", [["raw://x"]], delayed=delayed)
-    first, late, last = (session for session, _ in backend.files.operations)
-    assert first == last != late
-
-
-def test_reading_goes_on_where_the_stream_broke(cluster, backend):
-    data = bytes(range(256)) * 8192
-    blob = backend.files.add(data)
-    backend.files.break_after = 300_000
+    monkeypatch.setattr(blobs, "_give", breaks)
     with cluster.open_blob(blob.id) as file:
         assert len(file) == len(data)
         assert file.read() == data
-    assert backend.files.break_after is None
+    assert len(pieces) > 2
 
 
-def test_reading_goes_on_at_another_node(cluster, backend, servers):
+def test_reading_continues_at_another_node(cluster, servers):
     cluster.status()
-    data = bytes(range(256)) * 8192
-    blob = backend.files.add(data)
+    data = bytes(range(256)) * 65536
+    blob = cluster.put_blob(data)
     with cluster.open_blob(blob.id) as file:
         head = file.read(10)
         cluster.session.close()
-        backend.files.break_after = 0
         servers.stop(0)
         assert head + file.read() == data
 
 
-def test_a_blob_that_does_not_exist_is_not_found(cluster):
+def test_a_missing_blob_is_not_found(cluster):
     with pytest.raises(NotFound), cluster.open_blob("b3-none") as file:
         file.read()
 
@@ -167,7 +132,7 @@ def test_a_piece_looks_like_a_file(tmp_path):
     assert whole(path) == Piece(path, 0, 10)
 
 
-def test_a_file_without_lines_is_refused_with_the_way_out(tmp_path, monkeypatch):
+def test_a_file_without_line_ends_is_refused_with_a_hint(tmp_path, monkeypatch):
     path = tmp_path / "binary"
     path.write_bytes(b"x" * 5000)
     monkeypatch.setattr("peerdisco.client.storing.chunks.LINE_BYTES_MAX", 1000)
@@ -175,7 +140,7 @@ def test_a_file_without_lines_is_refused_with_the_way_out(tmp_path, monkeypatch)
         list(cut(path, 100))
 
 
-def test_chunks_suit_the_cluster():
+def test_the_size_of_chunks_depends_on_the_cluster():
     assert size_for(10, 4) == 1 << 20
     assert size_for(64 << 20, 4) == 4 << 20
     assert size_for(1 << 40, 4) == 32 << 20

@@ -1,4 +1,4 @@
-"""`ddfs://` through fsspec's own interface."""
+"""`ddfs://` through the interface of fsspec."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ import fsspec
 import pytest
 from fsspec.core import OpenFile
 
+from peerdisco.api.blobs import BlobsApi
 from peerdisco.client import BadInput, Refused, TokenNeeded
 from peerdisco.client.filesystem import DDFSFileSystem
 from peerdisco.client.tagging import parts
@@ -23,22 +24,14 @@ LINES = [f"line {number} {'x' * (number % 60)}\n" for number in range(30_000)]
 TEXT = "".join(LINES).encode()
 
 
-@pytest.fixture
-def files(servers):
-    fsspec.register_implementation("ddfs", DDFSFileSystem, clobber=True)
-    made = fsspec.filesystem("ddfs", peer=servers.addresses[0], skip_instance_cache=True)
-    yield made
-    made.ddfs.cluster.session.close()
-
-
-def test_the_package_names_the_protocol():
+def test_the_package_registers_the_protocol():
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
     assert project["entry-points"]["fsspec.specs"] == {
         "ddfs": f"{DDFSFileSystem.__module__}:{DDFSFileSystem.__qualname__}"
     }
 
 
-def test_a_file_is_written_when_it_is_closed_and_read_back(files):
+def test_a_file_is_written_when_it_is_closed(files):
     with files.open("ddfs://logs/2026", "wb", block_size=1000) as file:
         file.write(TEXT[:5000])
         file.write(TEXT[5000:])
@@ -56,7 +49,7 @@ def test_a_file_is_written_when_it_is_closed_and_read_back(files):
 
 @pytest.mark.parametrize("mode", ["wb", "wt"])
 @pytest.mark.parametrize("opened_by", ["the file system", "fsspec.open"])
-def test_a_file_whose_block_fails_changes_nothing(files, backend, opened_by, mode):
+def test_a_file_whose_with_block_fails_changes_nothing(files, puts, opened_by, mode):
     files.pipe_file("t", b"old")
     opened = files.open("t", mode) if opened_by == "the file system" else OpenFile(files, "t", mode)
     text: Any = "half of the new contents"
@@ -69,11 +62,11 @@ def test_a_file_whose_block_fails_changes_nothing(files, backend, opened_by, mod
     with pytest.warns(UserWarning, match="t was not written and is unchanged: RuntimeError"):
         write()
     assert files.cat("t") == b"old"
-    assert len(backend.files.blobs) == 1
+    assert len(puts.blobs) == 1
 
 
 @pytest.mark.parametrize("mode", ["wb", "wt"])
-def test_a_file_that_nobody_closes_changes_nothing(files, mode):
+def test_a_file_that_is_never_closed_changes_nothing(files, mode):
     files.pipe_file("t", b"old")
     with pytest.warns(UserWarning, match="it was not closed"):
         files.open("t", mode).write("half" if "t" in mode else b"half")
@@ -100,17 +93,17 @@ def test_files_are_written_in_transactions_and_replaced_as_a_whole(files):
         files.open("t", "ab")
 
 
-def test_no_part_of_a_long_tag_is_asked_for_twice(files, backend, monkeypatch):
+def test_each_part_of_a_long_tag_is_fetched_once(files, monkeypatch):
     monkeypatch.setattr(parts, "PARTS_CACHED_MAX", 2)
     files.ddfs.chunk("t", io.BytesIO(TEXT), chunk_size=200_000)
     assert len(files.ddfs.urls("t")) > 2
     assert files.info("t")["size"] == len(TEXT)
-    backend.files.blobs.clear()  # who is asked again cannot tell
+    monkeypatch.setattr(BlobsApi, "send", None)  # who is asked again cannot tell
     assert files.info("t")["size"] == len(TEXT)
 
 
 @pytest.mark.parametrize("cache", ["readahead", "blockcache", "bytes", "none"])
-def test_any_range_of_a_chunked_tag_is_read_without_the_rest(files, backend, cache):
+def test_any_range_of_a_chunked_tag_is_read_without_the_rest(files, cache):
     files.ddfs.chunk("t", io.BytesIO(TEXT), chunk_size=200_000)
     files.ddfs.push("raw", io.BytesIO(b"-- the last part\n"))
     files.ddfs.put("both", ["tag://t", "tag://raw"])
@@ -131,7 +124,7 @@ def test_any_range_of_a_chunked_tag_is_read_without_the_rest(files, backend, cac
 
 
 @pytest.mark.parametrize("form", ["disco", "zstd"])
-def test_lines_that_were_stored_as_records_are_a_text_too(files, form):
+def test_lines_stored_as_records_are_read_as_text(files, form):
     def lines(fd, size, url):
         return (line.decode() for line in fd)
 
@@ -147,14 +140,14 @@ def test_lines_that_were_stored_as_records_are_a_text_too(files, form):
         assert files.cat_file("t", start=start, end=stop) == (text + b"the end")[start:stop]
 
 
-def test_records_that_are_no_lines_are_no_file(files):
+def test_records_other_than_lines_are_not_a_file(files):
     files.ddfs.chunk("t", io.BytesIO(b"a b"), reader=lambda fd, size, url: fd.read().split())
     with pytest.raises(BadInput, match="records are not lines of text"):
         files.open("t")
     assert (files.info("t")["size"], files.isfile("t"), files.isdir("t")) == (None, True, False)
 
 
-def test_colons_are_slashes_and_directories_are_where_something_is(files):
+def test_colons_become_slashes_and_directories_are_implied(files):
     for name in ("logs:2026:11", "logs:2026:12", "logs:2025", "logs", "table"):
         files.ddfs.tag(name, [])
     assert files.ls("", detail=False) == ["logs", "table"]
@@ -191,7 +184,7 @@ def test_colons_are_slashes_and_directories_are_where_something_is(files):
     "path",
     ["table/b=x/part.0.parquet", "a b/c%20d", "zwölf/\udcff", "1..20.csv", "a...20/x..=", "a..b"],
 )
-def test_names_that_no_tag_may_have_are_escaped(files, path):
+def test_names_that_are_invalid_for_tags_are_escaped(files, path):
     files.pipe_file(path, b"x")
     [tag] = files.ddfs.list()
     assert re.fullmatch(r"[A-Za-z0-9_\-@:]+", tag)
@@ -202,12 +195,12 @@ def test_names_that_no_tag_may_have_are_escaped(files, path):
     assert files.exists(folder)
 
 
-def test_files_are_copied_moved_and_removed(files, backend):
+def test_files_are_copied_moved_and_removed(files, puts):
     files.pipe({"a/1": b"one", "a/2": b"two"})
     files.cp_file("a/1", "b/1")
     files.mv("a/2", "b/2")
     assert files.find("") == ["a/1", "b/1", "b/2"]
-    assert len(backend.files.blobs) == 2
+    assert len(puts.blobs) == 2
     with pytest.raises(IsADirectoryError):
         files.rm("b")
     for everything in ("ddfs://", "/", ["b", ""]):
@@ -222,7 +215,7 @@ def test_files_are_copied_moved_and_removed(files, backend):
         files.rm_file("a/1")
 
 
-def test_a_tag_that_looks_escaped_stands_for_no_other(files):
+def test_a_tag_whose_name_looks_escaped_is_unambiguous(files):
     files.ddfs.tag("x@@41", [["raw://"]])
     files.pipe_file("xA", b"x")
     found = files.find("")
@@ -230,17 +223,17 @@ def test_a_tag_that_looks_escaped_stands_for_no_other(files):
     assert [tag_of(path) for path in found].count("xA") == 1
 
 
-def test_info_tells_version_owner_and_time(files):
-    files.pipe_file("t", b"x")
-    first, key = files.info("t"), files.ukey("t")
+def test_info_has_version_owner_and_time(files):
+    files.pipe_file("info", b"x")
+    first, key = files.info("info"), files.ukey("info")
     assert (first["version"], first["size"]) == (1, 1)
     assert "@" in first["owner"]
-    assert files.modified("t") == files.created("t") == first["modified"]
-    files.pipe_file("t", b"y")
-    assert files.ukey("t") != key
+    assert files.modified("info") == files.created("info") == first["modified"]
+    files.pipe_file("info", b"y")
+    assert files.ukey("info") != key
 
 
-def test_tags_with_tokens_are_files_too(files, servers):
+def test_protected_tags_are_files_too(files, servers):
     peer = servers.addresses[0]
     mine = fsspec.filesystem("ddfs", peer=peer, token="s3cret", skip_instance_cache=True)
     mine.pipe_file("t", b"x")
@@ -252,7 +245,7 @@ def test_tags_with_tokens_are_files_too(files, servers):
     mine.ddfs.cluster.session.close()
 
 
-def test_what_is_no_blob_is_no_file(files):
+def test_a_tag_without_blobs_is_not_a_file(files):
     files.ddfs.put("t", ["raw://x"])
     with pytest.raises(BadInput, match="raw://x is not a blob"):
         files.open("t")

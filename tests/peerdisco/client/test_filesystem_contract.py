@@ -1,4 +1,4 @@
-"""fsspec's own tests for what copies, moves, gets and puts files, on `ddfs://`."""
+"""The conformance tests of fsspec for copy, move, get and put, on `ddfs://`."""
 
 import pytest
 from fsspec.tests import abstract

@@ -1,4 +1,4 @@
-"""Whole directories of `ddfs://`, tags that are file and directory, and what libraries rely on."""
+"""Directories on `ddfs://`, and tags that are both file and directory."""
 
 import errno
 import pickle
@@ -9,24 +9,17 @@ import pytest
 from peerdisco.client import BadInput, NotFound, TokenNeeded
 from peerdisco.client.errors import WrongCluster
 from peerdisco.client.filesystem import DDFSFileSystem
+from tests.whole_node import Listeners
 
 BOTH = {"top/h": b"1", "top/h/one": b"22", "top/h-x": b"333", "top/h/a/b": b"4444"}
 """`top/h` is a file and a directory."""
-
-
-@pytest.fixture
-def files(servers):
-    fsspec.register_implementation("ddfs", DDFSFileSystem, clobber=True)
-    made = fsspec.filesystem("ddfs", peer=servers.addresses[0], skip_instance_cache=True)
-    yield made
-    made.ddfs.cluster.session.close()
 
 
 def contents(files):
     return {name: files.cat(name) for name in files.find("")}
 
 
-def test_what_is_a_file_and_a_directory_is_found_as_both(files):
+def test_a_path_can_be_both_a_file_and_a_directory(files):
     files.pipe(BOTH)
     everything = sorted(BOTH)
     assert files.find("") == files.find("top") == everything
@@ -45,7 +38,7 @@ def test_what_is_a_file_and_a_directory_is_found_as_both(files):
     assert files.find("nothing") == []
 
 
-def test_directories_are_copied_moved_and_removed_whole(files):
+def test_directories_are_copied_moved_and_removed(files):
     files.pipe(BOTH)
     files.copy("top", "copy", recursive=True)
     copied = {name.replace("top", "copy"): data for name, data in BOTH.items()}
@@ -68,21 +61,21 @@ def test_directories_are_copied_moved_and_removed_whole(files):
         ("a/*", "b", False, ["b/1", "b/2"]),
     ],
 )
-def test_nothing_is_lost_by_a_move(files, source, target, recursive, expected):
+def test_a_move_loses_nothing(files, source, target, recursive, expected):
     files.pipe({"a/1": b"one", "a/2": b"two"})
     files.mv(source, target, recursive=recursive)
     assert files.find("") == expected
     assert sorted(contents(files).values()) == [b"one", b"two"]
 
 
-def test_a_directory_is_moved_only_if_that_is_asked_for(files):
+def test_moving_a_directory_needs_recursive(files):
     files.pipe_file("a/1", b"one")
     with pytest.raises(IsADirectoryError, match="recursive"):
         files.mv("a", "b")
     assert files.find("") == ["a/1"]
 
 
-def test_directories_go_to_a_disk_and_back(files, tmp_path):
+def test_directories_are_downloaded_and_uploaded(files, tmp_path):
     tree = {"top/a b/1.csv": b"1", "top/2": b"2", "top/zwölf/3": b"3"}
     files.pipe(tree)
     files.get("top", str(tmp_path / "here"), recursive=True)
@@ -95,7 +88,7 @@ def test_directories_go_to_a_disk_and_back(files, tmp_path):
     assert contents(files) == {name.replace("top", "back"): data for name, data in tree.items()}
 
 
-def test_no_name_of_a_tag_leads_out_of_the_folder_that_is_written(files, tmp_path):
+def test_no_tag_is_written_outside_the_target_folder(files, tmp_path):
     blob = files.ddfs.cluster.put_blob(b"x")
     tags = ["shared:good@txt", "shared:@@:@@:escaped@txt", "shared:@:x", "shared::", "shared::etc"]
     for tag in tags:
@@ -108,7 +101,7 @@ def test_no_name_of_a_tag_leads_out_of_the_folder_that_is_written(files, tmp_pat
     assert target / "good.txt" in written
 
 
-def test_what_no_disk_can_hold_is_refused_before_anything_is_written(files, tmp_path):
+def test_names_that_no_disk_accepts_are_refused_before_writing(files, tmp_path):
     files.pipe(BOTH)
     with pytest.raises(FileExistsError, match="top/h is both a file and a directory"):
         files.get("top", str(tmp_path / "here"), recursive=True)
@@ -129,19 +122,19 @@ def test_two_files_that_would_be_one_tag_are_refused(files, tmp_path):
     assert files.find("") == []
 
 
-def test_missing_files_are_missed_in_the_words_that_libraries_know(files):
+def test_missing_files_raise_filenotfounderror(files):
     for ask in (files.info, files.open, files.modified, files.created, files.ukey, files.rm_file):
         with pytest.raises(FileNotFoundError):
             ask("nothing")
     with pytest.raises(FileNotFoundError) as caught:
         files.cp_file("nothing", "t")
     assert isinstance(caught.value, NotFound)
-    assert (caught.value.errno, str(caught.value)) == (errno.ENOENT, "there is no tag nothing")
+    assert (caught.value.errno, str(caught.value)) == (errno.ENOENT, "tag 'nothing' does not exist")
     files.copy("nothing", "t", on_error="ignore")
     assert files.find("") == []
 
 
-def test_a_tag_that_may_only_be_written_is_written(files, servers):
+def test_a_tag_that_cannot_be_read_can_be_written(files, servers):
     files.ddfs.put("t", [])
     files.ddfs.setattr("t", "ddfs:read-token", "secret")
     with pytest.raises(PermissionError) as caught:
@@ -152,7 +145,7 @@ def test_a_tag_that_may_only_be_written_is_written(files, servers):
     assert len(files.ddfs.urls("t", token="secret")) == 1
 
 
-def test_a_file_that_must_be_new_is_written_once(files):
+def test_exclusive_creation_succeeds_once(files):
     first, second = files.open("t", "xb"), files.open("t", "xb")
     first.write(b"first")
     second.write(b"second")
@@ -162,16 +155,14 @@ def test_a_file_that_must_be_new_is_written_once(files):
     assert files.cat("t") == b"first"
 
 
-def test_a_tag_that_is_no_file_adds_nothing_to_a_directory(files):
+def test_tags_that_are_not_files_do_not_count_in_a_directory(files):
     files.pipe_file("a/1", b"one")
     files.ddfs.put("a:2", ["raw://x"])
     assert files.du("a") == 3
     assert files.du("a", total=False) == {"a/1": 3, "a/2": None}
 
 
-def test_a_file_system_stays_with_its_cluster_wherever_it_is_sent(
-    files, strangers, servers, monkeypatch
-):
+def test_a_pickled_file_system_keeps_its_cluster(files, strangers, servers, monkeypatch):
     monkeypatch.setenv("PEERDISCO", servers.addresses[0])
     ours = fsspec.filesystem("ddfs")
     ours.pipe_file("t", b"ours")
@@ -187,13 +178,13 @@ def test_a_file_system_stays_with_its_cluster_wherever_it_is_sent(
     assert fsspec.filesystem("ddfs") is ours
 
 
-def test_who_asks_anew_gets_the_cluster_that_took_the_place_of_another(strangers):
+def test_a_new_file_system_finds_the_cluster_that_replaced_another(nodes, strangers, monkeypatch):
     [address] = strangers.addresses
     before = DDFSFileSystem(peer=address)
     before.pipe_file("t", b"old")
     strangers.stop(0)
     port = int(address.rpartition(":")[2])
-    successors = type(strangers)(1, cluster="another", port=port)
+    successors = Listeners(monkeypatch, nodes[:1], port)
     try:
         with pytest.raises(WrongCluster):
             before.exists("t")
@@ -207,9 +198,9 @@ def test_who_asks_anew_gets_the_cluster_that_took_the_place_of_another(strangers
         successors.close()
 
 
-def test_a_file_is_never_short_of_a_tag_that_it_names(files):
+def test_a_missing_nested_tag_is_an_error(files):
     files.pipe_file("part", b"text")
     files.ddfs.put("t", ["tag://part", "tag://gone"])
-    with pytest.raises(BadInput, match="t has other tags in it, and there is no tag gone"):
+    with pytest.raises(BadInput, match="t has other tags in it, and tag 'gone' does not exist"):
         files.cat("t")
     assert (files.info("t")["size"], files.du("")) == (None, 4)

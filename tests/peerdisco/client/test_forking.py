@@ -31,7 +31,7 @@ for child in children:
 
 
 def run(program, **environment):
-    """What a program prints; it gets a process of its own, without this one's threads."""
+    """The output of a program, run in a process of its own without this one's threads."""
     done = subprocess.run(
         [sys.executable, "-c", program],
         capture_output=True,
@@ -43,12 +43,12 @@ def run(program, **environment):
     return done.stdout
 
 
-def test_children_lose_no_appends_and_get_their_own_answers(servers, backend):
+def test_forked_children_have_connections_and_operation_ids_of_their_own(servers, ddfs):
     run(APPENDING, PEERDISCO=servers.addresses[0])
-    assert len(backend.files.tags["common"].urls) == 3 * 20
+    assert len(ddfs.urls("common")) == 3 * 20
 
 
-def test_a_child_that_ends_leaves_the_embedded_node_to_its_parent():
+def test_the_end_of_a_child_does_not_stop_the_embedded_node():
     program = """
 import multiprocessing
 from peerdisco.client.embedded import _at_exit
@@ -62,7 +62,7 @@ print("parent")
     assert run(program) == "child\nparent\nclosed\n"
 
 
-def test_a_child_can_connect_though_a_thread_of_its_parent_was_connecting():
+def test_a_child_can_connect_although_its_parent_was_connecting():
     program = """
 import multiprocessing
 import threading

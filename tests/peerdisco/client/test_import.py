@@ -1,8 +1,9 @@
-"""What importing costs: nothing that a program does not use is loaded."""
+"""The cost of imports: programs load only what they use."""
 
 import subprocess
 import sys
 import tomllib
+from inspect import signature
 from pathlib import Path
 
 import pytest
@@ -49,3 +50,15 @@ def test_every_public_name_can_be_imported():
 def test_the_version_is_that_of_the_package():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert project["version"] == peerdisco.__version__
+
+
+def test_completion_and_help_show_public_names_and_real_defaults():
+    assert sorted(peerdisco.__all__) == dir(peerdisco)
+    parameters = signature(peerdisco.Job.run).parameters.values()
+    defaults = {parameter.name: parameter.default for parameter in parameters}
+    assert ((), None, 1, False) == tuple(
+        defaults[name] for name in ("input", "map", "partitions", "sort")
+    )
+    assert not [name for name, default in defaults.items() if " object at " in repr(default)]
+    # `run` takes what is not given from attributes, which must be those of a subclass.
+    assert not [name for name in defaults if hasattr(peerdisco.Job, name)]

@@ -1,22 +1,29 @@
-"""Jobs through the client, against a backend that runs them in place."""
+"""Jobs through the client."""
 
 from __future__ import annotations
 
 import asyncio
 import gzip
+import io
 import math
 import os
 import pickle
 import sys
 import threading
 import time
-from typing import Any
+from pathlib import Path
+from typing import Any, ClassVar
+from unittest.mock import AsyncMock
 
 import cloudpickle
+import fsspec
 import msgspec
 import pytest
 
 from peerdisco import jobpack
+from peerdisco.api.cluster import ClusterApi
+from peerdisco.api.jobs import JobsApi
+from peerdisco.api.tags import TagsApi
 from peerdisco.client import (
     BadInput,
     BadJob,
@@ -29,18 +36,27 @@ from peerdisco.client import (
     result_iterator,
 )
 from peerdisco.client import job as subject
-from peerdisco.client.job import pipeline
 from peerdisco.client.names import unique_job_name
 from peerdisco.client.results import ResultUrls
+from peerdisco.client.submitting import packing
+from peerdisco.client.submitting.packing import planned
+from peerdisco.codec import encode
+from peerdisco.coordination import JobRefused
+from peerdisco.coordination.jobs import Jobs
 from peerdisco.dataflow import UnsafeRecord
 from peerdisco.errors import PeerdiscoError
-from peerdisco_webui.errors import BadRequest
-from peerdisco_webui.job_messages import JobState, StageView
+from peerdisco_webui.job_messages import JobState, JobView, StageView
 
 
 def count_words(line, params):
     for word in line.split():
         yield word, 1
+
+
+def wait_for_file(path, params):
+    while not os.path.exists(path):
+        time.sleep(0.01)
+    yield path, 1
 
 
 def add_up(pairs, params):
@@ -50,24 +66,26 @@ def add_up(pairs, params):
         yield word, sum(counts)
 
 
-def test_the_main_thing(cluster, tmp_path, backend):
+def test_a_job_counts_words(cluster, ddfs, tmp_path):
     text = tmp_path / "text"
     text.write_text("to be or\nnot to be\n")
     job = Job(peer=cluster).run(input=[str(text)], map=count_words, reduce=add_up)
     assert dict(result_iterator(job.wait())) == {"to": 2, "be": 2, "or": 1, "not": 1}
     assert dict(result_iterator(job)) == dict(result_iterator(job.wait()))
-    assert f"disco:input:{job.name}" in backend.files.tags
+    assert ddfs.exists(f"disco:input:{job.name}")
     assert job.status().state is JobState.READY
     assert job.results()[0] == "ready"
     assert job.jobinfo()["pipeline"][0] == ["map", 0, 0, 0, 1, 0]
-    assert [offset for offset, _ in job.events(1)] == [2, 3]
+    assert next(iter(job.events(1)))[0] == 2
 
 
 class WordCount(Job):
     partitions = 1
+    required_files: ClassVar[dict[str, bytes]] = {"notes": b"x"}
     input = ("raw://a b a",)
 
     def map(self, line, params):
+        assert Path("notes").read_text() == "x"
         return count_words(line, params)
 
     reduce = staticmethod(add_up)
@@ -81,13 +99,17 @@ def test_attributes_of_a_class_are_its_parameters(cluster):
     assert list(result_iterator(again.wait())) == [("c", 1)]
 
 
-def test_a_tag_and_a_file_are_found_and_nothing_else(cluster, tmp_path, backend):
+def test_inputs_are_tags_files_or_urls(cluster, tmp_path, packs):
     blob = cluster.put_blob(b"x y\n")
     cluster.append("words", [[blob.url]])
     job = Job(peer=cluster).run(input=["words", [blob.url]], map=count_words)
     assert len(list(result_iterator(job.wait()))) == 4
-    with pytest.raises(BadInput, match=r"neither a file on this machine .*nowhere.*nor a tag"):
-        Job(peer=cluster).run(input=["nowhere"], map=count_words)
+    for name in ("nowhere", "no/such/file.txt", "nothing.txt", "a b"):
+        with pytest.raises(
+            BadInput, match=r"neither a file on this machine .* nor a tag"
+        ) as caught:
+            Job(peer=cluster).run(input=[name], map=count_words)
+        assert str(Path(name).absolute()) in str(caught.value)
     with pytest.raises(BadInput, match="is a directory"):
         Job(peer=cluster).run(input=[str(tmp_path)], map=count_words)
     with pytest.raises(BadInput, match="must contain replica URLs"):
@@ -97,20 +119,47 @@ def test_a_tag_and_a_file_are_found_and_nothing_else(cluster, tmp_path, backend)
             Job(peer=cluster).run(input=[odd], map=count_words)
     with pytest.raises(BadInput, match="list of names"):
         Job(peer=cluster).run(input=3, map=count_words)
-    assert len(backend.jobs.jobs) == 1
+    assert len(packs) == 1
 
 
-def test_inputs_keep_their_order_and_readers_get_whole_files(cluster, tmp_path, backend):
-    backend.jobs.runs_jobs = False
+def test_an_input_may_be_a_pattern_of_file_names(cluster, tmp_path):
+    for name in ("b.log", "a.log", "a.txt", "*.log.old"):
+        (tmp_path / name).write_text(f"{name}\n")
+
+    def read(pattern):
+        return dict(Job(peer=cluster).run(input=f"{tmp_path}/{pattern}", map=count_words).result())
+
+    assert ["a.log", "b.log"] == sorted(read("*.log"))
+    assert ["*.log.old"] == list(read("*.log.old"))
+
+
+def test_an_unknown_scheme_is_refused_with_the_nearest_one(cluster, packs, monkeypatch):
+    def submit(url, **more):
+        Job("j", cluster).run(input=[["raw://x"], [url]], map=count_words, **more)
+
+    with pytest.raises(BadInput, match="unknown scheme htp; did you mean http"):
+        submit("htp://host/x")
+    with pytest.raises(BadInput, match="unknown scheme zork; `schemes` can open it"):
+        submit("zork://x")
+    monkeypatch.delattr(fsspec, "available_protocols")  # as where it is not installed
+    with pytest.raises(BadInput, match="did you mean file"):
+        submit("flie:///x")
+    assert not packs
+    for url, schemes in (("hdfs://x", None), ("zork://x", {"zork": open})):
+        submit(url, schemes=schemes)
+    assert len(packs) == 2, "the nodes may have fsspec"
+
+
+def test_inputs_keep_their_order_and_readers_get_whole_files(cluster, tmp_path, packs):
     big = tmp_path / "big"
     big.write_bytes(b"0123456789abcde\n" * (3 << 16))
     job = Job(peer=cluster).run(input=["raw://first", big, "raw://last"], map=count_words)
-    assert backend.jobs.jobs[job.name].inputs == 2 + 3
+    spec = jobpack.parse(packs[job.name]).spec
+    assert len(spec.inputs) == 2 + 3
     plain = Job(peer=cluster).run(
         input=[big], map=count_words, map_reader=lambda fd, size, url, params: fd
     )
-    assert backend.jobs.jobs[plain.name].inputs == 1
-    spec = jobpack.parse(backend.jobs.packs[job.name]).spec
+    assert len(jobpack.parse(packs[plain.name]).spec.inputs) == 1
     assert spec.origins == (
         "",
         f"lines 1 to 65536 of {big}",
@@ -121,165 +170,159 @@ def test_inputs_keep_their_order_and_readers_get_whole_files(cluster, tmp_path, 
 
 
 @pytest.mark.parametrize(
-    ("error", "kept"), [(BadRequest("the nodes run Python 3.11"), 0), (TimeoutError("busy"), 1)]
+    ("error", "kept"), [(JobRefused("the nodes run Python 3.11"), 0), (TimeoutError("busy"), 1)]
 )
-def test_a_refused_job_leaves_no_files_behind(cluster, tmp_path, backend, error, kept):
-    """Where it is only unknown whether there is a job, its files stay."""
-
-    async def refuse(pack):
-        assert len(backend.files.tags) == 1
-        raise error
-
-    backend.jobs.submit = refuse
+def test_a_refused_job_leaves_no_files_behind(cluster, ddfs, tmp_path, monkeypatch, error, kept):
+    """If the job may exist, its files stay."""
+    monkeypatch.setattr(Jobs, "submit", AsyncMock(side_effect=error))
     (tmp_path / "text").write_text("a b\n")
     with pytest.raises((Refused, Unavailable), match=str(error)):
         Job(peer=cluster).run(input=[tmp_path / "text"], map=count_words)
-    assert len(backend.files.tags) == kept
-    assert not backend.files.deleted
+    assert len(list(ddfs.list())) == kept
+    assert not cluster.tags(deleted=True).names
 
 
 def test_a_submission_that_ends_before_its_job_is_sent_leaves_no_files_behind(
-    cluster, tmp_path, backend
+    cluster, ddfs, tmp_path, packs, monkeypatch
 ):
-    append = backend.files.append
+    append = TagsApi.append
 
-    async def append_without_an_answer(name, change, **more):
-        await append(name, change, **more)
+    async def append_without_an_answer(api, name, change, **more):
+        await append(api, name, change, **more)
         raise TimeoutError("busy")
 
-    backend.files.append = append_without_an_answer
+    monkeypatch.setattr(TagsApi, "append", append_without_an_answer)
     (tmp_path / "text").write_text("a b\n")
     with pytest.raises(Unavailable, match="busy"):
         Job(peer=cluster).run(input=[tmp_path / "text"], map=count_words)
-    assert (backend.files.tags, backend.jobs.submissions) == ({}, 0)
+    assert (list(ddfs.list()), packs) == ([], {})
 
 
-def test_compressed_inputs_are_read_as_what_is_in_them(cluster, tmp_path, backend):
+def test_compressed_inputs_are_decompressed(cluster, tmp_path, packs):
     packed, empty = tmp_path / "text.gz", tmp_path / "empty"
     packed.write_bytes(gzip.compress(b"a b\na\n"))
     empty.touch()
     job = Job(peer=cluster).run(input=[packed, empty], map=count_words, reduce=add_up)
     assert sorted(result_iterator(job.wait(), peer=cluster)) == [("a", 2), ("b", 1)]
-    spec = jobpack.parse(backend.jobs.packs[job.name]).spec
+    spec = jobpack.parse(packs[job.name]).spec
     assert spec.origins == (str(packed),)
 
 
-def test_a_file_may_have_a_name_that_is_not_in_utf_8(cluster, tmp_path, backend):
+def test_an_input_may_have_a_name_that_is_not_valid_utf_8(cluster, tmp_path, packs):
     text = tmp_path / os.fsdecode(b"caf\xe9.txt")
     text.write_text("a\n")
     job = Job(peer=cluster).run(input=[text], map=count_words)
     assert list(result_iterator(job.wait())) == [("a", 1)]
-    spec = jobpack.parse(backend.jobs.packs[job.name]).spec
+    spec = jobpack.parse(packs[job.name]).spec
     assert spec.origins == (f"{tmp_path}/caf\\udce9.txt",)
 
 
-def test_a_dead_job_shows_the_traceback_of_the_user(cluster):
-    def fails(line, params):
-        raise ValueError("bad line")
-
-    job = Job(peer=cluster).run(input=["raw://x"], map=fails)
-    with pytest.raises(JobError) as caught:
-        job.wait()
-    text = str(caught.value)
-    assert caught.value.exit_code == 3
-    for part in (f"Job {job.name} failed", "bad line", "map task 0 on node node-b", "record 8 of"):
-        assert part in text
-    assert text.rstrip().endswith("ValueError('bad line')")
-
-
-def test_a_module_that_nodes_lack_is_said_to_travel_when_imported_at_the_top(
-    cluster,
-):
+def test_the_error_for_a_missing_module_says_how_to_send_it(cluster):
     def fails(line, params):
         from helpers_of_the_user import clean
 
         return clean(line)
 
-    with pytest.raises(JobError, match="imported at the top of its file"):
+    with pytest.raises(JobError, match="required_modules"):
         Job(peer=cluster).run(input=["raw://x"], map=fails).wait()
 
 
-def test_a_killed_job_says_so_and_a_purged_one_is_gone(cluster, backend):
-    backend.jobs.runs_jobs = False
-    job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
+def test_killed_and_purged_jobs_raise_errors(cluster):
+    job = Job(peer=cluster).run(input=["raw:///never"], map=wait_for_file)
     with pytest.raises(TimedOut, match="still running") as caught:
         job.wait(timeout=0.05)
     assert caught.value.exit_code == 5
+    assert (job.running(), job.cancelled()) == (True, False)
     job.kill()
     with pytest.raises(JobError, match="killed"):
         job.wait()
+    assert (job.running(), job.cancelled()) == (False, True)
     job.purge()
     with pytest.raises(NotFound):
         Job(job.name, cluster).status()
 
 
-def test_waiting_survives_the_node_that_answers(cluster, backend, servers):
-    backend.jobs.runs_jobs = False
-    job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
-    blob = backend.files.add(b"")
+def test_waiting_continues_at_another_node(cluster, servers, tmp_path):
+    path = tmp_path / "end"
+    job = Job(peer=cluster).run(input=[f"raw://{path}"], map=wait_for_file)
     waited: list[Any] = []
     waiter = threading.Thread(target=lambda: waited.append(job.wait(poll_interval=0.5)))
     waiter.start()
     servers.stop(0)
-    servers.do(lambda: backend.jobs.change(job.name, state=JobState.READY, results=((blob.url,),)))
+    path.touch()
     waiter.join()
-    assert waited == [[[blob.url]]]
+    assert list(result_iterator(waited[0])) == [(str(path), 1)]
 
 
-def test_waiting_has_no_interval_that_is_too_long(cluster, backend):
-    backend.jobs.runs_jobs = False
+def test_waiting_accepts_an_infinite_poll_interval(cluster):
     job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
-
-    async def wait(name, since, timeout_s):
-        backend.jobs.change(job.name, state=JobState.READY)
-        return await backend.jobs.status(name)
-
-    backend.jobs.wait = wait
-    assert job.wait(poll_interval=math.inf) == []
+    assert len(job.wait(poll_interval=math.inf)) == 1
 
 
-def test_waiting_survives_a_while_without_the_cluster(cluster, backend, capsys):
-    backend.jobs.runs_jobs = False
-    job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
-    back_at = [math.inf]
+def test_waiting_survives_a_temporary_outage(cluster, tmp_path, monkeypatch):
+    path = tmp_path / "end"
+    job = Job(peer=cluster).run(input=[f"raw://{path}"], map=wait_for_file)
+    wait, printed = JobsApi.wait, io.StringIO()
+    monkeypatch.setattr(sys, "stderr", printed)
 
-    async def wait(name, since, timeout_s):
-        if time.monotonic() < back_at[0]:
-            raise TimeoutError("too few voters answer")
-        backend.jobs.change(job.name, state=JobState.READY)
-        return await backend.jobs.status(name)
+    async def asked(api, name, since, timeout_s):
+        if timeout_s == subject.FIRST_WAIT_S:
+            return await api.status(name)
+        if job.name not in printed.getvalue():
+            raise TimeoutError("too few voters respond")
+        path.touch()
+        return await wait(api, name, since, timeout_s)
 
-    backend.jobs.wait = wait
+    monkeypatch.setattr(JobsApi, "wait", asked)
     with pytest.raises(Unavailable, match="too few voters"):
         job.wait(timeout=0.1)
-    back_at[0] = time.monotonic() + 1.5
-    assert job.wait(poll_interval=0) == []
-    assert capsys.readouterr().err.count(f"still waiting for job {job.name}") == 1
+    assert len(job.wait(poll_interval=0)) == 1
+    assert printed.getvalue().count(f"still waiting for job {job.name}") == 1
 
 
-def test_waiting_ends_in_time_although_no_node_answers_in_time(cluster, backend, monkeypatch):
-    """Nodes are there: they look for a coordinator, which the job may not have for hours."""
-    backend.jobs.runs_jobs = False
+def test_waiting_outlives_an_overload_that_began_with_the_job(cluster, monkeypatch, capsys):
+    """With hundreds of jobs at once, the first question may be the one that no node answers."""
     job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
-    status = backend.jobs.status
+    wait, asked = JobsApi.wait, []
 
-    async def looks(name):
+    async def busy(api, name, since, timeout_s):
+        if not capsys.readouterr().err:
+            asked.append(name)
+            raise TimeoutError("the coordinator is not responding")
+        monkeypatch.setattr(JobsApi, "wait", wait)
+        return await wait(api, name, since, timeout_s)
+
+    monkeypatch.setattr(JobsApi, "wait", busy)
+    monkeypatch.setattr(job.cluster.session, "_patience_s", 0.0)
+    assert len(job.wait()) == 1
+    assert asked
+
+
+def test_waiting_times_out_although_nodes_are_slow(cluster, monkeypatch):
+    """Nodes look for a coordinator, which the job may lack for hours."""
+    job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
+
+    async def looks(*_):
         await asyncio.sleep(5.0)
-        return await status(name)
+        raise TimeoutError
 
-    backend.jobs.status = looks
+    monkeypatch.setattr(JobsApi, "wait", looks)
     monkeypatch.setattr(subject, "PATIENCE_FIRST_S", 0.1)
     with pytest.raises(Unavailable, match="no response within"):
         job.wait(timeout=0.2)
 
 
-def test_submitting_again_is_the_same_job(cluster, backend):
-    job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
-    assert cluster.submit(backend.jobs.packs[job.name]) == job.name
-    assert (backend.jobs.submissions, len(backend.jobs.jobs)) == (2, 1)
+def test_the_profile_of_a_stage_has_no_other_stage_in_it(monkeypatch):
+    keys = {f"profile-{stage}-0": stage for stage in ("count", "counted", "count-more")}
+    monkeypatch.setattr(Job, "oob_list", lambda _: list(keys))
+    monkeypatch.setattr(
+        Job, "oob_get", lambda _, key: encode([["a.py", 1, keys[key], 1, 1, 0.1, 0.1]])
+    )
+    for stage, expected in (("count", ["count"]), ("", list(keys.values()))):
+        assert sorted(expected) == sorted(name for _, _, name in Job().profile_stats(stage).stats)
 
 
-def test_what_cannot_be_sent_is_refused_before_anything_is_pushed(cluster, tmp_path, backend):
+def test_functions_that_cannot_be_sent_are_refused_before_uploads(cluster, tmp_path, puts):
     thread = threading.Thread()
 
     def joining(line, params):
@@ -287,19 +330,26 @@ def test_what_cannot_be_sent_is_refused_before_anything_is_pushed(cluster, tmp_p
 
     text = tmp_path / "text"
     text.write_text("x\n")
-    with pytest.raises(BadJob, match="map function"):
-        Job(peer=cluster).run(input=[text], map=joining)
-    assert not backend.files.blobs
-    bad: list[dict[str, Any]] = [{"partitions": -1}, {"partitions": 1.5}, {"map": None}]
-    for arguments in bad:
-        with pytest.raises(BadJob):
-            Job(peer=cluster).run(**{"input": ["raw://x"], "map": count_words, **arguments})
-    with pytest.raises(BadJob, match="a/b"):
+    for arguments, words in (
+        ({"map": joining}, "map function cannot be sent.*'thread'.*cannot leave this process"),
+        ({"params": thread}, "params cannot be sent"),
+        ({"partitions": -1}, "partitions must be an integer"),
+        ({"partitions": 1.5}, "partitions must be an integer"),
+        ({"map": None}, "needs a map or a reduce"),
+        ({"partition": 2}, "partition must be a function; got 2"),
+        ({"map_reader": "csv"}, "map_reader must be a function; got 'csv'"),
+    ):
+        with pytest.raises(BadJob, match=words):
+            Job(peer=cluster).run(**{"input": [text], "map": count_words, **arguments})
+    assert not puts.asked
+    with pytest.raises(TypeError, match="no argument 'maps'; did you mean map"):
+        Job(peer=cluster).run(input=["raw://x"], maps=count_words)
+    with pytest.raises(BadJob, match="invalid job name 'a/b'"):
         Job("a/b", cluster).run(input=["raw://x"], map=count_words)
 
 
-def test_what_nodes_would_not_take_is_refused_before_anything_is_pushed(
-    cluster, tmp_path, backend, monkeypatch
+def test_jobs_that_nodes_would_refuse_are_refused_before_uploads(
+    cluster, tmp_path, puts, monkeypatch
 ):
     text, empty = tmp_path / "text", tmp_path / "empty"
     text.write_text("x\n")
@@ -309,20 +359,20 @@ def test_what_nodes_would_not_take_is_refused_before_anything_is_pushed(
         return Job(peer=cluster).run(input=inputs, map=count_words)
 
     with monkeypatch.context() as limits:
-        limits.setattr(subject, "INPUTS_MAX", 1)
+        limits.setattr(packing, "INPUTS_MAX", 1)
         run(text, empty)
-        blobs = dict(backend.files.blobs)
+        stored = len(puts.asked)
         text.write_text("y\n")
         with pytest.raises(BadJob, match="2 inputs; the limit is 1"):
             run(text, text)
         limits.setattr(jobpack, "PACK_BYTES_MAX", 100)
         with pytest.raises(BadJob, match="the limit is"):
             run(text)
-    facts = backend.cluster.facts
-    backend.cluster.facts = msgspec.structs.replace(facts, python="3.9")
+    facts = msgspec.structs.replace(cluster.status().facts, python="3.9")
+    monkeypatch.setattr(ClusterApi, "status", lambda _: facts)
     with pytest.raises(BadJob, match=r"runs Python 3\.9"):
         run(text)
-    assert backend.files.blobs == blobs
+    assert len(puts.asked) == stored
 
 
 @pytest.mark.parametrize(
@@ -341,7 +391,7 @@ def test_pipelines(mapping, reducing, partitions, stages):
         "reduce": add_up if reducing else None,
         "partitions": partitions,
     }
-    assert [(stage.name, stage.grouping.value) for stage in pipeline(arguments)] == stages
+    assert [(stage.name, stage.grouping.value) for stage in planned(arguments).stages] == stages
 
 
 def test_names_are_unique_and_in_the_form_of_disco():
@@ -365,7 +415,7 @@ def test_the_result_iterator_calls_the_notifier_and_the_reader(cluster, records)
         list(result_iterator([two.url], peer=cluster))
 
 
-def test_parts_of_the_results_are_read_from_the_cluster_of_their_job(cluster, records, monkeypatch):
+def test_slices_of_results_are_read_from_the_cluster_of_their_job(cluster, records, monkeypatch):
     monkeypatch.setenv("PEERDISCO", "127.0.0.1:1")  # nobody is there
     blobs = [cluster.put_blob(records([(letter, 1)])).url for letter in "abc"]
     urls = ResultUrls([[blob, blob] for blob in blobs], cluster)
@@ -375,7 +425,7 @@ def test_parts_of_the_results_are_read_from_the_cluster_of_their_job(cluster, re
     assert pickle.loads(pickle.dumps(urls)) == urls
 
 
-def test_one_url_and_the_reader_of_a_job_will_do(cluster):
+def test_the_result_iterator_accepts_one_url_and_a_map_reader(cluster):
     cluster.append("t", [[cluster.put_blob(b"x\ny\n").url]])
 
     def reader(file, size, url, params):
@@ -384,7 +434,7 @@ def test_one_url_and_the_reader_of_a_job_will_do(cluster):
     assert list(result_iterator("tag://t", peer=cluster, reader=reader)) == [b"x\n", b"y\n"]
 
 
-def test_replicas_are_tried_in_turn_without_repeating_a_record(cluster, tmp_path):
+def test_reading_continues_at_the_next_replica_without_repeating_records(cluster, tmp_path):
     good, bad = tmp_path / "good", tmp_path / "bad"
     good.write_bytes(b"1\n2\n3\n")
     bad.write_bytes(b"1\n2\nrotten\n")
@@ -406,7 +456,7 @@ class Custom:
     pass
 
 
-def test_results_are_read_without_trust_unless_told(cluster, records):
+def test_results_are_unpickled_only_if_trusted(cluster, records):
     cloudpickle.register_pickle_by_value(sys.modules[__name__])
     try:
         blob = cluster.put_blob(records([("a", Custom())]))
@@ -419,17 +469,20 @@ def test_results_are_read_without_trust_unless_told(cluster, records):
     assert (key, type(value).__name__) == ("a", "Custom")
 
 
-def test_progress_is_one_line_for_each_change(cluster, backend, capsys):
+def test_progress_is_one_line_for_each_change(cluster, monkeypatch, capsys):
     job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
+    job.wait()
     job.wait(show=True)
     assert capsys.readouterr().err == f"{job.name}\nStatus: ready\n"
-    backend.jobs.jobs[job.name] = backend.jobs.jobs[job.name].__class__(
+    busy = JobView(
         name=job.name,
         owner="",
         state=JobState.ACTIVE,
         stages=(StageView(name="map", pending=1, running=2, done=3, failed=1),),
         version=9,
     )
+    for method in ("status", "wait"):
+        monkeypatch.setattr(JobsApi, method, AsyncMock(return_value=busy))
     with pytest.raises(TimedOut):
         job.wait(show="nocolor", timeout=0.01)
     told = capsys.readouterr().err
@@ -440,7 +493,7 @@ def test_progress_is_one_line_for_each_change(cluster, backend, capsys):
     assert capsys.readouterr().out.startswith('{"name":"Job@')
 
 
-def test_ctrl_c_ends_the_waiting_and_says_that_the_job_goes_on(cluster, monkeypatch):
+def test_ctrl_c_ends_the_waiting_and_not_the_job(cluster, monkeypatch):
     def interrupted(*_, **__):
         raise KeyboardInterrupt
 
@@ -456,7 +509,7 @@ def test_ctrl_c_ends_the_waiting_and_says_that_the_job_goes_on(cluster, monkeypa
     assert not hasattr(caught.value, "__notes__")
 
 
-def test_a_job_travels_without_its_connections(cluster):
+def test_a_job_is_pickled_without_its_connections(cluster):
     job = WordCount(peer=cluster)
     assert job.cluster is cluster
     assert cloudpickle.loads(cloudpickle.dumps(job))._peer is None

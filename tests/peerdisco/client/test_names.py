@@ -1,4 +1,4 @@
-"""Files keep their names in a tag, whatever these are, and an update goes by them."""
+"""A tag keeps the names of its files, and updates compare them."""
 
 import io
 import os
@@ -6,20 +6,15 @@ import pickle
 from collections.abc import Callable
 from pathlib import Path
 
-import msgspec
 import pytest
 
-from peerdisco.client import DDFS, BadInput, Job
+from peerdisco.api.tags import TagsApi
+from peerdisco.client import BadInput, Job
 from peerdisco.jobpack import parse
 from peerdisco_webui.disco_urls import blob_url
-from peerdisco_webui.errors import Conflict
+from peerdisco_webui.messages import Append
 
 Write = Callable[[str, str], Path]
-
-
-@pytest.fixture
-def ddfs(cluster):
-    return DDFS(cluster)
 
 
 @pytest.fixture
@@ -32,11 +27,11 @@ def write(tmp_path):
 
 
 def held(ddfs):
-    """What is in the tag `t`, by name."""
+    """The contents of the tag `t` by file name."""
     return {file.name: file.read() for file in ddfs.pull("t")}
 
 
-def test_every_file_of_a_folder_is_one_whatever_it_is_called(ddfs, write):
+def test_every_file_of_a_folder_is_kept_whatever_its_name(ddfs, write):
     names = ["июнь.csv", "июль.csv", "ИЮЛЬ.csv", "é", "e\u0301", "a b", "a.b", "a_b", "100%", "-"]
     names += [os.fsdecode(b"caf\xe9"), os.fsdecode(b"caf\xe8")]
     files = [write(name, name.encode("utf-8", "surrogateescape").hex()) for name in names]
@@ -49,31 +44,29 @@ def test_every_file_of_a_folder_is_one_whatever_it_is_called(ddfs, write):
     assert len(ddfs.urls("u")) == len(names)
 
 
-def test_an_open_file_has_its_name_too(ddfs, write):
+def test_an_open_file_is_stored_under_its_name(ddfs, write):
     path = write("июнь.csv", "june")
     with path.open("rb") as one, open(os.fsencode(path), "rb") as other:
         ddfs.push("t", [one, other])
     assert [file.name for file in ddfs.pull("t")] == ["июнь.csv"] * 2
 
 
-def test_an_update_sends_nothing_that_is_there(ddfs, write, backend):
+def test_an_update_sends_only_new_files(ddfs, write, puts):
     ddfs.push("t", write("big.log", "old"))
     stored = ddfs.push("t", [write("big.log", "changed"), write("new.log", "new")], update=True)
     assert stored.left_out == ["big.log"]
     assert held(ddfs) == {"new.log": b"new", "big.log": b"old"}
-    assert backend.files.received == len("oldnew")
+    assert puts.received == len("oldnew")
 
 
-def of_an_earlier_release(backend, ddfs, name, content):
-    blob = backend.files.add(content)
+def of_an_earlier_release(ddfs, name, content):
+    blob = ddfs.cluster.put_blob(content)
     ddfs.tag("t", [[blob.url, blob_url("localhost", blob.id, f"{name}$6a-1-2")]])
 
 
-def test_files_that_an_earlier_release_stored_are_known_and_taken_for_no_others(
-    ddfs, write, backend
-):
-    of_an_earlier_release(backend, ddfs, "big_log", b"old")
-    of_an_earlier_release(backend, ddfs, "_____csv", b"june")
+def test_an_update_recognizes_files_of_an_earlier_release(ddfs, write):
+    of_an_earlier_release(ddfs, "big_log", b"old")
+    of_an_earlier_release(ddfs, "_____csv", b"june")
     files = [write("big.log", "changed"), write("июнь.csv", "june"), write("июль.csv", "july")]
     stored = ddfs.push("t", files, update=True)
     assert stored.left_out == ["big.log", "июнь.csv"]
@@ -83,25 +76,23 @@ def test_files_that_an_earlier_release_stored_are_known_and_taken_for_no_others(
     assert len(ddfs.urls("t")) == 3
 
 
-def test_who_loses_a_race_looks_again(ddfs, write, backend, monkeypatch):
-    """Another program pushes a file of the same name meanwhile."""
-    append, races = backend.files.append, iter([True])
+def test_an_update_is_repeated_after_a_conflict(ddfs, write, monkeypatch):
+    """Another program pushes a file of the same name at the same time."""
+    append, races = TagsApi.append, iter([True])
+    _, theirs = ddfs.push("other", write("a.txt", "theirs"))
 
-    async def raced(name, change, **more):
+    async def raced(api, name, change, **more):
         if next(races, False):
-            theirs = backend.files.tags["other"]
-            backend.files.tags["t"] = msgspec.structs.replace(theirs, name="t")
-            raise Conflict("the tag is at another version")
-        return await append(name, change, **more)
+            await append(api, name, Append(urls=tuple(map(tuple, theirs))))
+        return await append(api, name, change, **more)
 
-    ddfs.push("other", write("a.txt", "theirs"))
-    monkeypatch.setattr(backend.files, "append", raced)
+    monkeypatch.setattr(TagsApi, "append", raced)
     stored = ddfs.push("t", [write("a.txt", "ours"), write("b.txt", "ours")], update=True)
     assert stored.left_out == ["a.txt"]
     assert list(held(ddfs)) == ["b.txt", "a.txt"]
 
 
-def test_who_may_write_a_tag_and_not_read_it_can_update_it(ddfs, write):
+def test_a_tag_that_cannot_be_read_can_be_updated(ddfs, write):
     ddfs.push("t", write("a", "a"))
     ddfs.setattr("t", "ddfs:read-token", "secret")
     stored = ddfs.push("t", write("b", "b"), update=True)
@@ -109,15 +100,15 @@ def test_who_may_write_a_tag_and_not_read_it_can_update_it(ddfs, write):
     assert len(ddfs.urls("t", token="secret")) == 2
 
 
-def test_what_a_push_returns_is_a_pair_also_for_other_processes(ddfs, write):
+def test_the_result_of_a_push_is_a_pair_that_can_be_pickled(ddfs, write):
     ddfs.push("t", write("a", "a"))
     stored = pickle.loads(pickle.dumps(ddfs.push("t", write("a", "a"), update=True)))
     assert (stored[0].name, stored[1], stored.left_out) == ("t", [], ["a"])
 
 
-def test_a_job_knows_what_it_reads_by_name(ddfs, write, backend):
+def test_a_job_gets_the_names_of_its_inputs(ddfs, write, packs):
     _, urls = ddfs.push("t", [write("июнь.csv", "june"), io.BytesIO(b"no name")])
     job = Job(peer=ddfs.cluster).run(input=urls, map=lambda line, params: [])
-    spec = parse(backend.jobs.packs[job.name]).spec
+    spec = parse(packs[job.name]).spec
     assert spec.origins == ("июнь.csv", "")
     assert spec.inputs == tuple((entry[0],) for entry in urls)

@@ -1,4 +1,4 @@
-"""Which cluster a program gets that names none."""
+"""Which cluster a program uses if it names none."""
 
 import socket
 import threading
@@ -10,7 +10,7 @@ from peerdisco.client import NoCluster, embedded, resolve
 
 @pytest.fixture
 def listener(monkeypatch):
-    """Stands where the node of this machine would."""
+    """Listens where a node of this machine would."""
 
     def start():
         raise AssertionError("an embedded node, although there may be one")
@@ -24,8 +24,8 @@ def listener(monkeypatch):
     resolve._default.cache_clear()
 
 
-def test_a_node_that_is_busy_for_a_moment_is_found(listener):
-    """What the program stores would else be lost at its end."""
+def test_a_node_that_is_briefly_busy_is_found(listener):
+    """Otherwise the program would store its data in an embedded node and lose it at the end."""
 
     def answer():
         peer, _ = listener.accept()
@@ -40,7 +40,7 @@ def test_a_node_that_is_busy_for_a_moment_is_found(listener):
     node.join()
 
 
-def test_a_node_that_does_not_answer_is_not_replaced_by_another(listener, monkeypatch):
+def test_an_unresponsive_node_is_not_replaced_by_an_embedded_one(listener, monkeypatch):
     monkeypatch.setattr(resolve, "PROBE_TIMEOUT_S", 0.1)
     with pytest.raises(NoCluster, match="accepts connections but does not respond"):
         resolve.connect()

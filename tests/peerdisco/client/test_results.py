@@ -1,4 +1,4 @@
-"""Reading results into a program: what its own classes are for, and what is said of others."""
+"""Results with objects of the program's own classes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Order:
 
 @pytest.fixture
 def stored(cluster, records):
-    """The URL of a result as nodes write it, which cannot import the program."""
+    """The URL of a result written by a node, which cannot import the program."""
     module = sys.modules[__name__]
     cloudpickle.register_pickle_by_value(module)
     try:
@@ -27,11 +27,11 @@ def stored(cluster, records):
         cloudpickle.unregister_pickle_by_value(module)
 
 
-def test_data_classes_of_the_program_come_back_as_what_they_were(cluster, stored):
+def test_data_classes_of_the_program_are_restored(cluster, stored):
     assert [("a", Order(1))] == list(result_iterator([stored], peer=cluster))
 
 
-def test_a_class_that_is_not_loaded_is_named_once_for_all_replicas(cluster, stored, monkeypatch):
+def test_a_missing_class_is_reported_once_for_all_replicas(cluster, stored, monkeypatch):
     monkeypatch.setattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_ID", {})
     monkeypatch.delattr(sys.modules[__name__], "Order")
     with pytest.raises(PeerdiscoError, match="cannot read") as raised:

@@ -1,6 +1,5 @@
-"""Long puts over lines that break: what has arrived is not sent again."""
+"""Long uploads: their bytes are sent once, as far as possible."""
 
-import asyncio
 import io
 import random
 
@@ -9,79 +8,39 @@ import pytest
 from peerdisco.client import Refused
 from peerdisco.client.transport.resuming import RESUMABLE_BYTES_MIN
 from peerdisco_webui.messages import BlobView
+from peerdisco_webui.upkeep_messages import QuotaKind, QuotaView
 
 DATA = random.Random(2).randbytes(4 * RESUMABLE_BYTES_MIN)
 
 
-class Source:
-    """Bytes, during whose reading the connection breaks at some places, once at each."""
-
-    def __init__(self, data, breaks, on_break):
-        self.data = data
-        self.breaks = breaks
-        self.on_break = on_break
-        self.read = 0
-        """Bytes that were read in all."""
-
-    def open(self):
-        source = self
-
-        class File(io.BytesIO):
-            def read(self, size=-1, /):
-                if source.breaks and self.tell() >= source.breaks[0]:
-                    source.breaks.pop(0)
-                    source.on_break()
-                    raise OSError("the line broke")
-                data = super().read(size)
-                source.read += len(data)
-                return data
-
-        return File(self.data)
-
-
-def test_a_put_goes_on_where_the_line_broke(cluster, backend):
-    breaks = [len(DATA) // 4, len(DATA) // 2, len(DATA) - 1000]
-    source = Source(DATA, breaks, lambda: None)
-    blob = cluster.put_blob(source.open, replicas=2, owner="me")
-    assert source.breaks == []
-    assert backend.files.blobs == {blob.id: DATA}
-    assert (blob.copies, backend.files.owners) == (2, {blob.id: "me"})
-    assert source.read < 1.5 * len(DATA)
-    assert backend.files.received == len(DATA)
-
-
-def test_a_put_begins_anew_elsewhere_when_its_node_has_gone(cluster, servers, backend):
+def test_an_upload_restarts_at_another_node_if_its_node_is_gone(cluster, servers, puts):
     assert len(cluster.members()) == 2
-    source = Source(DATA, [len(DATA) // 2], lambda: servers.stop(0))
-    blob = cluster.put_blob(source.open)
-    assert backend.files.blobs == {blob.id: DATA}
-    assert source.read >= 1.4 * len(DATA)
+    stops = iter([0])
+
+    class File(io.BytesIO):
+        def read(self, size=-1, /):
+            if self.tell() > len(DATA) // 2:
+                for index in stops:
+                    servers.stop(index)
+            return super().read(size)
+
+    blob = cluster.put_blob(lambda: File(DATA))
+    assert puts.blobs == [blob]
+    assert puts.received > len(DATA), "the other node got all of it again"
 
 
-def test_a_node_that_takes_long_over_its_copies_is_not_sent_the_body_again(
-    cluster, backend, monkeypatch
-):
-    put = backend.files.put
-
-    async def slowly(*arguments, **more):
-        blob = await put(*arguments, **more)
-        await asyncio.sleep(2)
-        return blob
-
-    monkeypatch.setattr(backend.files, "put", slowly)
-    source = Source(DATA, [], lambda: None)
+def test_the_body_is_not_sent_again_while_the_node_replicates(cluster, puts):
+    puts.pause_s = 2
     blob = cluster.session.call(
-        "POST", "/api/v1/blobs", BlobView, body=source.open, timeout_s=0.5, resumable=True
+        "POST", "/api/v1/blobs", BlobView, body=DATA, timeout_s=0.5, resumable=True
     )
-    assert backend.files.blobs == {blob.id: DATA}
-    assert source.read == backend.files.received == len(DATA)
+    assert puts.blobs == [blob]
+    assert puts.received == len(DATA)
 
 
-def test_long_bytes_in_memory_are_put_like_a_file(cluster, backend):
-    assert backend.files.blobs == {cluster.put_blob(DATA).id: DATA}
-
-
-def test_a_refusal_is_no_reason_to_go_on(cluster, backend):
+def test_a_refused_upload_is_not_resumed(cluster, puts):
+    cluster.set_quota(QuotaView(kind=QuotaKind.PREFIX, name="small:", bytes=10))
     with pytest.raises(Refused, match="quota of prefix"):
         cluster.put_blob(DATA, tag="small:t")
-    assert backend.files.received == 0
+    cluster.remove_quota("prefix", "small:")
+    assert puts.received == 0

@@ -1,20 +1,24 @@
-"""Failing over: any node will do, and the next one when it dies."""
+"""Failover: the client uses any node, and the next one if that dies."""
 
 from __future__ import annotations
 
 import socket
 import threading
+from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import msgspec
 import pytest
 
+from peerdisco.api.cluster import ClusterApi
+from peerdisco.api.tags import TagsApi
 from peerdisco.client import Cluster, NoCluster, NotFound, Refused, Unavailable
 from peerdisco.client.errors import WrongCluster
 from peerdisco.client.resolve import connect
 from peerdisco.client.session import PEERS_MAX, Session
 from peerdisco.client.target import parse_target
 from peerdisco_webui.messages import OPERATION_HEADER, MemberList
+from tests.whole_node import Listeners
 
 
 def a_free_port():
@@ -23,7 +27,7 @@ def a_free_port():
         return int(probe.getsockname()[1])
 
 
-def test_the_other_nodes_are_learned_and_used_when_one_dies(cluster, servers):
+def test_other_nodes_are_learned_and_used_when_one_dies(cluster, servers):
     assert cluster.status().alive == 2
     assert len(cluster.session.addresses) == 2
     servers.stop(0)
@@ -32,15 +36,15 @@ def test_the_other_nodes_are_learned_and_used_when_one_dies(cluster, servers):
     assert cluster.session.addresses[0] == parse_target(servers.addresses[1]).addresses[0]
 
 
-def test_a_program_may_outlive_all_nodes_that_it_began_with(cluster, backend):
-    """As where each container gets an address of its own."""
-    here, there = backend.cluster.listed
+def test_a_program_may_outlive_all_nodes_it_started_with(cluster, monkeypatch):
+    """As where every container gets a new address."""
+    here, there = cluster.members()
     for number in range(200):
         gone = msgspec.structs.replace(there, http=f"10.0.0.{number}:8989")
-        backend.cluster.listed = [here, gone]
+        monkeypatch.setattr(ClusterApi, "members", lambda _, gone=gone: [here, gone])
         cluster.session._learned_at = float("-inf")
         cluster.status()
-    backend.cluster.listed = [here, there]
+    monkeypatch.setattr(ClusterApi, "members", lambda _: [here, there])
     cluster.session._learned_at = float("-inf")
     cluster.status()
     assert cluster.session.addresses[1] == parse_target(there.http).addresses[0]
@@ -54,7 +58,7 @@ def test_a_dead_address_in_the_list_is_skipped(servers):
     session.close()
 
 
-def test_no_node_at_all_is_said_with_the_addresses():
+def test_the_error_without_any_node_lists_the_addresses():
     port = a_free_port()
     session = Session(parse_target(f"127.0.0.1:{port}"), patience_s=0.1)
     with pytest.raises(NoCluster, match=f"127.0.0.1:{port}.*PEERDISCO") as caught:
@@ -62,11 +66,11 @@ def test_no_node_at_all_is_said_with_the_addresses():
     assert caught.value.exit_code == 4
 
 
-def test_a_node_of_another_cluster_is_passed_over(servers, strangers):
-    """An address can belong to somebody else by now."""
+def test_a_node_of_another_cluster_is_skipped(nodes, servers, strangers):
+    """An address may belong to another cluster by now."""
     target = parse_target(f"{servers.addresses[0]},{strangers.addresses[0]}")
     cluster = Cluster(Session(target, patience_s=0.5))
-    assert cluster.status().facts.cluster == servers.backend.cluster.facts.cluster
+    assert cluster.status().facts.cluster == nodes[0].node.identity.secret.cluster_id
     servers.stop(0)
     servers.stop(1)
     with pytest.raises(NoCluster, match="another cluster"):
@@ -74,21 +78,19 @@ def test_a_node_of_another_cluster_is_passed_over(servers, strangers):
     cluster.session.close()
 
 
-def test_a_cluster_that_took_the_place_of_another_is_found_by_new_objects(
-    strangers,
-):
-    """What belongs to the old one never goes there."""
+def test_only_new_sessions_use_a_cluster_that_replaced_another(nodes, strangers, monkeypatch):
+    """Requests meant for the old cluster never reach the new one."""
     [address] = strangers.addresses
     before = connect(address)
     before.status()
     strangers.stop(0)
     port = parse_target(address).addresses[0][1]
-    successors = type(strangers)(1, cluster="another", port=port)
+    successors = Listeners(monkeypatch, nodes[:1], port)
     try:
         with pytest.raises(WrongCluster, match="belongs to another cluster"):
             before.status()
         now = connect(address)
-        assert now.status().facts.cluster == "another"
+        assert now.status().facts.cluster == nodes[0].node.identity.secret.cluster_id
         assert connect(address) is now
         with pytest.raises(WrongCluster):
             before.status()
@@ -97,24 +99,24 @@ def test_a_cluster_that_took_the_place_of_another_is_found_by_new_objects(
         successors.close()
 
 
-def test_refusals_come_with_the_words_of_the_node(cluster):
-    with pytest.raises(NotFound, match="there is no tag x"):
+def test_errors_have_the_message_of_the_node(cluster):
+    with pytest.raises(NotFound, match="tag 'x' does not exist"):
         cluster.tag("x")
     with pytest.raises(Refused, match="not a job pack") as caught:
         cluster.submit(b"rubbish")
     assert caught.value.status == 400
 
 
-def test_an_unavailable_cluster_is_tried_for_a_while(cluster, backend):
+def test_requests_to_an_unavailable_cluster_are_retried(cluster, monkeypatch):
     async def fails(*_, **__):
-        raise TimeoutError("too few homes answer")
+        raise TimeoutError("too few replicas respond")
 
-    backend.files.tag = fails
-    with pytest.raises(Unavailable, match="too few homes answer"):
+    monkeypatch.setattr(TagsApi, "tag", fails)
+    with pytest.raises(Unavailable, match="too few replicas respond"):
         cluster.tag("x")
 
 
-def test_connections_are_kept(cluster):
+def test_connections_are_reused(cluster):
     cluster.status()
     kept = list(cluster.session._idle)
     cluster.status()
@@ -125,109 +127,89 @@ def test_connections_are_kept(cluster):
     assert cluster.session._idle == kept
 
 
-def test_a_node_is_reached_anew_when_all_kept_connections_are_dead():
-    """As after a change of networks: nobody says that they are closed."""
-    lost: set[object] = set()
-    seen: set[object] = set()
-    over = threading.Event()
+class StubNode(BaseHTTPRequestHandler):
+    """Responds with an empty list of members."""
 
-    class Node(BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
+    protocol_version = "HTTP/1.1"
 
-        def do_GET(self):
-            seen.add(self.client_address)
-            if self.client_address in lost:
-                over.wait()
-            self.send_response(200)
-            self.send_header("Content-Length", "14")
-            self.end_headers()
-            self.wfile.write(b'{"members":[]}')
+    def do_GET(self):
+        self.answer(b'{"members":[]}')
 
-        def log_message(self, *_):
-            """Say nothing."""
+    def answer(self, body, *, cut=False):
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body[:10] if cut else body)
+        self.close_connection = cut
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Node) as node:
+    def log_message(self, *_):
+        """Say nothing."""
+
+
+@contextmanager
+def session_to(stub, over, kind=Session, patience_s=0.1):
+    """A session with such a node; at the end `over` frees requests that wait for it."""
+    with ThreadingHTTPServer(("127.0.0.1", 0), stub) as node:
         threading.Thread(target=node.serve_forever).start()
-        session = Session(parse_target(f"127.0.0.1:{node.server_port}"), patience_s=0.1)
+        session = kind(parse_target(f"127.0.0.1:{node.server_port}"), patience_s=patience_s)
         try:
-            assert Cluster(session).members() == ()
-            assert len(seen) == 2
-            lost |= seen
-            assert session.call("GET", "/", MemberList, timeout_s=0.5).members == ()
+            yield session
         finally:
             over.set()
             session.close()
             node.shutdown()
 
 
-def test_a_node_that_does_not_answer_is_given_up_although_others_keep_connections_to_it():
-    """Threads share a session, and what they ask is answered."""
+def test_a_new_connection_is_made_if_all_kept_ones_are_dead():
+    """As after a change of networks, which closes none of them."""
+    lost, seen, over = set(), set(), threading.Event()
+
+    class Node(StubNode):
+        def do_GET(self):
+            seen.add(self.client_address)
+            if self.client_address in lost:
+                over.wait()
+            super().do_GET()
+
+    with session_to(Node, over) as session:
+        assert Cluster(session).members() == ()
+        assert len(seen) == 2
+        lost |= seen
+        assert session.call("GET", "/", MemberList, timeout_s=0.5).members == ()
+
+
+def test_an_unresponsive_node_is_skipped_although_other_threads_use_it():
+    """Threads share a session, and the requests of others are answered."""
     over = threading.Event()
 
-    class Node(BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
-
+    class Node(StubNode):
         def do_GET(self):
             if self.path == "/never":
                 over.wait()
-            self.send_response(200)
-            self.send_header("Content-Length", "14")
-            self.end_headers()
-            self.wfile.write(b'{"members":[]}')
-
-        def log_message(self, *_):
-            """Say nothing."""
+            super().do_GET()
 
     class Shared(Session):
         def _close_idle(self, address):
             super()._close_idle(address)
             Cluster(self).members()
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Node) as node:
-        threading.Thread(target=node.serve_forever).start()
-        session = Shared(parse_target(f"127.0.0.1:{node.server_port}"), patience_s=0.1)
-        try:
-            Cluster(session).members()
-            with pytest.raises(NoCluster, match="timed out"):
-                session.call("GET", "/never", MemberList, timeout_s=0.2)
-        finally:
-            over.set()
-            session.close()
-            node.shutdown()
+    with session_to(Node, over, Shared) as session:
+        Cluster(session).members()
+        with pytest.raises(NoCluster, match="timed out"):
+            session.call("GET", "/never", MemberList, timeout_s=0.2)
 
 
-def test_an_answer_that_breaks_off_is_asked_for_again():
-    """The change may have happened: the cluster knows it by its name."""
+def test_a_request_with_a_truncated_response_is_repeated():
+    """The change may have been applied: the cluster recognizes the repetition by its id."""
     operations = []
 
-    class Node(BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
-
+    class Node(StubNode):
         def do_POST(self):
             self.rfile.read(int(self.headers["Content-Length"]))
             operations.append(self.headers[OPERATION_HEADER])
             self.answer(b'{"name":"t","version":7}', cut=len(operations) < 3)
 
-        def do_GET(self):
-            self.answer(b'{"members":[]}')
-
-        def answer(self, body, *, cut=False):
-            self.send_response(200)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body[:10] if cut else body)
-            self.close_connection = cut
-
-        def log_message(self, *_):
-            """Say nothing."""
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Node) as node:
-        threading.Thread(target=node.serve_forever).start()
-        session = Session(parse_target(f"127.0.0.1:{node.server_port}"))
-        try:
-            assert Cluster(session).append("t", [["raw://x"]]).version == 7
-            assert len(operations) == 3
-            assert len(set(operations)) == 1
-        finally:
-            session.close()
-            node.shutdown()
+    with session_to(Node, threading.Event(), patience_s=9.0) as session:
+        assert Cluster(session).append("t", [["raw://x"]]).version == 7
+        assert len(operations) == 3
+        assert len(set(operations)) == 1

@@ -1,9 +1,9 @@
-"""Machines that vanish: their connections stay open, and nothing comes over them."""
+"""Machines that disappear: their connections stay open, but no data arrives."""
 
-import asyncio
 import gc
 import random
 import socket
+import struct
 import threading
 import weakref
 from contextlib import suppress
@@ -20,14 +20,24 @@ LONG_S = 600.0
 """Longer than a test may take."""
 
 
+RESET = struct.pack("ii", 1, 0)
+"""SO_LINGER: closing resets the connection."""
+
+
 class Cable:
-    """Carries bytes between clients and a node until it is pulled."""
+    """Carries bytes between clients and a node until it is pulled.
+
+    Attributes:
+        sent: How many bytes it has carried.
+        breaks: At these numbers of bytes it resets a connection.
+    """
 
     def __init__(self, node):
         self.plugged = threading.Event()
         self.plugged.set()
         self.bytes_left = 1 << 62
         """After so many it is pulled."""
+        self.sent, self.breaks = 0, []
         self._node = parse_target(node).addresses[0]
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._ends = [self._listener]
@@ -62,6 +72,14 @@ class Cable:
         with suppress(OSError):
             while data := source.recv(1 << 16):
                 self.bytes_left -= len(data)
+                self.sent += len(data)
+                if self.breaks and self.sent >= self.breaks[0]:
+                    self.breaks.pop(0)
+                    for end in (source, sink):
+                        end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
+                        end.shutdown(socket.SHUT_RDWR)
+                        end.close()
+                    return
                 if self.bytes_left < 0:
                     self.plugged.clear()
                 self.plugged.wait()
@@ -71,7 +89,7 @@ class Cable:
 
 @pytest.fixture
 def cable(servers):
-    """To the first node."""
+    """A cable to the first node."""
     made = Cable(servers.addresses[0])
     yield made
     made.close()
@@ -87,7 +105,7 @@ def both(servers, cable, monkeypatch):
 
 
 @pytest.mark.parametrize("has_answered", [False, True])
-def test_a_call_moves_on_from_a_node_that_vanished(both, cable, *, has_answered):
+def test_a_call_continues_at_another_node(both, cable, *, has_answered):
     if has_answered:
         both.status()
     cable.plugged.clear()
@@ -95,14 +113,14 @@ def test_a_call_moves_on_from_a_node_that_vanished(both, cable, *, has_answered)
     assert not cable.plugged.is_set()
 
 
-def test_who_only_looks_at_a_job_has_time_to_ask_another_node(both, cable, cluster):
+def test_reading_the_status_of_a_job_leaves_time_for_another_node(both, cable, cluster):
     job = Job(peer=cluster).run(input=["raw://x"], map=lambda entry, params: [(entry, 1)])
     assert len(job.wait()) == 1
     cable.plugged.clear()
     assert len(Job(job.name, both).wait(timeout=0)) == 1
 
 
-def test_a_download_goes_on_elsewhere_when_its_node_vanishes(both, cable):
+def test_a_download_continues_at_another_node(both, cable):
     blob = both.put_blob(DATA).id
     cable.bytes_left = len(DATA) // 2
     with both.open_blob(blob) as file:
@@ -110,29 +128,33 @@ def test_a_download_goes_on_elsewhere_when_its_node_vanishes(both, cable):
     assert not cable.plugged.is_set()
 
 
-def test_an_upload_begins_anew_elsewhere_when_its_node_vanishes(both, cable, backend):
+def test_an_upload_restarts_at_another_node(both, cable):
     cable.bytes_left = len(DATA) // 2
     call = both.session.call
     path = "/api/v1/blobs"
     blob = call("POST", path, BlobView, body=DATA, timeout_s=LONG_S, resumable=True)
-    assert backend.files.blobs == {blob.id: DATA}
+    assert both.open_blob(blob.id).read() == DATA
     assert not cable.plugged.is_set()
 
 
-def test_a_node_that_only_takes_its_time_is_asked_once(both, backend, monkeypatch):
-    put, asked = backend.files.put, []
+def test_a_file_is_sent_about_once_however_often_the_connection_breaks(cable, puts):
+    cable.breaks = [len(DATA) // 4, len(DATA) // 2, len(DATA) // 2 + 100_000, len(DATA)]
+    alone = Cluster(Session(parse_target(cable.address)))
+    blob = alone.put_blob(DATA, replicas=2, owner="me")
+    assert len(DATA) <= cable.sent < 1.9 * len(DATA)
+    assert puts.received == len(DATA)
+    assert (puts.blobs, blob.copies, puts.asked[0]["owner"]) == ([blob], 2, "me")
+    assert alone.open_blob(blob.id).read() == DATA
+    alone.session.close()
 
-    async def slowly(*arguments, **more):
-        asked.append(arguments)
-        await asyncio.sleep(5)
-        return await put(*arguments, **more)
 
-    monkeypatch.setattr(backend.files, "put", slowly)
+def test_a_slow_node_gets_a_request_once(both, puts):
+    puts.pause_s = 5
     both.put_blob(b"much work")
-    assert len(asked) == 1
+    assert len(puts.asked) == 1
 
 
-def test_the_only_node_is_waited_for_and_named(cable, capsys):
+def test_an_unresponsive_single_node_is_named_in_the_error(cable, capsys):
     alone = Session(parse_target(cable.address), patience_s=0.0)
     cable.plugged.clear()
     threading.Timer(6, cable.plugged.set).start()
@@ -141,7 +163,7 @@ def test_the_only_node_is_waited_for_and_named(cable, capsys):
     alone.close()
 
 
-def test_a_session_whose_calls_are_over_is_forgotten(cable):
+def test_an_unused_session_is_garbage_collected(cable):
     """Its connections are closed with it."""
     made = Session(parse_target(cable.address))
     Cluster(made).status()

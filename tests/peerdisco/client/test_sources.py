@@ -1,4 +1,4 @@
-"""Inputs that are no plain files: what they hold is stored whole, or not at all."""
+"""Inputs other than plain files are stored completely or not at all."""
 
 from __future__ import annotations
 
@@ -12,9 +12,11 @@ import weakref
 from functools import partial
 from pathlib import Path
 from typing import IO
+from unittest.mock import AsyncMock
 
 import pytest
 
+from peerdisco.api.tags import TagsApi
 from peerdisco.client import DDFS, BadInput, result_iterator
 from peerdisco.client.inputs import find_inputs, push_inputs
 from peerdisco.client.storing.chunks import whole
@@ -24,14 +26,13 @@ from peerdisco_webui.messages import TagView
 LINES = b"line\n" * 8000
 
 
-@pytest.fixture
-def ddfs(cluster):
-    return DDFS(cluster)
+def content(ddfs, url):
+    return ddfs.cluster.open_blob(url.removeprefix("blob:")).read()
 
 
 @pytest.fixture
 def website():
-    """Makes URLs, at which each request gets these bytes and then the end of the connection."""
+    """Makes URLs that respond with the given bytes and then close the connection."""
     listeners = []
 
     def serve(listener, answer):
@@ -61,7 +62,7 @@ def website():
     [f"Content-Length: {len(LINES)}", "Transfer-Encoding: chunked"],
     ids=["sized", "chunked"],
 )
-def test_a_download_that_breaks_off_is_never_stored(ddfs, website, head):
+def test_an_interrupted_download_is_never_stored(ddfs, website, head):
     chunked = "chunked" in head
     body = b"%x\r\n%b\r\n" % (len(LINES), LINES) if chunked else LINES
     whole = f"HTTP/1.1 200 OK\r\n{head}\r\n\r\n".encode() + body
@@ -77,7 +78,7 @@ def test_a_download_that_breaks_off_is_never_stored(ddfs, website, head):
 
 @pytest.fixture
 def piped():
-    """Makes paths like those that a shell puts in the place of `<(command)`."""
+    """Makes paths like those that a shell substitutes for `<(command)`."""
     ends = []
 
     def make():
@@ -93,57 +94,54 @@ def piped():
 
 
 @pytest.mark.skipif(not Path("/dev/fd").exists(), reason="pipes have no paths here")
-def test_a_pipe_is_read_by_its_path(ddfs, piped, backend):
-    """It has no size, which does not mean that it is empty."""
+def test_a_pipe_is_read_by_its_path(ddfs, piped):
+    """Its size is 0, which does not mean that it is empty."""
     for put in (ddfs.push, partial(ddfs.chunk, format="plain")):
         _, urls = put("t", [piped(), (piped(), "named")])
-        assert [backend.files.blobs[entry[0].removeprefix("blob:")] for entry in urls] == [
-            LINES
-        ] * 2
+        assert [content(ddfs, url) for url, *_ in urls] == [LINES] * 2
     found = find_inputs(ddfs.cluster, [piped()])
     [[url]] = push_inputs(ddfs.cluster, "whole", found, split=False).inputs
-    assert backend.files.blobs[url.removeprefix("blob:")] == LINES
+    assert content(ddfs, url) == LINES
     found = find_inputs(ddfs.cluster, [piped()])
     chunks = push_inputs(ddfs.cluster, "cut", found, split=True).inputs
     assert "".join(result_iterator(chunks, peer=ddfs.cluster)) == LINES.decode()
 
 
 @pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="pipes have no names here")
-def test_a_named_pipe_stays_open_to_its_writer_until_it_is_read(ddfs, tmp_path, backend):
+def test_a_named_pipe_stays_open_to_its_writer_until_it_is_read(ddfs, tmp_path):
     os.mkfifo(tmp_path / "pipe")
     writer = threading.Thread(target=(tmp_path / "pipe").write_bytes, args=(LINES,), daemon=True)
     writer.start()
     _, [[url, _]] = ddfs.push("t", tmp_path / "pipe")
     writer.join(10)
-    assert backend.files.blobs[url.removeprefix("blob:")] == LINES
+    assert content(ddfs, url) == LINES
 
 
-def test_a_tag_cannot_make_its_reader_store_a_local_file(ddfs, tmp_path, backend):
+def test_a_tag_cannot_make_a_client_upload_a_local_file(ddfs, tmp_path, puts, monkeypatch):
     (tmp_path / "secret").write_text("secret")
     for url in (f"file://{tmp_path}/secret", f"{tmp_path}/secret"):
-        backend.files.tags["theirs"] = TagView(name="theirs", version=1, urls=((url,),))
+        tag = AsyncMock(return_value=TagView(name="theirs", version=1, urls=((url,),)))
+        monkeypatch.setattr(TagsApi, "tag", tag)
         with pytest.raises(BadInput, match=r"tag://theirs contains .*/secret"):
             ddfs.chunk("mine", "tag://theirs")
-    assert not backend.files.blobs
+    assert not puts.blobs
 
 
-def test_the_query_of_a_url_stays_out_of_the_name(ddfs, website):
+def test_the_query_of_a_url_is_not_part_of_the_name(ddfs, website):
     url = website(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nx")
     _, [[_, name]] = ddfs.push("t", f"{url}?Signature=a/b")
     assert DDFS.blob_name(name) == "big_log"
 
 
 @pytest.mark.skipif(not Path("/dev/shm").exists(), reason="memory has no files here")
-def test_of_the_files_below_dev_only_those_without_a_name_have_none():
+def test_files_below_dev_keep_their_names_except_descriptors():
     with tempfile.NamedTemporaryFile(dir="/dev/shm", suffix=".log") as file:
         assert source_of(file.name).blob_name == Path(file.name).name
     with Path(os.devnull).open("rb") as file:
         assert not source_of(f"/dev/fd/{file.fileno()}").blob_name
 
 
-def test_a_file_that_vanishes_or_shrinks_is_to_blame_and_not_the_cluster(
-    cluster, tmp_path, backend
-):
+def test_a_file_that_changes_while_it_is_read_is_named_in_the_error(cluster, tmp_path, puts):
     path = tmp_path / "rotated.log"
     path.write_bytes(LINES)
     piece = whole(path)
@@ -154,11 +152,11 @@ def test_a_file_that_vanishes_or_shrinks_is_to_blame_and_not_the_cluster(
     with pytest.raises(BadInput, match=r"cannot read .*rotated\.log: No such file"):
         cluster.put_blob(piece.open)
     assert cluster.status().alive == 2
-    assert not backend.files.blobs
+    assert not puts.blobs
 
 
-def test_a_large_archive_is_pushed_with_few_open_files(ddfs, tmp_path, backend):
-    """A process may have a thousand or less."""
+def test_a_large_archive_is_pushed_with_few_open_files(ddfs, tmp_path):
+    """The limit of a process may be a thousand."""
     with tarfile.open(tmp_path / "many.tar", "w") as archive:
         for number in range(250):
             member = tarfile.TarInfo(f"f{number}")
@@ -176,11 +174,11 @@ def test_a_large_archive_is_pushed_with_few_open_files(ddfs, tmp_path, backend):
 
     _, urls = ddfs.push("t", members(), update=True)
     assert [DDFS.blob_name(entry[1]) for entry in urls] == [f"f{number}" for number in range(250)]
-    assert list(backend.files.blobs.values()) == [LINES]
+    assert [content(ddfs, url) for url in {url for url, _ in urls}] == [LINES]
     assert most < 110
 
 
-def test_a_file_out_of_an_archive_lasts_as_long_as_somebody_has_it(tmp_path):
+def test_a_file_from_an_archive_is_deleted_with_its_last_reference(tmp_path):
     with tarfile.open(tmp_path / "one.tar", "w") as archive:
         member = tarfile.TarInfo("f")
         member.size = len(LINES)
@@ -192,8 +190,8 @@ def test_a_file_out_of_an_archive_lasts_as_long_as_somebody_has_it(tmp_path):
     assert not path.exists()
 
 
-def test_a_job_with_many_empty_files_needs_few_open_ones(cluster, tmp_path):
-    """Each is copied before it is sent: like those of /proc it might have content but no size."""
+def test_a_job_with_many_empty_files_has_few_open(cluster, tmp_path):
+    """Each is copied before it is sent: files of /proc have contents but a size of 0."""
     resource = pytest.importorskip("resource", reason="nothing limits open files here")
     paths = [tmp_path / f"{number}.log" for number in range(300)]
     for path in paths:
@@ -207,12 +205,12 @@ def test_a_job_with_many_empty_files_needs_few_open_ones(cluster, tmp_path):
     assert pushed.origins == tuple(map(str, paths))
 
 
-def test_a_temporary_file_is_pushed_from_where_it_stands(ddfs, backend):
+def test_an_open_file_is_pushed_from_its_current_position(ddfs):
     with tempfile.NamedTemporaryFile() as file:
         file.write(b"header" + LINES)
         file.seek(len(b"header"))
         ddfs.push("t", file)
-    assert list(backend.files.blobs.values()) == [LINES]
+    assert [file.read() for file in ddfs.pull("t")] == [LINES]
 
 
 @pytest.mark.parametrize("store", [DDFS.push, DDFS.chunk])
@@ -225,6 +223,6 @@ def test_a_temporary_file_is_pushed_from_where_it_stands(ddfs, backend):
         (io.StringIO("text"), "is open in text mode; open it in binary mode"),
     ],
 )
-def test_what_is_no_file_is_refused_in_words(ddfs, store, given, words):
+def test_objects_that_are_not_files_are_refused(ddfs, store, given, words):
     with pytest.raises(BadInput, match=words):
         store(ddfs, "t", given)

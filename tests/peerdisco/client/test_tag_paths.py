@@ -1,4 +1,4 @@
-"""Every tag has a path of its own, which is safe on a disk."""
+"""Every tag has a unique path that is safe on disks."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from peerdisco.client.tagging.tag_paths import path_of, tag_of
 
 
 def names():
-    """All short names of a few characters that mean something, and longer ones by chance."""
+    """All short names of a few special characters, and random longer ones."""
     draws = random.Random(5)
     short = [
         "".join(name) for size in range(1, 6) for name in itertools.product("a2@:f", repeat=size)
@@ -19,7 +19,7 @@ def names():
     return short + ["".join(draws.choices("ab25ef0@@@::-_A", k=9)) for _ in range(20_000)]
 
 
-def test_no_two_tags_have_one_path_and_each_is_found_by_its_own():
+def test_paths_of_tags_are_unique_and_reversible():
     paths: dict[str, str] = {}
     for tag in names():
         path = path_of(tag)
@@ -39,5 +39,5 @@ def test_no_two_tags_have_one_path_and_each_is_found_by_its_own():
         ("a@@2f@@00", "a@@2f@@00"),
     ],
 )
-def test_a_path_is_as_plain_as_it_can_be(tag, path):
+def test_only_special_characters_are_escaped(tag, path):
     assert path_of(tag) == path

@@ -1,4 +1,4 @@
-"""Names and tokens of tags, tags in tags, and the same methods for asyncio."""
+"""Names and tokens of tags, nested tags, and the same methods for asyncio."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import gc
 import inspect
 import io
+import re
 import tarfile
 import threading
 
@@ -23,6 +24,7 @@ from peerdisco.client import (
 )
 from peerdisco.client.async_ddfs import _iterated
 from peerdisco.client.inputs import find_inputs, push_inputs
+from peerdisco.client.tagging import tags
 from peerdisco.client.tagging.tagnames import (
     TagRef,
     canonizetag,
@@ -31,11 +33,7 @@ from peerdisco.client.tagging.tagnames import (
     relativizetag,
     tagname,
 )
-
-
-@pytest.fixture
-def ddfs(cluster):
-    return DDFS(cluster)
+from peerdisco_webui.http.wire import JSON_BYTES_MAX
 
 
 @pytest.mark.parametrize(
@@ -57,13 +55,13 @@ def test_tags_are_named_in_several_ways(written, meant):
 
 
 @pytest.mark.parametrize("written", ["", "a/b", "raw://x", "tag://", "tag://s3cret@h/", []])
-def test_what_names_no_tag_is_said_without_its_token(written):
+def test_the_error_for_an_invalid_tag_hides_its_token(written):
     with pytest.raises(InvalidTag) as caught:
         parse_tag(written)
     assert "s3cret" not in str(caught.value)
 
 
-def test_tokens_of_calls_go_before_those_of_urls_and_objects(cluster, ddfs, monkeypatch):
+def test_tokens_of_calls_win_over_those_of_urls_and_objects(cluster, ddfs, monkeypatch):
     ddfs.tag("t", ["raw://x"], token="a")
     for tag in (
         ddfs.get("t", token="a"),
@@ -77,8 +75,9 @@ def test_tokens_of_calls_go_before_those_of_urls_and_objects(cluster, ddfs, monk
         DDFS(cluster, token="a").get("t", token="b")
     assert ddfs.exists("t")
     ddfs.setattr("t", "ddfs:read-token", "r", token="a")
-    with pytest.raises(Refused, match="hashes"):
-        ddfs.getattr("t", "ddfs:read-token", token="r")
+    assert ddfs.getattr("t", "ddfs:read-token", token="a") == "r"
+    with pytest.raises(TokenNeeded):
+        ddfs.getattr("t", "ddfs:write-token", token="r")
     with pytest.raises(TokenNeeded):
         ddfs.delete("t", token="r")
     ddfs.delattr("t", "ddfs:read-token", token="a")
@@ -88,19 +87,19 @@ def test_tokens_of_calls_go_before_those_of_urls_and_objects(cluster, ddfs, monk
     assert not ddfs.exists("t")
 
 
-def test_a_token_in_a_url_opens_the_tags_in_a_tag_too(ddfs):
+def test_a_token_in_a_url_also_applies_to_nested_tags(ddfs):
     ddfs.push("inner", [(io.BytesIO(b"x"), "x")], token="a")
     ddfs.tag("outer", ["tag://inner"], "a")
     assert [file.read() for file in ddfs.pull("tag://me:a@h/outer")] == [b"x"]
     assert len(ddfs.blobs("tag://me:a@h/outer")) == 1
 
 
-def test_a_token_in_a_url_does_not_get_into_a_tag(ddfs):
+def test_a_token_in_a_url_is_not_stored_in_a_tag(ddfs):
     ddfs.tag("t", ["tag://me:s3cret@host/u", ["tag://me:s3cret@host/v"]])
     assert ddfs.urls("t") == [["tag://u"], ["tag://v"]]
 
 
-def test_tags_in_tags_are_walked_and_cycles_end(ddfs):
+def test_nested_tags_are_walked_despite_cycles(ddfs):
     ddfs.put("a", ["tag://b", "raw://1", "tag://c"])
     ddfs.put("b", ["raw://2", "tag://a"])
     ddfs.put("c", ["tag://b", "tag://gone"])
@@ -120,14 +119,14 @@ def test_tags_in_tags_are_walked_and_cycles_end(ddfs):
         list(ddfs.findtags("a", ignore_missing=False))
 
 
-def test_names_as_disco_makes_them(ddfs):
+def test_names_are_made_as_in_disco(ddfs):
     assert DDFS.safe_name("a/b c.gz") == "a_b_c_gz"
     assert DDFS.blob_name("disco://h/ddfs/vol0/blob/a7/log-1$5a-1-2") == "log-1"
     assert ddfs.save("job@1:2:3", io.BytesIO(b"x")) == "disco:job:results:job@1:2:3"
     assert [file.read() for file in ddfs.pull("disco:job:results:job@1:2:3")] == [b"x"]
 
 
-def test_what_disco_programs_write_means_the_same_here(cluster):
+def test_arguments_of_disco_programs_mean_the_same(cluster):
     ddfs = DDFS(master=cluster)
     oob = DDFS.job_oob("job@1")
     assert oob == "disco:job:oob:job@1"
@@ -136,19 +135,19 @@ def test_what_disco_programs_write_means_the_same_here(cluster):
     ddfs.push(oob, [(io.BytesIO(b"new"), "key")])
     assert [fd.read() for fd in ddfs.pull(oob, lambda name: name == "key")] == [b"new", b"old"]
     assert [fd.read() for fd in ddfs.pull(oob, lambda name: name == "log_1")] == [b"other"]
-    ddfs.tag("t", [["raw://x"]], "s3cret")
-    ddfs.setattr("t", "colour", "red", "s3cret")
-    tag = ddfs.get("t", "s3cret")
+    ddfs.tag("arguments", [["raw://x"]], "s3cret")
+    ddfs.setattr("arguments", "colour", "red", "s3cret")
+    tag = ddfs.get("arguments", "s3cret")
     assert (tag["urls"], tag["user-data"]) == ([["raw://x"]], {"colour": "red"})
-    assert tag["id"] == "t$0-0-2"
-    assert ddfs.getattr("t", "colour", "s3cret") == "red"
+    assert re.fullmatch(r"arguments\$[0-9a-f]+-[0-9a-f]+-2", tag["id"])
+    assert ddfs.getattr("arguments", "colour", "s3cret") == "red"
     for forgotten in ("url", "name"):
         with pytest.raises(KeyError):
             _ = tag[forgotten]
     assert relativizetag("tag://b", "tag://host/a") == relativizetag("b", "a") == "tag://b"
 
 
-def test_a_blob_is_read_by_the_url_that_disco_programs_know(ddfs):
+def test_a_blob_is_read_by_its_url_of_disco(ddfs):
     _, [[blob, named]] = ddfs.push("t", [(io.BytesIO(b"x=1\n"), "log")])
     assert named.startswith(f"disco://localhost/ddfs/vol0/blob/{blob.removeprefix('blob:')}/log$")
     read = result_iterator([named], reader=lambda fd, size, url: fd, peer=ddfs.cluster)
@@ -158,14 +157,15 @@ def test_a_blob_is_read_by_the_url_that_disco_programs_know(ddfs):
     assert (resolved.inputs, resolved.origins) == (((blob,), (blob, "raw://x")), ("log", "log"))
 
 
-def test_every_write_names_an_operation(ddfs, backend):
+def test_every_write_has_an_operation_id(ddfs, operations):
     ddfs.tag("t", ["raw://1"])
     ddfs.put("t", ["raw://2"])
     ddfs.setattr("t", "a", "v")
-    assert len(set(backend.files.operations)) == 3
+    assert len(set(operations)) == 3
+    assert all(session for session, _ in operations)
 
 
-async def test_the_same_methods_for_asyncio(cluster, backend):
+async def test_the_same_methods_for_asyncio(cluster):
     files = AsyncDDFS(master=cluster)
     await files.tag("a:1", ["raw://1", "tag://a:2"])
     tag, urls = await files.push("a:2", io.BytesIO(b"bytes"))
@@ -194,7 +194,7 @@ async def test_archives_are_read_and_names_made_for_asyncio_too(tmp_path):
 
 @pytest.mark.parametrize("fails", [False, True])
 async def test_cancelling_an_iteration_is_quick_and_closes_it(fails):
-    """Though the thread that fetches the next item cannot be interrupted, and may fail later."""
+    """The thread that fetches the next item cannot be interrupted, and may fail later."""
     asked, answered, closed = asyncio.Event(), threading.Event(), asyncio.Event()
     loop = asyncio.get_running_loop()
     complaints: list[object] = []
@@ -234,7 +234,7 @@ def test_both_classes_have_the_same_methods():
         assert getattr(AsyncDDFS, name).__doc__ == getattr(DDFS, name).__doc__
 
 
-def test_a_job_gets_what_is_in_a_protected_tag_and_never_its_token(cluster, ddfs, monkeypatch):
+def test_a_job_gets_the_contents_of_a_protected_tag_without_its_token(cluster, ddfs, monkeypatch):
     ddfs.put("inner", ["raw://2"])
     ddfs.put("open", ["raw://1"])
     ddfs.put("t", ["raw://1", "tag://inner", ["raw://3", "raw://4"]], token="s3cret")
@@ -251,7 +251,7 @@ def test_a_job_gets_what_is_in_a_protected_tag_and_never_its_token(cluster, ddfs
 
 
 def test_attributes_are_read_without_the_entries(ddfs, monkeypatch):
-    """Of a tag of a million blobs they would be a hundred megabytes."""
+    """The entries of a large tag take a hundred megabytes."""
     ddfs.tag("long", ["raw://x"])
     ddfs.setattr("long", "colour", "red")
 
@@ -263,14 +263,12 @@ def test_attributes_are_read_without_the_entries(ddfs, monkeypatch):
     assert (ddfs.exists("long"), ddfs.exists("none")) == (True, False)
 
 
-def test_more_entries_than_a_request_can_hold_are_put_in_order(ddfs):
-    many = [[f"raw://{number}/{'x' * 16_000}"] for number in range(2200)]
-    assert ddfs.tag("t", ["raw://old"]).version == 1
-    assert ddfs.tag("t", many, if_version=1).version == 3
-    assert [*many, ["raw://old"]] == ddfs.urls("t")
+def test_more_entries_than_fit_into_one_request_keep_their_order(ddfs, monkeypatch):
+    assert tags.STEP_BYTES_MAX < JSON_BYTES_MAX
+    monkeypatch.setattr(tags, "STEP_BYTES_MAX", 1 << 20)
+    many = [[f"raw://{number}/{'x' * 16_000}"] for number in range(80)]
+    assert ddfs.tag("many", ["raw://old"]).version == 1
+    assert ddfs.tag("many", many, if_version=1).version == 3
+    assert [*many, ["raw://old"]] == ddfs.urls("many")
     with pytest.raises(Refused, match="version"):
-        ddfs.tag("t", many, if_version=1)
-
-
-def test_a_single_url_needs_no_list(ddfs):
-    assert ddfs.tag("t", "raw://x").urls == (("raw://x",),)
+        ddfs.tag("many", many, if_version=1)

@@ -1,4 +1,4 @@
-"""What PEERDISCO and `peer=` may hold."""
+"""Valid values of PEERDISCO and `peer=`."""
 
 import pytest
 
@@ -44,7 +44,7 @@ def test_a_client_string_names_its_cluster():
         ("pdc1.short.y@a", "copy the whole string"),
     ],
 )
-def test_nonsense_is_explained(text, word):
+def test_invalid_values_are_explained(text, word):
     with pytest.raises(BadPeer, match=word):
         parse_target(text)
 
@@ -58,7 +58,7 @@ def test_addresses_are_shown_as_they_are_typed():
     assert parse_http("nonsense:x") is None
 
 
-def test_a_token_without_tls_is_for_this_machine():
+def test_a_token_without_tls_is_sent_only_to_this_machine():
     target = parse_target("http://:Z3Jh-b_Q@127.0.0.1:7")
     assert target == Target((("127.0.0.1", 7),), token="Z3Jh-b_Q")
     assert parse_target("http://:t@[::1]:7/") == Target((("::1", 7),), token="t")

@@ -1,4 +1,4 @@
-"""Several files that are sent at the same time."""
+"""Several files are uploaded at the same time."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from peerdisco.client.storing.chunks import whole
 from peerdisco.client.storing.upload import upload
 
 
-def test_a_refusal_ends_the_others_amid_their_files(cluster, tmp_path, monkeypatch):
-    """And so does an interrupt: nobody waits until gigabytes are sent for nothing."""
+def test_a_refused_upload_cancels_the_others(cluster, tmp_path, monkeypatch):
+    """So does an interrupt: the rest of the files is not sent."""
     long, refused = tmp_path / "long", tmp_path / "refused"
     long.write_bytes(b"long")
     refused.write_bytes(b"refused")

@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from types import SimpleNamespace
 from typing import Any, Protocol, TypeVar
 
+import msgspec
 import pytest
 
 from peerdisco.codec import decode, encode
@@ -28,6 +29,7 @@ from peerdisco.coordination import (
 )
 from peerdisco.coordination.state.scheduler import SchedulerConfig
 from peerdisco.messages import (
+    GAVE_WAY,
     WIRE,
     Assignment,
     ErrorKind,
@@ -41,6 +43,7 @@ from peerdisco.messages import (
     Stage,
     TaskError,
 )
+from tests.virtual_time import VirtualLoop
 
 CONFIG = CoordinationConfig(
     scheduler=SchedulerConfig(
@@ -52,6 +55,7 @@ CONFIG = CoordinationConfig(
     offer_interval_s=0.05,
     silence_s=0.2,
     keepalive_s=0.1,
+    inputs_wait_s=0.05,
     unseen_grace_s=0.2,
     upkeep_interval_s=0.02,
     voter_missing_s=0.02,
@@ -137,8 +141,9 @@ class SharedGroup:
 
 class FakeGroup:
     superseded = False
-    era = 0
+    recoveries = 0
     known_commit = (0, 0)
+    followers = ()
 
     def __init__(self, shared, me, machine):
         self.shared, self.me, self.machine = shared, me, machine
@@ -210,7 +215,8 @@ class FakeGroups:
         machine,
         *,
         campaign=False,
-        era=0,
+        candidate="",
+        recoveries=0,
         floor=(0, 0),
     ):
         await asyncio.sleep(0)
@@ -305,7 +311,7 @@ class FakeBlobs:
         await asyncio.sleep(0)
         return self.data[blob_id]
 
-    def home(self, blob_id):
+    def replica_set(self, blob_id):
         return tuple(self.world.nodes)[:3]
 
 
@@ -405,12 +411,33 @@ class FakeMembers:
     def unfit(self, python):
         return [node for node in self.alive() if self.world.pythons.get(node, python) != python]
 
+    def paused(self):
+        return [name for name in self.alive() if self.world.nodes[name].pauses.own]
+
     def wires(self):
         known = self.alive() if self.world.are_strangers else self.known()
         return {node: (1, self.world.wire(node)) for node in known}
 
     def subscribe(self, callback):
         self.callbacks.append(callback)
+
+
+class FakePauses:
+    def __init__(self):
+        self.own: str | None = None
+        self.callbacks: list[Callable[[], None]] = []
+        self.successes = 0
+
+    def subscribe(self, callback):
+        self.callbacks.append(callback)
+
+    def did_well(self):
+        self.successes += 1
+
+    def change(self, own):
+        self.own = own
+        for callback in self.callbacks:
+            callback()
 
 
 class FakeExecution:
@@ -441,7 +468,8 @@ class FakeExecution:
 
     async def run(self, assignment):
         self.ran.append(assignment)
-        await self.world.gates.get(assignment.stage_name, self.world.open_gate).wait()
+        gates, stage = self.world.gates, assignment.stage_name
+        await gates.get(f"{stage}:{assignment.task}", gates.get(stage, self.world.open_gate)).wait()
         if self.world.is_chatty:
             lines = tuple(f"{assignment.attempt}.{number}" for number in range(3))
             self.lines.setdefault(assignment.job, {})[assignment.attempt] = lines
@@ -451,6 +479,12 @@ class FakeExecution:
             outcome = self.world.misbehave(self.me, assignment)
             if outcome is not None:
                 return outcome
+        while assignment.missing:
+            more = await self.world.nodes[self.me].room.agent.more_inputs(assignment)
+            if more.gives_way:
+                return GAVE_WAY
+            inputs = (*assignment.inputs, *more.inputs)
+            assignment = msgspec.structs.replace(assignment, inputs=inputs, missing=more.missing)
         counts: Counter[str] = Counter()
         lost: list[int] = []
         for item in assignment.inputs:
@@ -481,7 +515,7 @@ class Node:
     def __init__(self, world, name, slots):
         self.world, self.name, self.alive = world, name, True
         self.rpc, self.members = FakeRpc(world, name), FakeMembers(world)
-        self.execution = FakeExecution(world, name, slots)
+        self.execution, self.pauses = FakeExecution(world, name, slots), FakePauses()
         self.crashed = asyncio.Event()
         ports = Ports(
             me=name,
@@ -492,6 +526,7 @@ class Node:
             blobs=world.blobs,
             tags=world.tags,
             execution=self.execution,
+            pauses=self.pauses,
             failures=Failures(
                 (NotLeader, Damaged, OSError), (Unavailable, LookupError, OSError), Damaged
             ),
@@ -626,6 +661,11 @@ class World:
         for task in [*running, *self.tasks]:
             task.cancel()
         await asyncio.gather(*running, *self.tasks, return_exceptions=True)
+
+
+def pytest_asyncio_loop_factories():
+    """Nothing here waits in real time, so a busy machine changes nothing."""
+    return {"virtual": VirtualLoop}
 
 
 @pytest.fixture

@@ -9,11 +9,11 @@ from peerdisco.codec import decode, encode
 from peerdisco.coordination.agent import Agent
 from peerdisco.coordination.state.config import Policy
 from peerdisco.coordination.state.messages import (
-    Exchange,
-    ExchangeAnswer,
-    JobPointer,
+    Heartbeat,
+    HeartbeatResponse,
+    JobRecord,
     Offer,
-    PointerState,
+    RecordState,
     Reply,
     ReplyCode,
 )
@@ -21,12 +21,12 @@ from peerdisco.messages import Assignment, ErrorKind, Failed, Input
 
 
 class Play:
-    """Answers the exchanges of all jobs with as many assignments as `work` allows."""
+    """Answers the heartbeats of all jobs with as many assignments as `work` allows."""
 
     def __init__(self, world, node):
         self.world, self.node = world, node
         self.work: dict[str, int] = {}
-        self.seen: list[Exchange] = []
+        self.seen: list[Heartbeat] = []
         self.given = 0
         self.over: list[str] = []
         self.silent = self.keep = False
@@ -41,10 +41,10 @@ class Play:
             given.append(
                 Assignment(request.job, "p", 0, "map", self.given, self.given, 0, read, 1, True)
             )
-        return ExchangeAnswer(tuple(given), (), request.job in self.over, self.keep)
+        return HeartbeatResponse(tuple(given), (), request.job in self.over, self.keep)
 
     async def serve(self, peer, body):
-        request = decode(body, Exchange)
+        request = decode(body, Heartbeat)
         self.seen.append(request)
         if self.silent:
             await asyncio.get_running_loop().create_future()
@@ -53,8 +53,8 @@ class Play:
         return encode(Reply(ReplyCode.OK, encode(self.answer(request)), self.node, (self.node,)))
 
     async def offer(self, to, job, submitted=1.0):
-        pointer = JobPointer(PointerState.ACTIVE, (self.node,), b"")
-        await self.world.registers.create(f"job/{job}", encode(pointer))
+        record = JobRecord(RecordState.ACTIVE, (self.node,), b"")
+        await self.world.registers.create(f"job/{job}", encode(record))
         offer = encode(Offer(job, self.node, (self.node,), submitted))
         await self.world.nodes[self.node].rpc.call(to, "job/offer", offer, timeout=1.0)
 
@@ -73,6 +73,7 @@ def ran(world, node="n0"):
 
 
 async def test_the_slots_of_a_node_are_shared_by_the_jobs(world):
+    world.effort = lambda: 0.002
     await world.start("n0", slots=2)
     boss = await play(world)
     world.gates["map"] = asyncio.Event()
@@ -86,7 +87,8 @@ async def test_the_slots_of_a_node_are_shared_by_the_jobs(world):
 
 
 async def test_fifo_serves_the_older_job_first(world):
-    world.config = replace(world.config, policy=Policy.FIFO)
+    world.config = replace(world.config, policy=Policy.FIRST_COME)
+    world.effort = lambda: 0.002
     await world.start("n0", slots=1)
     boss = await play(world)
     world.gates["map"] = asyncio.Event()
@@ -111,6 +113,23 @@ async def test_never_more_attempts_run_than_there_are_slots(world):
     assert world.nodes["n0"].room.agent.running() == 3
     world.gates["map"].set()
     await world.until(lambda: len(ran(world)) == 25)
+
+
+async def test_short_attempts_share_heartbeats_and_long_ones_wait_where_another_node_finds_them(
+    world,
+):
+    world.config = replace(world.config, slot_work_s=0.2)
+    await world.start("n0", slots=1)
+    boss = await play(world)
+    boss.work = {"short": 300}
+    await boss.offer("n0", "short")
+    await world.until(lambda: len(ran(world)) == 300)
+    assert len(boss.seen) < 100
+    world.effort = lambda: 0.25
+    boss.work = {"long": 10}
+    await boss.offer("n0", "long")
+    await world.until(lambda: ran(world).count("long") == 3)
+    assert boss.work["long"] == 7
 
 
 async def test_a_broken_machine_asks_for_less_and_less_work(world, fails):
@@ -215,7 +234,7 @@ async def test_a_job_whose_pointer_is_done_is_forgotten(world):
     boss.work = {"a": 1}
     await boss.offer("n0", "a")
     await world.until(lambda: ran(world))
-    done = JobPointer(PointerState.DONE, ("boss",), b"")
+    done = JobRecord(RecordState.DONE, ("boss",), b"")
     await world.registers.compare_and_set("job/a", 1, encode(done))
     await world.crash("boss")
     world.gates["map"].set()
@@ -243,7 +262,7 @@ async def test_a_file_that_cannot_be_deleted_stops_no_node(world):
 
 
 async def test_a_job_without_a_coordinator_leaves_the_slots_to_others(world):
-    world.config = replace(world.config, policy=Policy.FIFO, ask_timeout_s=0.02)
+    world.config = replace(world.config, policy=Policy.FIRST_COME, ask_timeout_s=0.02)
     await world.start("n0", slots=1)
     gone, boss = await play(world, "gone"), await play(world)
     gone.silent, boss.work = True, {"new": 3}
@@ -286,3 +305,89 @@ async def test_the_end_of_a_task_is_no_business_of_all_jobs_that_wait(world, mon
         await boss.offer("n0", name)
     await world.until(lambda: len(ran(world)) == 60)
     assert looks < 60 * 20
+
+
+async def test_jobs_that_are_kept_for_others_take_no_room_from_new_ones(world, monkeypatch):
+    """A thousand temporary results, or jobs that died within an hour, stopped the cluster."""
+    monkeypatch.setattr("peerdisco.coordination.agent.JOBS_MAX", 3)
+    await world.start("n0", slots=1)
+    boss = await play(world)
+    async with asyncio.timeout(20):
+        for name in "abcde":
+            boss.work[name] = 1
+            while name not in ran(world):  # coordinators repeat their offers
+                await boss.offer("n0", name)
+                await asyncio.sleep(0.01)
+    assert not world.nodes["n0"].execution.forgotten
+
+
+async def test_a_job_whose_tasks_grow_long_does_not_keep_a_new_one_waiting_for_all_of_them(world):
+    world.config = replace(world.config, slot_work_s=0.2)
+    await world.start("n0", slots=1)
+    boss = await play(world)
+    boss.work = {"old": 300}
+    await boss.offer("n0", "old")
+    await world.until(lambda: len(ran(world)) > 150)
+    world.effort = lambda: 0.25
+    before = len(ran(world))
+    boss.work["new"] = 1
+    await boss.offer("n0", "new", 2.0)
+    await world.until(lambda: "new" in ran(world))
+    assert ran(world)[before:].index("new") < 8
+
+
+async def test_the_second_stage_of_a_job_of_short_tasks_is_shared_by_idle_nodes(world, pack):
+    """One node took all of it, as it might have been short, too, and the others waited."""
+    for name in ("n0", "n1", "n2"):
+        await world.start(name, slots=1)
+    world.gates["reduce"] = asyncio.Event()
+    await world.nodes["n0"].jobs.submit(pack(inputs=("raw://a b c",) * 60))
+
+    def reducing():
+        return [
+            name
+            for name, node in world.nodes.items()
+            if any(one.stage_name == "reduce" for one in node.execution.ran)
+        ]
+
+    await world.until(lambda: len(reducing()) == 2)
+
+
+async def test_a_paused_node_finishes_its_tasks_and_requests_no_others(world):
+    await world.start("n0", slots=2)
+    boss = await play(world)
+    world.gates["map"] = asyncio.Event()
+    boss.work = {"a": 6}
+    await boss.offer("n0", "a")
+    await world.until(lambda: len(ran(world)) == 2)
+    world.nodes["n0"].pauses.change("new disk")
+    world.gates["map"].set()
+    await world.until(lambda: not world.nodes["n0"].room.agent.running())
+    await boss.offer("n0", "a")
+    await asyncio.sleep(0.1)
+    assert 2 == len(ran(world))
+    world.nodes["n0"].pauses.change(None)
+    await world.until(lambda: len(ran(world)) == 6)
+
+
+async def test_a_job_uses_the_nodes_that_are_not_paused(world, pack):
+    await world.start("n0", "n1", "n2")
+    for name in ("n0", "n1"):
+        world.nodes[name].pauses.change("new disk")
+    handle = await world.nodes["n0"].jobs.submit(pack())
+    status = await world.nodes["n0"].jobs.wait(handle.name, since=1 << 53, timeout_s=20.0)
+    assert "ready" == status.status
+    assert [] == ran(world, "n0") + ran(world, "n1")
+
+
+async def test_a_job_says_that_it_waits_for_paused_nodes(world, pack):
+    await world.start("n0", "n1")
+    for name in ("n0", "n1"):
+        world.nodes[name].pauses.change("new disk")
+    jobs = world.nodes["n0"].jobs
+    handle = await jobs.submit(pack())
+    status = await jobs.wait(handle.name, since=1 << 53, timeout_s=9.0)
+    warnings = [event.message for event in status.events if "are paused" in event.message]
+    assert ("active", 1) == (status.status, len(warnings))
+    world.nodes["n1"].pauses.change(None)
+    assert "ready" == (await world.ended("n0", handle.name)).status

@@ -7,7 +7,7 @@ import pytest
 from peerdisco.coordination import JobPhase, JobStatus
 from peerdisco.coordination.archive import JOB_TAG, NAMES_PER_PAGE, Archive, newest_first
 from peerdisco.coordination.background import AT_ONCE_MAX
-from peerdisco.coordination.state.messages import JobRecord
+from peerdisco.coordination.state.messages import ArchivedJob
 from tests.peerdisco.coordination.conftest import FakeBlobs, FakeTags, World
 
 
@@ -29,7 +29,7 @@ async def test_what_a_client_pushed_for_a_job_that_never_came_goes_with_it():
     archive = Archive(FakeBlobs(World()), tags, 1)
     tags.urls["disco:input:never-heard-of"] = ()
     tags.urls["disco:input:given-up"] = ()
-    await archive.write(JobRecord(JobStatus("given-up", "me@here", JobPhase.DEAD, 1), None, ""))
+    await archive.write(ArchivedJob(JobStatus("given-up", "me@here", JobPhase.DEAD, 1), None, ""))
     await archive.delete("given-up")
     await archive.delete("never-heard-of")
     assert tags.urls == {}
@@ -51,7 +51,7 @@ async def test_many_results_are_given_up_a_few_at_a_time():
     archive = Archive(blobs, FakeTags(), 1)
     results = tuple((f"blob:{number}",) for number in range(100))
     status = JobStatus("large", "me@here", JobPhase.READY, 1, results=results)
-    await archive.write(JobRecord(status, None, ""))
+    await archive.write(ArchivedJob(status, None, ""))
     await archive.delete("large")
     assert 1 < blobs.most <= AT_ONCE_MAX
 
@@ -62,6 +62,6 @@ async def test_a_failure_to_give_up_a_result_is_told_as_it_is():
             raise ConnectionError(blob_id, owner)
 
     archive = Archive(BrokenBlobs(World()), FakeTags(), 1)
-    await archive.write(JobRecord(JobStatus("j", "me@here", JobPhase.DEAD, 1), None, ""))
+    await archive.write(ArchivedJob(JobStatus("j", "me@here", JobPhase.DEAD, 1), None, ""))
     with pytest.raises(ConnectionError):
         await archive.delete("j")

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import dataclasses
 from types import MappingProxyType
 
 import pytest
+from msgspec.structs import replace
 
 from peerdisco.codec import decode, encode
-from peerdisco.coordination.state import core as subject
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.core import CoordinatorCore
-from peerdisco.coordination.state.facts import (
+from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     AttemptLost,
@@ -22,7 +23,7 @@ from peerdisco.coordination.state.facts import (
     NodeLost,
     StageOpened,
 )
-from peerdisco.coordination.state.messages import Exchange, ExchangeAnswer, Report
+from peerdisco.coordination.state.messages import Heartbeat, HeartbeatResponse, Report
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import (
     ErrorKind,
@@ -46,8 +47,8 @@ ALIVE = ["n0", "n1", "n2"]
 class Lead:
     """A core, a replica that commits what it decides, and the time."""
 
-    def __init__(self, *, started=True):
-        self.now = 0.0
+    def __init__(self, *, started=True, config=CONFIG):
+        self.now, self.config = 0.0, config
         self.numbers = dict.fromkeys(ALIVE, 0)
         self.state = JobState()
         self.core = self.lead()
@@ -58,7 +59,7 @@ class Lead:
     def lead(self):
         """Begin anew, as the next leader would."""
         draft = JobState.restored(self.state.snapshot())
-        return CoordinatorCore("j", draft, lambda item: (), CONFIG, self.now)
+        return CoordinatorCore("j", draft, lambda item: (), self.config, self.now)
 
     def ask(
         self,
@@ -73,13 +74,13 @@ class Lead:
         self.numbers[node] += 1
         outcomes = {**{number: outcome(node, number) for number in done}, **failed}
         reports = tuple(Report(*report) for report in outcomes.items())
-        request = Exchange("j", session, self.numbers[node], slots, running, reports)
-        assert self.core.exchange(node, request, self.now)
+        request = Heartbeat("j", session, self.numbers[node], slots, running, reports)
+        assert self.core.heartbeat(node, request, self.now)
 
     def turn(self, alive=ALIVE, unfit=()):
         turn = self.core.turn(alive, self.now, 100.0 + self.now, unfit=unfit)
-        for fact in decode(encode(Batch(turn.facts)), Batch).facts:
-            self.state.apply(fact)
+        for event in decode(encode(Batch(turn.events)), Batch).events:
+            self.state.apply(event)
         return turn
 
 
@@ -88,11 +89,11 @@ def outcome(node, number):
 
 
 def kinds(turn):
-    return [type(fact).__name__ for fact in turn.facts]
+    return [type(event).__name__ for event in turn.events]
 
 
-def names(*facts):
-    return [fact.__name__ for fact in facts]
+def names(*events):
+    return [event.__name__ for event in events]
 
 
 def attempts(turn):
@@ -121,6 +122,31 @@ def test_a_small_job_asks_no_more_nodes_than_it_has_tasks_and_a_spare_one():
     again = lead.turn(many).offers
     assert len(again) == 3
     assert not {*first} & {*again}
+
+
+def test_a_node_that_is_busy_with_other_jobs_gets_few_offers():
+    """With hundreds of jobs, offers once a second kept the nodes from doing any work."""
+    lead = Lead()
+    offers = 0
+    for _ in range(30):
+        turn = lead.turn(["n0"])
+        offers += len(turn.offers)
+        lead.now += CONFIG.offer_interval_s
+        if turn.offers:
+            lead.ask("n0", 0)
+    assert 1 < offers < 5
+
+
+def test_a_busy_node_that_was_away_is_offered_the_job_at_once():
+    """It may have restarted, and know nothing of the job."""
+    lead = Lead()
+    for _ in range(10):
+        lead.turn(["n0", "n1"])
+        lead.ask("n0", 0)
+        lead.now += CONFIG.offer_interval_s
+    lead.turn(["n1"])
+    lead.now += CONFIG.offer_interval_s
+    assert "n0" in lead.turn(["n0", "n1"]).offers
 
 
 def test_a_busy_node_makes_room_for_an_offer_to_the_next():
@@ -153,12 +179,30 @@ def test_the_offer_of_a_backup_is_repeated_when_it_is_lost():
     assert min(offered.count("n1"), offered.count("n2")) > 1
 
 
-def test_tasks_that_are_too_long_for_one_answer_come_with_the_next(
-    monkeypatch,
-):
+@pytest.mark.parametrize("leads_anew", [False, True])
+def test_an_attempt_that_waited_for_inputs_is_slow_only_long_after_it_has_them(leads_anew):
+    lead = Lead(started=False)
+    stages = (STAGES[0], Stage("reduce", Grouping.GROUP_ALL, concurrent=True))
+    lead.core.start(replace(SPEC, stages=stages), "b3-pack", 100.0)
+    lead.core.resolved([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0)
+    lead.ask("n0", 2)
+    lead.turn()
+    lead.ask("n0", 1, done=(1,), running=(2,))
+    assert attempts(lead.turn()) == {"n0": [3]}
+    if leads_anew:
+        lead.core = lead.lead()
+    lead.now += 2 * CONFIG.scheduler.backup_blind_s
+    lead.ask("n0", 0, done=(2,), running=(3,))
+    lead.ask("n1", 1)
+    assert attempts(lead.turn()) == {"n0": [], "n1": []}
+    lead.now += CONFIG.scheduler.backup_blind_s
+    lead.ask("n1", 1)
+    assert attempts(lead.turn()) == {"n1": [4]}
+
+
+def test_tasks_that_are_too_long_for_one_answer_come_with_the_next():
     """A reduce names all its inputs: an answer with many of them was too long to be received."""
-    monkeypatch.setattr(subject, "ANSWER_INPUTS_MAX", 1)
-    lead = Lead()
+    lead = Lead(config=dataclasses.replace(CONFIG, answer_inputs_max=1))
     lead.ask("n0", 2)
     first = lead.turn(["n0"])
     assert (attempts(first), first.offers) == ({"n0": [1]}, ("n0",))
@@ -195,7 +239,7 @@ def test_the_last_report_ends_the_job_in_its_own_commit():
     lead.ask("n0", 1, done=(3,))
     turn = lead.turn()
     assert kinds(turn) == names(AttemptEnded, JobEnded)
-    assert turn.answers[0].answer == ExchangeAnswer(over=True)
+    assert turn.answers[0].answer == HeartbeatResponse(over=True)
     assert lead.state.phase is JobPhase.READY
     assert lead.state.results == (("segment://n0/3",),)
 
@@ -207,15 +251,15 @@ def test_a_success_from_which_nothing_follows_is_kept_by_its_node_until_it_is_co
     lead.turn()
     lead.ask("n0", 0, done=(1,))
     turn = lead.turn()
-    assert not turn.facts
-    assert turn.answers[0].answer == ExchangeAnswer(keep=True)
+    assert not turn.events
+    assert turn.answers[0].answer == HeartbeatResponse(keep=True)
     assert turn.again_at == lead.now + CONFIG.gather_s
     lead.now += CONFIG.gather_s
     assert kinds(lead.turn()) == names(AttemptEnded)
     lead.ask("n0", 0, done=(1,))
     turn = lead.turn()
-    assert not turn.facts
-    assert turn.answers[0].answer == ExchangeAnswer()
+    assert not turn.events
+    assert turn.answers[0].answer == HeartbeatResponse()
 
 
 def test_a_success_that_waits_is_committed_with_whatever_comes_next():
@@ -228,7 +272,7 @@ def test_a_success_that_waits_is_committed_with_whatever_comes_next():
     lead.ask("n1", 0, done=(2,))
     turn = lead.turn()
     assert kinds(turn) == names(AttemptEnded, AttemptEnded, StageOpened)
-    assert turn.answers[0].answer == ExchangeAnswer()
+    assert turn.answers[0].answer == HeartbeatResponse()
 
 
 def test_a_success_that_was_never_committed_is_taken_by_the_next_leader():
@@ -287,7 +331,7 @@ def test_a_bad_link_makes_no_map_run_again():
 
 def test_what_the_only_free_node_cannot_reach_is_made_again_in_the_end():
     lead = with_two_maps_done_on_n0()
-    for _ in range(subject.UNREACHED_MAX + 1):
+    for _ in range(CONFIG.unreached_max + 1):
         assert lead.state.stages[0].complete
         cut_off = InputsLost((1,), unreached=(1,))
         lead.ask("n1", 0, failed={reduce_on(lead, "n1"): cut_off})
@@ -298,14 +342,14 @@ def test_what_the_only_free_node_cannot_reach_is_made_again_in_the_end():
 def test_an_older_exchange_of_the_same_session_is_ignored():
     lead = Lead()
     lead.ask("n0", 1)
-    assert not lead.core.exchange("n0", Exchange("j", "s", 1, 1), lead.now)
-    assert lead.core.exchange("n0", Exchange("j", "another", 0, 1), lead.now)
+    assert not lead.core.heartbeat("n0", Heartbeat("j", "s", 1, 1), lead.now)
+    assert lead.core.heartbeat("n0", Heartbeat("j", "another", 0, 1), lead.now)
 
 
 def test_attempts_that_somebody_else_finished_are_unwanted():
     lead = Lead()
     lead.ask("n0", 0, running=(7,))
-    assert lead.turn().answers[0].answer == ExchangeAnswer(unwanted=(7,))
+    assert lead.turn().answers[0].answer == HeartbeatResponse(unwanted=(7,))
 
 
 def test_a_hungry_node_is_offered_what_a_dead_one_leaves():
@@ -377,7 +421,7 @@ def test_a_killed_job_answers_that_it_is_over():
     lead.core.end(JobPhase.KILLED, None, 101.0)
     lead.ask("n0", 2)
     turn = lead.turn()
-    assert turn.answers[0].answer == ExchangeAnswer(over=True)
+    assert turn.answers[0].answer == HeartbeatResponse(over=True)
     assert turn.again_at is None
 
 
@@ -385,7 +429,7 @@ def test_a_core_without_a_job_waits_for_one():
     lead = Lead(started=False)
     assert lead.core.wants_inputs is None
     lead.core.start(SPEC, "b3-pack", 100.0)
-    assert lead.core.wants_inputs == SPEC
+    assert lead.core.wants_inputs.inputs == SPEC.inputs
     lead.core.start(SPEC, "b3-other", 100.0)
     lead.turn()
     assert lead.state.pack == "b3-pack"
@@ -411,9 +455,9 @@ def run_out_of_memory(lead, alive):
             else:
                 lead.ask(node, 0, done=(number,))
             turn = lead.turn(alive)
-            for fact in turn.facts:
-                if isinstance(fact, JobEnded):
-                    return tried, fact
+            for event in turn.events:
+                if isinstance(event, JobEnded):
+                    return tried, event
     return tried, None
 
 

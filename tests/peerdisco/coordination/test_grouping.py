@@ -3,7 +3,7 @@
 from collections import Counter
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.coordination.state.grouping import Group, Part, group
@@ -56,7 +56,6 @@ def test_each_grouping_groups_as_disco_documents_it(grouping, expected):
     assert group(grouping, EXAMPLE, predecessors=3) == expected
 
 
-@settings(max_examples=60)
 @given(parts=PARTS, grouping=st.sampled_from(list(Grouping)))
 def test_every_part_goes_to_exactly_one_group(parts, grouping):
     groups = group(grouping, parts, predecessors=6)
@@ -64,7 +63,6 @@ def test_every_part_goes_to_exactly_one_group(parts, grouping):
     assert sources == Counter((part.producer, part.label) for part in parts)
 
 
-@settings(max_examples=60)
 @given(parts=PARTS, grouping=st.sampled_from(list(Grouping)))
 def test_groups_differ_by_what_the_grouping_looks_at(parts, grouping):
     groups = group(grouping, parts, predecessors=6)

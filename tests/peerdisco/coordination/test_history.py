@@ -15,10 +15,10 @@ from peerdisco.coordination.state.messages import Event
 
 def test_a_print_loop_pushes_out_neither_events_nor_warnings():
     history = History()
-    history.tell(1.0, "New job initialized!")
+    history.add_event(1.0, "", "New job initialized!")
     history.warn(1.0, ("a.txt is not UTF-8",), "n0")
-    history.tell_printed(2.0, "map:0", map(str, range(PRINTED_MAX + 50)), "n0")
-    history.tell(3.0, "READY")
+    history.add_printed(2.0, "map:0", map(str, range(PRINTED_MAX + 50)), "n0")
+    history.add_event(3.0, "", "READY")
     events = all_events(history)
     first, second, *lines, last = [(event.number, event.message) for event in events]
     assert [(1, "New job initialized!"), (2, "WARNING: a.txt is not UTF-8")] == [first, second]
@@ -38,14 +38,14 @@ def test_a_warning_is_told_once_and_of_too_many_kinds_only_that():
 def test_events_are_bounded():
     history = History()
     for number in range(EVENTS_MAX + 5):
-        history.tell(1.0, str(number))
+        history.add_event(1.0, "", str(number))
     assert EVENTS_MAX == len(history.events)
-    assert EVENTS_MAX + 5 == history.events_told == history.events[-1].number
+    assert EVENTS_MAX + 5 == history.events_total == history.events[-1].number
 
 
 def test_events_that_the_first_release_kept_are_numbered_by_their_place():
     events = (Event(1.0, "", "a"), Event(1.0, "", "b"), Event(1.0, "", "c", 9))
-    status = JobStatus("j", "me", JobPhase.ACTIVE, 1, events=events, events_told=9)
+    status = JobStatus("j", "me", JobPhase.ACTIVE, 1, events=events, events_total=9)
     assert [7, 8, 9] == [number for number, _ in numbered(status)]
 
 

@@ -7,7 +7,14 @@ from types import SimpleNamespace
 import pytest
 
 from peerdisco.coordination import inputs as subject
-from peerdisco.coordination.inputs import Unresolvable, check_limits, locator, places, resolve
+from peerdisco.coordination.inputs import (
+    Unresolvable,
+    check_limits,
+    in_one_entry,
+    locator,
+    places,
+    resolve,
+)
 from peerdisco.messages import Input
 from peerdisco_webui.file_names import Part, chunk_url, file_url
 
@@ -45,7 +52,7 @@ class Tags:
 
 
 async def expand(tags, *urls):
-    found = await resolve([Input((url,)) for url in urls], tags, (Unavailable,))
+    found = list(await resolve([Input((url,)) for url in urls], tags, (Unavailable,)))
     return [item.urls[0] for item in found]
 
 
@@ -58,7 +65,7 @@ async def test_tags_expand_in_place_and_in_order():
 async def test_what_a_tag_lists_is_known_by_the_name_that_was_asked_for():
     tags = Tags(a=[["tag://b"]], b=[["blob:1"]])
     asked = [Input(("tag://a",)), Input(("blob:2",), origin="two.txt"), Input(("blob:3",))]
-    found = await resolve(asked, tags, (Unavailable,))
+    found = list(await resolve(asked, tags, (Unavailable,)))
     assert [item.origin for item in found] == ["tag://a", "two.txt", ""]
 
 
@@ -69,7 +76,7 @@ async def test_what_was_a_file_is_known_by_its_name():
         [f"blob:{blob}", chunk_url(blob, "big.log", Part("lines", 7, 9))],
         ["raw://x"],
     ]
-    found = await resolve([Input(("tag://a",))], Tags(a=entries), (Unavailable,))
+    found = list(await resolve([Input(("tag://a",))], Tags(a=entries), (Unavailable,)))
     assert [item.origin for item in found] == ["июнь.csv", "lines 7 to 9 of big.log", "tag://a"]
     assert [item.urls for item in found] == [(f"blob:{blob}",)] * 2 + [("raw://x",)]
 
@@ -78,8 +85,8 @@ async def test_a_job_does_without_names_that_are_too_long(monkeypatch):
     blob = "b3-" + "a" * 64
     entries = [[f"blob:{blob}", file_url(blob, "x" * 200, 1.0)]] * 3
     monkeypatch.setattr(subject, "INPUTS_BYTES_MAX", 3 * len(f"blob:{blob}"))
-    found = await resolve([Input(("tag://a",))], Tags(a=entries), (Unavailable,))
-    assert found == [Input((f"blob:{blob}",))] * 3
+    found = list(await resolve([Input(("tag://a",))], Tags(a=entries), (Unavailable,)))
+    assert in_one_entry(found) == [Input((f"blob:{blob}",))] * 3
 
 
 async def test_a_tag_that_is_named_twice_is_read_once():
@@ -110,7 +117,7 @@ async def test_a_tag_that_cannot_be_read_now_is_not_called_missing():
 
 
 async def test_a_job_has_a_limit_of_inputs(monkeypatch):
-    monkeypatch.setattr(subject, "INPUTS_MAX", 2)
+    monkeypatch.setattr(subject, "RESOLVED_MAX", 2)
     with pytest.raises(Unresolvable, match="a job can have at most 2"):
         await expand(Tags(a=[["blob:1"], ["blob:2"], ["blob:3"]]), "tag://a")
 

@@ -9,17 +9,17 @@ import pytest
 from peerdisco.codec import decode, encode
 from peerdisco.coordination import JobPhase, JobRefused, NoSuchJob, coordinator
 from peerdisco.coordination.replica import JobReplica
-from peerdisco.coordination.state.facts import Assigned, Batch
+from peerdisco.coordination.state.log_events import Assigned, Batch
 from peerdisco.coordination.state.messages import (
     Form,
-    JobPointer,
+    JobRecord,
     JobRequest,
-    PointerState,
+    RecordState,
     Reply,
     ReplyCode,
     StatusRequest,
 )
-from peerdisco.messages import ErrorKind, Grouping, Stage
+from peerdisco.messages import ErrorKind, Grouping, RunOptions, Stage
 
 ANSWER = {"a": 2, "b": 2, "c": 1}
 MAP = Stage("map", Grouping.SPLIT)
@@ -46,7 +46,8 @@ async def test_an_ended_job_is_archived_and_its_group_dissolved_everywhere(world
     await submit(world, "n0", pack())
     await world.ended("n3", "job@1")
     await world.until(lambda: not any(world.stored.values()))
-    await world.until(lambda: all(n.execution.forgotten for n in world.nodes.values()))
+    workers = [node.execution for node in world.nodes.values() if node.execution.ran]
+    await world.until(lambda: all(worker.forgotten for worker in workers))
     status = await world.nodes["n2"].jobs.status("job@1")
     assert world.counts(status) == ANSWER
     assert "disco:job:job@1" in world.tags.urls
@@ -67,6 +68,18 @@ async def test_a_trivial_job_on_one_node_needs_few_commits_in_series(world, pack
     await submit(world, "n0", pack(stages=(MAP, Stage("reduce", Grouping.GROUP_ALL))))
     await world.ended("n0", "job@1")
     assert world.commits <= 5
+
+
+async def test_a_node_accepts_many_jobs_in_turn(world, pack):
+    """Each is quick then; hundreds at once would all time out."""
+    world.config = replace(world.config, submissions_max=2)
+    await world.start("n0")
+    world.disks_answer.clear()
+    jobs = [world.spawn(submit(world, "n0", pack(name=f"job@{number}"))) for number in range(6)]
+    await asyncio.sleep(0.1)
+    assert len(world.groups) == 2
+    world.disks_answer.set()
+    assert {handle.name for handle in await asyncio.gather(*jobs)} == {f"job@{n}" for n in range(6)}
 
 
 async def test_a_job_without_inputs_is_ready_at_once(world, pack):
@@ -133,6 +146,32 @@ async def test_an_archive_that_cannot_be_written_now_is_written_later(world, pac
     await world.until(lambda: "disco:job:job@1" in world.tags.urls)
 
 
+async def test_who_waits_for_the_end_is_told_before_the_job_is_archived(world, pack):
+    await world.start("n0")
+    world.gates["reduce"] = asyncio.Event()
+    await submit(world, "n0", pack())
+    world.tags.fail = 1_000_000
+    waiting = world.nodes["n0"].jobs.wait("job@1", since=1 << 53, timeout_s=30.0)
+    world.gates["reduce"].set()
+    async with asyncio.timeout(20):
+        assert world.counts(await waiting) == ANSWER
+
+
+async def test_a_job_is_ready_when_the_tag_of_its_saved_results_is_there(world, pack):
+    await world.start("n0")
+    world.tags.fail = 1_000_000
+    await submit(world, "n0", pack(save_results=True))
+    jobs = world.nodes["n0"].jobs
+    await world.until(lambda: world.nodes["n0"].execution.ran)
+    status = await jobs.wait("job@1", since=1 << 53, timeout_s=30.0)
+    assert (JobPhase.ACTIVE, ()) == (status.status, status.results)
+    assert [2, 2] == [stage.done for stage in status.stages]
+    world.tags.fail = 0
+    status = await jobs.wait("job@1", since=status.version, timeout_s=30.0)
+    assert (JobPhase.READY, ANSWER) == (status.status, world.counts(status))
+    assert world.tags.urls["disco:results:job@1"] == status.results
+
+
 async def test_a_deterministic_user_error_ends_the_job_with_the_users_traceback(world, pack, fails):
     await world.start("n0", "n1", "n2")
     world.misbehave = lambda node, task: fails() if task.task == 1 else None
@@ -143,7 +182,7 @@ async def test_a_deterministic_user_error_ends_the_job_with_the_users_traceback(
     assert status.error.kind is ErrorKind.USER
     assert status.error.traceback == "Traceback ..."
     tried = [n for n in world.nodes for a in world.nodes[n].execution.ran if a.task == 1]
-    assert len(tried) == len(set(tried)) == 2
+    assert len(tried) == 1, "another attempt would raise the same"
 
 
 async def test_a_task_that_fails_on_one_node_succeeds_on_another(world, pack, fails):
@@ -152,6 +191,29 @@ async def test_a_task_that_fails_on_one_node_succeeds_on_another(world, pack, fa
     world.misbehave = lambda node, task: bad if node == "n1" else None
     await submit(world, "n1", pack(inputs=("raw://a b", "raw://a", "raw://b", "raw://c")))
     assert world.counts(await world.ended("n0", "job@1")) == ANSWER
+    faulty = {node for _, node, method in world.calls if method == "node/fault"}
+    assert faulty == {"n1"}, "it is told"
+
+
+async def test_a_job_runs_no_more_tasks_at_a_time_than_it_may(world, pack):
+    """And it does not wait for anything else."""
+    await world.start("n0", "n1", "n2")
+    running = []
+
+    def count(node, task):
+        running.append(sum(len(job.running) for job in _jobs(world)))
+
+    world.misbehave, world.effort = count, lambda: 0.002
+    inputs = [f"raw://{number}" for number in range(30)]
+    await submit(world, "n0", pack(inputs=inputs, options=RunOptions(max_cores=2)))
+    status = await world.ended("n1", "job@1")
+    assert status.status is JobPhase.READY
+    assert max(running) <= 2
+
+
+def _jobs(world):
+    """The job as each node knows it."""
+    return [job for node in world.nodes.values() for job in node.room.agent._jobs.values()]
 
 
 async def test_a_job_runs_where_its_python_is(world, pack):
@@ -228,8 +290,8 @@ async def test_attempts_are_numbered_once_although_a_commit_comes_after_its_time
     world.gates["map"].set()
     status = await world.ended("n1", "job@1")
     assert world.counts(status) == {f"w{n}": 1 for n in range(8)}
-    facts = [fact for entry in group.log for fact in decode(entry, Batch).facts]
-    numbers = [fact.attempt for fact in facts if isinstance(fact, Assigned)]
+    events = [event for entry in group.log for event in decode(entry, Batch).events]
+    numbers = [event.attempt for event in events if isinstance(event, Assigned)]
     assert group.late == 0
     assert numbers == sorted(set(numbers))
 
@@ -545,8 +607,8 @@ async def test_a_job_is_taken_although_its_first_voter_is_gone(world, pack):
     await world.start("n0", "n1", "n2")
     data = pack()
     digest = hashlib.sha256(data).digest()
-    pointer = JobPointer(PointerState.ACTIVE, ("n2", "n0", "n1"), digest)
-    await world.registers.create("job/job@1", encode(pointer))
+    record = JobRecord(RecordState.ACTIVE, ("n2", "n0", "n1"), digest)
+    await world.registers.create("job/job@1", encode(record))
     await world.crash("n2")
     await submit(world, "n0", data)
     assert world.counts(await world.ended("n1", "job@1")) == ANSWER
@@ -556,8 +618,8 @@ async def test_a_group_is_formed_to_the_end_although_who_asked_has_given_up(worl
     """A slow disk takes longer than callers wait, and they ask again."""
     await world.start("n0")
     data = pack()
-    pointer = JobPointer(PointerState.ACTIVE, ("n0",), hashlib.sha256(data).digest())
-    await world.registers.create("job/job@1", encode(pointer))
+    record = JobRecord(RecordState.ACTIVE, ("n0",), hashlib.sha256(data).digest())
+    await world.registers.create("job/job@1", encode(record))
     form = encode(Form("job@1", ("n0",), campaign=True))
     world.disks_answer.clear()
     with pytest.raises(TimeoutError):
@@ -583,8 +645,8 @@ async def test_a_leader_that_can_commit_nothing_lets_the_other_voters_join(world
     """One that had joined may be gone for good, and another may never have been reached."""
     await world.start("n0", "n1", "n2")
     voters = ("n0", "n1", "n2")
-    pointer = JobPointer(PointerState.ACTIVE, voters, hashlib.sha256(b"").digest())
-    await world.registers.create("job/job@1", encode(pointer))
+    record = JobRecord(RecordState.ACTIVE, voters, hashlib.sha256(b"").digest())
+    await world.registers.create("job/job@1", encode(record))
     form = encode(Form("job@1", voters, campaign=True))
     await world.nodes["n0"].rpc.call("n0", "job/form", form, timeout=1.0)
     await world.until(lambda: len(world.groups["job/job@1"].members) == len(voters))
@@ -594,8 +656,8 @@ async def test_amid_a_change_of_voters_the_old_ones_may_join_too(world):
     """Both halves must elect; of the old one, a voter was never reached and another is gone."""
     await world.start("n1", "n2", "n3")
     old, new = ("n0", "n1", "n2"), ("n0", "n1", "n3")
-    pointer = JobPointer(PointerState.ACTIVE, (*new, "n2"), hashlib.sha256(b"").digest())
-    await world.registers.create("job/job@1", encode(pointer))
+    record = JobRecord(RecordState.ACTIVE, (*new, "n2"), hashlib.sha256(b"").digest())
+    await world.registers.create("job/job@1", encode(record))
     form = encode(Form("job@1", new, campaign=False))
     await world.nodes["n1"].rpc.call("n1", "job/form", form, timeout=1.0)
     world.groups["job/job@1"].outgoing = old
@@ -609,8 +671,8 @@ async def test_who_was_never_left_out_may_join_although_somebody_else_was(world,
     await world.start("n1", "n2")
     voters = ("n0", "n1", "n2")
     digest = hashlib.sha256(b"").digest()
-    pointer = JobPointer(PointerState.ACTIVE, voters, digest, left_out=(left_out,))
-    await world.registers.create("job/job@1", encode(pointer))
+    record = JobRecord(RecordState.ACTIVE, voters, digest, left_out=(left_out,))
+    await world.registers.create("job/job@1", encode(record))
     form = encode(Form("job@1", voters, campaign=False))
     await world.nodes["n1"].rpc.call("n1", "job/form", form, timeout=1.0)
     await asyncio.sleep(10 * world.config.sweep_interval_s)
@@ -622,8 +684,8 @@ async def test_a_leader_that_can_commit_nothing_tells_no_status(world):
     """It may lack what another leader has committed, the end of the job among it."""
     await world.start("n0")
     voters = ("n0", "n1", "n2")
-    pointer = JobPointer(PointerState.ACTIVE, voters, hashlib.sha256(b"").digest())
-    await world.registers.create("job/job@1", encode(pointer))
+    record = JobRecord(RecordState.ACTIVE, voters, hashlib.sha256(b"").digest())
+    await world.registers.create("job/job@1", encode(record))
     rpc = world.nodes["n0"].rpc
     await rpc.call("n0", "job/form", encode(Form("job@1", voters, campaign=True)), timeout=1.0)
     request = encode(StatusRequest("job@1", 0, 0.01))
@@ -661,7 +723,7 @@ async def test_a_job_that_was_given_up_is_not_accepted_after_all(world, pack, mo
 
     monkeypatch.setattr(world.blobs, "put_bytes", slow)
     world.tags.fail = 3
-    with pytest.raises(JobRefused, match="given up"):
+    with pytest.raises(JobRefused, match="abandoned"):
         await submit(world, "n0", data)
 
 
@@ -687,13 +749,13 @@ async def test_a_purged_job_stays_purged_although_a_voter_wakes_up_that_has_it(
 
 async def test_a_fault_in_coordination_costs_one_job_and_no_node(world, pack, monkeypatch):
     await world.start("n0", "n1", "n2")
-    home = world.blobs.home
+    replica_set = world.blobs.replica_set
 
     def broken(blob):
         assert blob != "bad", "a bug"
-        return home(blob)
+        return replica_set(blob)
 
-    monkeypatch.setattr(world.blobs, "home", broken)
+    monkeypatch.setattr(world.blobs, "replica_set", broken)
     world.tags.urls["tag"] = (("blob:bad",),)
     await submit(world, "n0", pack("bad", inputs=["tag://tag"]))
     dead = await world.ended("n1", "bad")
@@ -708,12 +770,12 @@ async def test_a_group_that_never_receives_its_job_ends(world, pack):
     world.config = replace(world.config, abandoned_s=0.02)
     await world.start("n0")
     late = pack("lost")
-    pointer = JobPointer(PointerState.ACTIVE, ("n0",), hashlib.sha256(late).digest())
-    await world.registers.create("job/lost", encode(pointer))
+    record = JobRecord(RecordState.ACTIVE, ("n0",), hashlib.sha256(late).digest())
+    await world.registers.create("job/lost", encode(record))
     form = encode(Form("lost", ("n0",), campaign=True))
     await world.nodes["n0"].rpc.call("n0", "job/form", form, timeout=1.0)
     status = await world.ended("n0", "lost")
     assert status.status is JobPhase.DEAD
     await world.until(lambda: not world.stored["n0"])
-    with pytest.raises(JobRefused, match="given up"):
+    with pytest.raises(JobRefused, match="abandoned"):
         await submit(world, "n0", late)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import cbor2
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.codec import BadMessage, decode, encode
-from peerdisco.coordination.state import facts as f
+from peerdisco.coordination.state import log_events as f
 from peerdisco.coordination.state import messages as m
 from peerdisco.messages import (
     Assignment,
@@ -91,11 +91,11 @@ GOLDEN: list[tuple[object, str]] = [
         "818185696a6f625f656e646564657265616479818169626c6f623a62332d72f6fb3ff0000000000000",
     ),
     (
-        m.JobPointer(m.PointerState.ACTIVE, ("n0", "n1"), b"digest"),
+        m.JobRecord(m.RecordState.ACTIVE, ("n0", "n1"), b"digest"),
         "846661637469766582626e30626e314664696765737480",
     ),
     (
-        m.JobRecord(STATUS, SPEC, "b3-p"),
+        m.ArchivedJob(STATUS, SPEC, "b3-p"),
         (
             "8391636a4031626d65646465616409818a636d617000000001020302fb3fe0000000000000f50060"
             "0080fb0000000000000000fb000000000000000089647573657264626f6f6d657472616365677261"
@@ -121,14 +121,14 @@ GOLDEN: list[tuple[object, str]] = [
     (m.StatusRequest("j@1", 5, 2.0), "83636a403105fb4000000000000000"),
     (m.Offer("j@1", "n0", ("n0",), 1.0), "84636a4031626e3081626e30fb3ff0000000000000"),
     (
-        m.Exchange("j@1", "s", 4, 2, (1,), (m.Report(2, DONE),)),
+        m.Heartbeat("j@1", "s", 4, 2, (1,), (m.Report(2, DONE),)),
         (
             "86636a4031617304028101818202866866696e69736865648184006e7365676d656e743a2f2f6e302f78"
             "0a020302fb3fe000000000000080"
         ),
     ),
     (
-        m.ExchangeAnswer((ASSIGNMENT,), (3,), over=False),
+        m.HeartbeatResponse((ASSIGNMENT,), (3,), over=False),
         "84818a636a40316462332d7000636d617000010081868169626c6f623a62332d31000a20026002f48103f4f4",
     ),
     (
@@ -154,21 +154,20 @@ def test_released_messages_are_understood_and_only_grow(message, golden):
 
 
 def test_an_answer_of_a_node_that_never_lets_reports_wait_acknowledges_them():
-    assert decode(bytes.fromhex("838080f4"), m.ExchangeAnswer) == m.ExchangeAnswer(keep=False)
+    assert decode(bytes.fromhex("838080f4"), m.HeartbeatResponse) == m.HeartbeatResponse(keep=False)
 
 
 def test_lost_inputs_in_the_log_of_an_earlier_version_are_lost_for_good():
-    (fact,) = decode(
+    (event,) = decode(
         bytes.fromhex("81818465656e64656401826b696e707574735f6c6f7374820002fb3ff0000000000000"),
         f.Batch,
-    ).facts
-    assert f.AttemptEnded(1, InputsLost((0, 2), unreached=()), 1.0) == fact
+    ).events
+    assert f.AttemptEnded(1, InputsLost((0, 2), unreached=()), 1.0) == event
 
 
-@settings(max_examples=50)
 @given(st.binary(max_size=200))
 def test_junk_is_a_bad_message_and_nothing_else(junk):
-    for kind in (f.Batch, m.Exchange, m.JobPointer, m.Reply):
+    for kind in (f.Batch, m.Heartbeat, m.JobRecord, m.Reply):
         try:
             decode(junk, kind)
         except BadMessage:

@@ -83,7 +83,7 @@ async def test_of_a_flood_the_last_lines_are_told_and_the_rest_is_counted(mappin
     say(mapping, "n1", *map(str, range(10_000)))
     await until_heard(mapping, *(("n1", str(n)) for n in range(10_000 - PRINTED_MAX, 10_000)))
     status = await mapping.nodes["n0"].jobs.status("job@1")
-    assert status.events_told >= 10_000
+    assert status.events_total >= 10_000
     assert "New job initialized!" == status.events[0].message
     entries = [len(entry) for entry in mapping.groups["job/job@1"].log]
     assert max(entries) < 50 * PRINTED_MAX

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
-from peerdisco.coordination.state.facts import (
+from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     AttemptLost,
@@ -18,6 +19,7 @@ from peerdisco.coordination.state.facts import (
 from peerdisco.coordination.state.scheduler import Choice, Scheduler, SchedulerConfig
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import (
+    MADE_AGAIN,
     ErrorKind,
     Failed,
     Finished,
@@ -78,8 +80,10 @@ def test_a_failed_task_goes_to_another_node():
     state, scheduler = job([["a", "b", "c"]])
     fail(state, assign(state, scheduler, 0, "a", 0.0), ErrorKind.USER)
     due = 1.0 + CONFIG.retry_elsewhere_s
-    assert scheduler.choose(state, "a", alive=ALIVE, now=1.0) == Choice(again_at=due)
-    assert scheduler.choose(state, "b", alive=ALIVE, now=1.0) == Choice((0, 0))
+    paused_until = scheduler.choose(state, "a", alive=ALIVE, now=1.0).again_at
+    assert scheduler.choose(state, "a", alive=ALIVE, now=paused_until) == Choice(again_at=due)
+    later = 1.0 + CONFIG.user_pause_s
+    assert scheduler.choose(state, "b", alive=ALIVE, now=later) == Choice((0, 0))
 
 
 @pytest.mark.parametrize("kind", [ErrorKind.NODE, ErrorKind.WORKER_LOST])
@@ -94,14 +98,16 @@ def test_one_broken_node_does_not_end_a_job_while_all_others_are_busy(kind):
             now = choice.again_at
         else:
             fail(state, assign(state, scheduler, 0, "a", now), kind)
-    assert state.doom is None
+    assert state.fatal_error is None
     assert scheduler.choose(state, "b", alive=ALIVE, now=now).task == (0, 0)
 
 
 def test_a_failed_task_returns_to_its_node_when_there_is_no_other():
     state, scheduler = job([["a"]])
     fail(state, assign(state, scheduler, 0, "a", 0.0), ErrorKind.USER)
-    assert scheduler.choose(state, "a", alive=["a"], now=1.0) == Choice((0, 0))
+    due = 1.0 + CONFIG.user_pause_s
+    assert scheduler.choose(state, "a", alive=["a"], now=1.0) == Choice(again_at=due)
+    assert scheduler.choose(state, "a", alive=["a"], now=due) == Choice((0, 0))
 
 
 def test_failures_that_are_not_the_users_are_retried_with_growing_pauses():
@@ -124,15 +130,17 @@ def test_an_attempt_that_vanished_is_repeated_at_once():
 
 def test_a_task_whose_inputs_are_out_of_reach_is_repeated_with_growing_pauses():
     """A job on real machines died in seconds of inputs that a cut had put out of reach for ten."""
-    state, scheduler = job([["a"]])
+    state, scheduler = reduces(Grouping.GROUP_LABEL, {"a": {0: 1}})
+    state.idle[1].take(0)
+    state.idle[1].put_back(0)
     for count in range(1, 9):
-        state.task((0, 0)).starved = count
+        state.stages[1].tasks[0] = replace(state.task((1, 0)), starved=count)
         now = 10.0 * count
         pause = min(CONFIG.retry_pause_s * 2 ** (count - 2), CONFIG.starved_pause_max_s)
         due = now + pause * (count > 1)
         if count > 1:
             assert scheduler.choose(state, "a", alive=["a"], now=now) == Choice(again_at=due)
-        assert scheduler.choose(state, "a", alive=["a"], now=due) == Choice((0, 0))
+        assert scheduler.choose(state, "a", alive=["a"], now=due) == Choice((1, 0))
 
 
 def finish(state, scheduler, number, now):
@@ -196,6 +204,20 @@ def test_an_attempt_of_a_stage_of_unknown_pace_gets_a_backup_when_it_is_very_old
     assert successor.choose(state, "b", alive=ALIVE, now=due) == Choice((0, 1), backup=True)
 
 
+def test_a_slow_task_gets_a_backup_before_tasks_that_would_wait_for_it():
+    """Each of them took the free slot in turn, and left it for the backup again."""
+    stages = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL, concurrent=True))
+    state, scheduler = JobState(), Scheduler(CONFIG, _ask_nobody)
+    state.apply(JobSubmitted(JobSpec("j", "me", stages, (), 9, "3.11"), "pack", 0.0))
+    state.apply(InputsResolved((Input(("raw://",)), Input(("raw://",))), ("", ""), 0.0))
+    for stage in range(2):
+        state.apply(StageOpened(stage, 0.0))
+    assign(state, scheduler, 0, "a", 0.0)
+    make(state, scheduler, 1, "b", {0: 1, 1: 1})
+    assert scheduler.choose(state, "b", alive=ALIVE, now=1.0) == Choice((1, 0))
+    assert scheduler.choose(state, "b", alive=ALIVE, now=9.0) == Choice((0, 0), backup=True)
+
+
 def reduces(grouping, made):
     """A second stage, of what each node's map has made: bytes by label."""
     stages = (Stage("map", Grouping.SPLIT), Stage("reduce", grouping))
@@ -232,6 +254,21 @@ def test_a_label_is_reduced_where_most_of_its_bytes_lie():
     assert scheduler.choose(state, "c", alive=ALIVE, now=due) == Choice((1, 0))
 
 
+@pytest.mark.parametrize("grouping", [Grouping.GROUP_LABEL, Grouping.GROUP_NODE_LABEL])
+def test_a_task_with_more_input_than_others_may_take_longer_before_it_gets_a_backup(grouping):
+    """The largest tasks of a stage were all run twice."""
+    state, scheduler = reduces(grouping, {"a": {0: 100, 1: 100, 2: 1000}})
+    for task in range(3):
+        state.apply(Assigned(1, task, task + 2, "a", 1.0))
+        scheduler.started(task + 2, 1.0)
+    state.apply(AttemptEnded(2, Finished((), bytes_in=100), 5.0))
+    scheduler.ended(2, 1, 5.0, 100)
+    assert scheduler.choose(state, "b", alive=ALIVE, now=10.0) == Choice((1, 1), backup=True)
+    state.apply(AttemptEnded(3, Finished((), bytes_in=100), 10.0))
+    assert scheduler.choose(state, "b", alive=ALIVE, now=80.0) == Choice(again_at=81.0)
+    assert scheduler.choose(state, "b", alive=ALIVE, now=81.0) == Choice((1, 2), backup=True)
+
+
 def test_what_was_grouped_by_node_is_reduced_there():
     state, scheduler = reduces(Grouping.GROUP_NODE, {"b": {0: 1, 1: 1}, "a": {0: 1, 1: 1}})
     assert scheduler.choose(state, "b", alive=ALIVE, now=1.0) == Choice((1, 1))
@@ -246,6 +283,10 @@ def test_outputs_that_were_made_again_are_looked_for_where_they_are_now():
     make(state, scheduler, 0, "b", {0: 1})
     assert scheduler.choose(state, "a", alive=ALIVE, now=3.0).task is None
     assert scheduler.choose(state, "b", alive=ALIVE, now=3.0) == Choice((1, 0))
+
+
+def test_there_is_nothing_to_do_before_the_first_stage():
+    assert Scheduler(CONFIG, _ask_nobody).choose(JobState(), "a", alive=ALIVE, now=0.0) == Choice()
 
 
 def test_there_are_no_backups_while_anything_waits():
@@ -289,7 +330,6 @@ def test_a_task_whose_inputs_are_lost_gets_no_backup_until_they_are_back():
     assert scheduler.choose(state, "a", alive=["a", "c"], now=51.0) == Choice((1, 0), backup=True)
 
 
-@settings(max_examples=50, deadline=None)
 @given(
     homes=st.lists(st.lists(st.sampled_from(ALIVE), min_size=1, max_size=3), max_size=8),
     asks=st.lists(st.tuples(st.sampled_from(ALIVE), st.floats(0, 1)), max_size=30),
@@ -318,3 +358,18 @@ def test_a_task_that_hangs_gets_a_backup_where_it_failed_when_there_is_nowhere_e
     now = 10.0 + CONFIG.backup_blind_s
     assert scheduler.choose(state, "b", alive=ALIVE, now=now) == Choice((0, 0), backup=True)
     assert scheduler.choose(state, "b", alive=[*ALIVE, "d"], now=now) == Choice()
+
+
+def test_a_task_waits_for_hours_while_another_job_makes_its_input_again():
+    """After some minutes the job was given up."""
+    state, scheduler = job([["a"]])
+    now = 0.0
+    while now < 3 * 3600 and state.fatal_error is None:
+        choice = scheduler.choose(state, "b", alive=["b"], now=now)
+        if choice.task is None:
+            now = choice.again_at
+        else:
+            number = assign(state, scheduler, 0, "b", now)
+            state.apply(AttemptEnded(number, MADE_AGAIN, now))
+            now += 0.5
+    assert state.fatal_error is None

@@ -5,30 +5,32 @@ from __future__ import annotations
 import random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.codec import decode, encode
 from peerdisco.coordination.replica import ENTRY_BYTES_MAX, JobReplica, command, commands
-from peerdisco.coordination.state.facts import (
+from peerdisco.coordination.state.giving_up import NODE_FAILURES_MAX
+from peerdisco.coordination.state.history import EVENTS_MAX
+from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     AttemptLost,
     Batch,
-    Fact,
     InputsResolved,
     JobEnded,
     JobPhase,
     JobSubmitted,
+    LogEvent,
     NodeLost,
     OutputsLost,
     StageOpened,
 )
-from peerdisco.coordination.state.giving_up import NODE_FAILURES_MAX
-from peerdisco.coordination.state.history import EVENTS_MAX
+from peerdisco.coordination.state.messages import InputsRequest
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import LOSSES_MAX, STARVED_MAX, Attempt
 from peerdisco.messages import (
+    GAVE_WAY,
     ErrorKind,
     Failed,
     Finished,
@@ -46,27 +48,58 @@ WORDS = ["a b a", "b c", "a", "c c d"]
 MAP_REDUCE = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
 
 
-def spec_of(stages=MAP_REDUCE, inputs=WORDS, attempts_max=4):
+FIRST = Stage("first", Grouping.SPLIT)
+GATHERING = [grouping for grouping in Grouping if grouping is not Grouping.SPLIT]
+PIPELINES = [
+    (FIRST, Stage("along", Grouping.SPLIT, concurrent=True)),
+    (FIRST, Stage("along", Grouping.SPLIT, concurrent=True), Stage("last", Grouping.GROUP_LABEL)),
+    (
+        FIRST,
+        Stage("along", Grouping.SPLIT, concurrent=True),
+        Stage("too", Grouping.SPLIT, concurrent=True),
+        Stage("last", Grouping.GROUP_ALL),
+    ),
+    (FIRST, Stage("node", Grouping.GROUP_NODE), Stage("last", Grouping.GROUP_ALL)),
+    (FIRST, Stage("part", Grouping.GROUP_NODE_LABEL), Stage("last", Grouping.GROUP_LABEL)),
+    (Stage("all", Grouping.GROUP_ALL), Stage("parts", Grouping.SPLIT)),
+    *((FIRST, Stage("along", grouping, concurrent=True)) for grouping in GATHERING),
+    *(
+        (
+            FIRST,
+            Stage("along", grouping, concurrent=True),
+            Stage("too", other, concurrent=True),
+            Stage("last", Grouping.GROUP_LABEL),
+        )
+        for grouping in Grouping
+        for other in GATHERING
+    ),
+]
+
+
+def spec_of(stages=MAP_REDUCE, inputs=WORDS, attempts_max=4, temporary=False):
     urls = tuple((f"raw://{text}",) for text in inputs)
-    return JobSpec("job", "me", tuple(stages), urls, 2, "3.11", attempts_max)
+    return JobSpec(
+        "job", "me", tuple(stages), urls, 2, "3.11", attempts_max, wire=2, temporary=temporary
+    )
 
 
 class Play:
-    """Applies facts to a state, keeps the log, and computes what attempts would write."""
+    """Applies events to a state, keeps the log, and computes what attempts would write."""
 
     def __init__(self, spec):
         self.state = JobState()
-        self.log: list[Fact] = []
+        self.log: list[LogEvent] = []
         self.contents: dict[str, str] = {}
         self.read: dict[int, tuple[Input, ...]] = {}
+        self.missing: dict[int, tuple[int, ...]] = {}
         self.tell(JobSubmitted(spec, "b3-pack", 1.0))
         inputs = tuple(Input(urls) for urls in spec.inputs)
         self.tell(InputsResolved(inputs, tuple("" for _ in inputs), 1.0))
         self.open()
 
-    def tell(self, fact):
-        self.log.append(fact)
-        self.state.apply(fact)
+    def tell(self, event):
+        self.log.append(event)
+        self.state.apply(event)
 
     def open(self):
         while (stage := self.state.next_stage) is not None:
@@ -77,14 +110,25 @@ class Play:
             (stage, task)
             for stage, idle in enumerate(self.state.idle)
             for task in idle
-            if self.state.ready((stage, task))
+            if self.state.may_begin((stage, task))
         ]
 
     def assign(self, key, node):
         number = self.state.attempts_given + 1
-        self.read[number] = self.state.inputs_of(key)
+        given = self.state.first_inputs(key)
+        self.read[number], self.missing[number] = given.inputs, given.missing
         self.tell(Assigned(*key, number, node, 3.0))
         return number
+
+    def feed(self, number, attempt):
+        """Give an attempt the inputs that were made since; whether it has all of them."""
+        if missing := self.missing[number]:
+            more = self.state.more_inputs(
+                InputsRequest("job", attempt.stage, attempt.task, missing)
+            )
+            self.read[number] += more.inputs
+            self.missing[number] = more.missing
+        return not self.missing[number]
 
     def success(self, number, attempt):
         """What a correct worker answers; contents are a function of what it read."""
@@ -98,7 +142,9 @@ class Play:
         outputs = []
         for label in range(1 if final else 2):
             chosen = [word for word in words if final or ord(word[0]) % 2 == label]
-            place = f"blob:b3-{number}" if final else f"segment://{attempt.node}/{number}/{label}"
+            place = f"segment://{attempt.node}/{number}/{label}"
+            if final and not self.state.spec.temporary:
+                place = f"blob:b3-{number}"
             self.contents[place] = " ".join(sorted(chosen))
             if chosen or final:
                 outputs.append(Output(label, place, len(chosen), len(chosen)))
@@ -106,8 +152,9 @@ class Play:
 
     def finish(self, number, attempt=None):
         attempt = attempt or self.state.attempts[number]
-        self.tell(AttemptEnded(number, self.success(number, attempt), 4.0))
-        self.open()
+        if self.feed(number, attempt):
+            self.tell(AttemptEnded(number, self.success(number, attempt), 4.0))
+            self.open()
 
     def run_out(self):
         """Let everything succeed from here on."""
@@ -120,9 +167,8 @@ class Play:
             self.open()
 
     def answer(self):
-        return sorted(
-            self.contents[urls[0]] for urls in self.state.final_results() if self.contents[urls[0]]
-        )
+        outputs = (output for task in self.state.stages[-1].tasks for output in task.outputs)
+        return sorted(filter(None, (self.contents[output.url] for output in outputs)))
 
 
 def expected_answer():
@@ -135,23 +181,126 @@ def test_a_calm_job_counts_every_word_once():
     assert expected_answer() == ["a a a c c c", "b b d"]
 
 
-@settings(max_examples=80, deadline=None)
 @given(seed=st.integers(0, 2**32), steps=st.integers(0, 60))
 def test_any_interleaving_of_losses_and_repeats_ends_with_the_right_outputs(seed, steps):
     play = storm(seed, steps)
     play.run_out()
     assert play.answer() == expected_answer()
-    assert play.state.doom is None
+    assert play.state.fatal_error is None
     check_consistent(play.state)
 
 
-@settings(max_examples=30, deadline=None)
+@given(
+    seed=st.integers(0, 2**32),
+    steps=st.integers(0, 60),
+    stages=st.sampled_from(PIPELINES),
+    temporary=st.booleans(),
+)
+def test_every_pipeline_passes_each_word_on_exactly_once(seed, steps, stages, temporary):
+    play = storm(seed, steps, stages, temporary=temporary)
+    play.run_out()
+    assert sorted(" ".join(WORDS).split()) == sorted(" ".join(play.answer()).split())
+    assert temporary == play.state.keeps_results
+    check_consistent(play.state)
+
+
+def test_a_concurrent_stage_has_tasks_while_the_one_before_runs():
+    play = Play(spec_of(PIPELINES[0]))
+    play.finish(play.assign((0, 0), "n0"))
+    assert [(0, 1), (0, 2), (0, 3), (1, 0), (1, 1)] == play.ready()
+    assert [1, 0] == play.state.by_urgency()
+    for number in range(2):
+        play.finish(play.assign((1, number), "n0"))
+    assert play.state.stages[1].done == 2
+    assert not play.state.stages[1].complete
+
+
+ALONG = (FIRST, Stage("along", Grouping.GROUP_LABEL, concurrent=True))
+
+
+def overlapping():
+    """A job of which one task of the first stage still runs, and one that waits for it."""
+    play = Play(spec_of(ALONG))
+    first = [play.assign((0, number), "n0") for number in range(len(WORDS))]
+    for number in first[1:]:
+        play.finish(number)
+    [early, _] = play.ready()
+    return play, first[0], play.assign(early, "n1")
+
+
+def test_a_task_that_gathers_outputs_begins_when_no_task_before_it_needs_a_slot():
+    play = Play(spec_of(ALONG))
+    first = [play.assign((0, number), "n0") for number in range(len(WORDS) - 1)]
+    play.finish(first[0])
+    assert [(0, 3)] == play.ready()
+    play.assign((0, 3), "n0")
+    assert [(1, 0), (1, 1)] == play.ready()
+
+
+def test_an_attempt_gets_the_outputs_that_are_made_while_it_runs():
+    play, slow, early = overlapping()
+    assert (0,) == play.missing[early]
+    play.finish(early)
+    assert early in play.state.attempts
+    play.finish(slow)
+    play.finish(early)
+    play.run_out()
+    assert expected_answer() == play.answer()
+
+
+def test_an_output_that_is_recomputed_after_it_was_read_counts_once():
+    play, slow, early = overlapping()
+    play.tell(NodeLost("n0", 5.0))
+    assert slow not in play.state.attempts
+    for key in play.ready():
+        play.finish(play.assign(key, "n2"))
+    play.finish(early)
+    assert early not in play.state.attempts
+    play.run_out()
+    assert expected_answer() == play.answer()
+
+
+def test_a_task_that_gave_way_begins_again_when_all_its_inputs_are_there():
+    play, slow, early = overlapping()
+    attempt = play.state.attempts[early]
+    play.tell(AttemptLost(slow, "silence", 5.0))
+    play.tell(AttemptEnded(early, GAVE_WAY, 6.0))
+    slow = play.assign((0, 0), "n1")
+    assert (attempt.stage, attempt.task) not in play.ready()
+    play.finish(slow)
+    assert (attempt.stage, attempt.task) in play.ready()
+
+
+def test_temporary_results_that_are_lost_are_made_again():
+    play = Play(spec_of(temporary=True))
+    play.run_out()
+    before = play.answer()
+    results = play.state.final_results()
+    assert all(urls[0].startswith("job://n0/job/1/") for urls in results)
+    play.tell(NodeLost("n0", 9.0))
+    assert play.ready()
+    assert not play.state.complete
+    assert play.state.keeps_results
+    play.run_out()
+    assert before == play.answer()
+    assert results == play.state.final_results() == play.state.results
+
+
+def test_a_job_that_was_ready_stays_so_when_its_temporary_results_are_given_up():
+    play = Play(spec_of(temporary=True))
+    play.run_out()
+    results = play.state.results
+    play.tell(JobEnded(JobPhase.KILLED, (), None, 9.0))
+    assert (JobPhase.READY, results) == (play.state.phase, play.state.results)
+    assert play.state.events[-1].message == "The temporary results are deleted"
+
+
 @given(seed=st.integers(0, 2**32), cut=st.floats(0, 1))
 def test_replay_and_snapshots_give_the_same_state(seed, cut):
     play = storm(seed, 40)
     replayed = JobReplica()
-    for index, fact in enumerate(play.log):
-        replayed.apply(index + 1, command([fact]))
+    for index, event in enumerate(play.log):
+        replayed.apply(index + 1, command([event]))
     assert replayed.snapshot() == play.state.snapshot()
 
     middle = int(cut * len(play.log))
@@ -165,7 +314,6 @@ def test_replay_and_snapshots_give_the_same_state(seed, cut):
     ]
 
 
-@settings(max_examples=30, deadline=None)
 @given(seed=st.integers(0, 2**32))
 def test_a_draft_goes_on_without_its_original(seed):
     play = storm(seed, 40)
@@ -190,10 +338,10 @@ def test_a_draft_costs_nothing_for_each_output():
     assert play.state.draft().task((0, 0)).outputs is outputs
 
 
-def storm(seed, steps):
+def storm(seed, steps, stages=MAP_REDUCE, *, temporary=False):
     """A job in which anything happens that may happen."""
     rng = random.Random(seed)
-    play = Play(spec_of(attempts_max=10**6))
+    play = Play(spec_of(stages, attempts_max=10**6, temporary=temporary))
     ended: dict[int, Attempt] = {}
     for _ in range(steps):
         attempts = list(play.state.attempts)
@@ -210,6 +358,7 @@ def storm(seed, steps):
                 "node",
                 "inputs",
                 "outputs",
+                "give way",
             ]
         )
         if move == "assign" and ready:
@@ -223,13 +372,17 @@ def storm(seed, steps):
             ended[number] = play.state.attempts[number]
             play.tell(AttemptLost(number, "silence", 5.0))
         elif move == "repeat":
-            before = dict(play.state.strays)
-            fact = rng.choice(play.log)
-            if not (isinstance(fact, AttemptEnded) and fact.attempt in before):
-                play.tell(fact)
+            before = dict(play.state.lost_attempts)
+            event = rng.choice(play.log)
+            if not (isinstance(event, AttemptEnded) and event.attempt in before):
+                play.tell(event)
         elif move == "late" and ended:
             number = rng.choice(list(ended))
             play.finish(number, ended[number])
+        elif move == "give way" and attempts:
+            number = rng.choice(attempts)
+            if not play.feed(number, play.state.attempts[number]):
+                play.tell(AttemptEnded(number, GAVE_WAY, 5.0))
         elif move == "node":
             play.tell(NodeLost(rng.choice(NODES), 6.0))
         elif move == "inputs" and attempts:
@@ -383,9 +536,9 @@ def failure(kind, message="boom"):
 def test_the_same_user_error_twice_dooms_the_job():
     play = Play(spec_of())
     play.tell(AttemptEnded(play.assign((0, 0), "n0"), failure(ErrorKind.USER), 4.0))
-    assert play.state.doom is None
+    assert play.state.fatal_error is None
     play.tell(AttemptEnded(play.assign((0, 0), "n1"), failure(ErrorKind.USER), 5.0))
-    assert play.state.doom == TaskError(ErrorKind.USER, "boom", stage="map", task=0)
+    assert play.state.fatal_error == TaskError(ErrorKind.USER, "boom", stage="map", task=0)
     assert play.state.stages[0].failed == 2
 
 
@@ -405,38 +558,38 @@ def test_each_kind_of_failure_is_counted_by_itself(kind, allowed):
             number = play.assign((0, 0), "n0")
             play.tell(AttemptEnded(number, failure(other), 4.0))
     for count in range(allowed):
-        assert play.state.doom is None
+        assert play.state.fatal_error is None
         number = play.assign((0, 0), "n0")
         play.tell(AttemptEnded(number, failure(kind, f"boom {count}"), 4.0))
-    assert play.state.doom is not None
+    assert play.state.fatal_error is not None
 
 
 def test_a_task_whose_attempts_keep_vanishing_dooms_the_job():
     play = Play(spec_of())
     for _ in range(LOSSES_MAX):
-        assert play.state.doom is None
+        assert play.state.fatal_error is None
         play.tell(AttemptLost(play.assign((0, 0), "n0"), "node lost", 4.0))
-    assert play.state.doom is not None
-    assert play.state.doom.kind is ErrorKind.NODE
+    assert play.state.fatal_error is not None
+    assert play.state.fatal_error.kind is ErrorKind.NODE
 
 
 def test_a_task_whose_inputs_stay_out_of_reach_dooms_the_job_after_many_tries():
     play = Play(spec_of())
     for _ in range(STARVED_MAX):
-        assert play.state.doom is None
+        assert play.state.fatal_error is None
         while play.state.idle[0]:
             play.finish(play.assign((0, next(iter(play.state.idle[0]))), "n0"))
         producers = tuple(producer for producer, _ in play.state.task((1, 0)).sources)
         play.tell(AttemptEnded(play.assign((1, 0), "n1"), InputsLost(producers), 4.0))
-    assert play.state.doom is not None
-    assert play.state.doom.kind is ErrorKind.NODE
+    assert play.state.fatal_error is not None
+    assert play.state.fatal_error.kind is ErrorKind.NODE
 
 
 def test_inputs_of_the_job_that_no_replica_serves_are_an_input_failure():
     play = Play(spec_of(attempts_max=1))
     play.tell(AttemptEnded(play.assign((0, 0), "n0"), InputsLost(()), 4.0))
-    assert play.state.doom is not None
-    assert play.state.doom.kind is ErrorKind.INPUT
+    assert play.state.fatal_error is not None
+    assert play.state.fatal_error.kind is ErrorKind.INPUT
 
 
 def test_after_the_last_fact_nothing_changes():
@@ -444,13 +597,13 @@ def test_after_the_last_fact_nothing_changes():
     number = play.assign((0, 0), "n0")
     play.tell(JobEnded(JobPhase.KILLED, (), None, 9.0))
     ended = play.state.snapshot()
-    for fact in [
+    for event in [
         *play.log,
         AttemptEnded(number, Finished(()), 10.0),
         NodeLost("n0", 10.0),
         JobEnded(JobPhase.READY, (("blob:x",),), None, 11.0),
     ]:
-        play.state.apply(fact)
+        play.state.apply(event)
     assert play.state.snapshot() == ended
     assert play.state.phase is JobPhase.KILLED
 
@@ -478,7 +631,7 @@ def test_the_history_is_bounded():
     for _ in range(EVENTS_MAX + 5):
         play.tell(NodeLost("n9", 1.0))
     assert len(play.state.events) == EVENTS_MAX
-    assert play.state.events_told > EVENTS_MAX
+    assert play.state.events_total > EVENTS_MAX
 
 
 def test_facts_survive_their_encoding():
@@ -491,5 +644,5 @@ def test_facts_that_are_too_many_for_one_entry_travel_as_several():
     lost = [AttemptLost(number, "x" * 1000, 0.0) for number in range(10_000)]
     entries = commands(lost)
     assert max(map(len, entries)) <= ENTRY_BYTES_MAX
-    assert [fact for entry in entries for fact in decode(entry, Batch).facts] == lost
+    assert [event for entry in entries for event in decode(entry, Batch).events] == lost
     assert len(commands(lost[:10])) == 1

@@ -8,20 +8,21 @@ import pytest
 
 from peerdisco.codec import encode
 from peerdisco.coordination import JobUnreachable
-from peerdisco.coordination.pointers import JobPointers, pointer_in
-from peerdisco.coordination.state.messages import JobPointer, PointerState
+from peerdisco.coordination.coordinator import Coordinator
+from peerdisco.coordination.job_records import JobRecords, decode_record
+from peerdisco.coordination.state.messages import JobRecord, RecordState
 
 VOTERS = ("n0", "n1", "n2")
 
 
 def state_of(world, job):
-    return pointer_in(world.registers.values[f"job/{job}"].value).state
+    return decode_record(world.registers.values[f"job/{job}"].value).state
 
 
 async def point_to(world, pack, job="job@1"):
     """All that a submission did before its node lost power."""
-    pointer = JobPointer(PointerState.ACTIVE, VOTERS, hashlib.sha256(pack).digest())
-    await world.registers.create(f"job/{job}", encode(pointer))
+    record = JobRecord(RecordState.ACTIVE, VOTERS, hashlib.sha256(pack).digest())
+    await world.registers.create(f"job/{job}", encode(record))
 
 
 async def test_a_submission_whose_pack_cannot_be_stored_leaves_nothing_for_ever(
@@ -37,7 +38,7 @@ async def test_a_submission_whose_pack_cannot_be_stored_leaves_nothing_for_ever(
         now.setattr(world.blobs, "put_bytes", full)
         with pytest.raises(JobUnreachable, match="no space"):
             await world.nodes["n0"].jobs.submit(pack())
-    await world.until(lambda: state_of(world, "job@1") is PointerState.DONE)
+    await world.until(lambda: state_of(world, "job@1") is RecordState.DONE)
 
 
 async def test_a_submission_that_takes_too_long_says_so(world, pack, monkeypatch):
@@ -79,7 +80,7 @@ async def test_a_job_that_never_got_a_group_can_be_purged(world, pack):
     await world.start(*VOTERS)
     await point_to(world, pack())
     await world.nodes["n1"].jobs.purge("job@1")
-    assert state_of(world, "job@1") is PointerState.PURGED
+    assert state_of(world, "job@1") is RecordState.PURGED
 
 
 async def test_nobody_founds_a_group_whose_voters_have_begun_to_change(world, pack):
@@ -87,7 +88,29 @@ async def test_nobody_founds_a_group_whose_voters_have_begun_to_change(world, pa
     world.config = replace(world.config, submit_timeout_s=0.3, ask_timeout_s=0.2)
     await world.start(*VOTERS, "n3", "n4")
     await point_to(world, pack())
-    await JobPointers(world.registers).admit("job@1", ("n3", "n4"))
+    await JobRecords(world.registers).admit("job@1", ("n3", "n4"))
     with pytest.raises(JobUnreachable):
         await world.nodes["n0"].jobs.submit(pack())
     assert not any(method == "job/form" for _, _, method in world.calls)
+
+
+async def test_a_submission_that_meets_the_end_of_a_coordinator_goes_on_with_the_next(
+    world, pack, monkeypatch
+):
+    """It waited for a commit that nobody would make."""
+    world.config = replace(world.config, commit_timeout_s=60.0)
+    await world.start("n0")
+    invite, ended = Coordinator._offer_own, []
+
+    async def end_meanwhile(self, core):
+        if ended:
+            await invite(self, core)
+            return
+        ended.append(self)
+        self.depose()
+        await asyncio.sleep(0.05)
+
+    monkeypatch.setattr(Coordinator, "_offer_own", end_meanwhile)
+    async with asyncio.timeout(10):
+        await world.nodes["n0"].jobs.submit(pack())
+    assert ended

@@ -1,6 +1,6 @@
 """A job as people see it."""
 
-from peerdisco.coordination.state.facts import (
+from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     InputsResolved,

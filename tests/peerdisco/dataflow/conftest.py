@@ -1,4 +1,4 @@
-"""Files in a dictionary, and how to read what was written there."""
+"""Files in a dictionary, and how to read what was written there; tests with and without C."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import io
 
 import pytest
 
+from peerdisco import native
 from peerdisco.dataflow import read_records
 
 
@@ -25,6 +26,7 @@ class MemoryFiles:
 
     def __init__(self):
         self.contents: dict[str, bytes] = {}
+        self.written: list[str] = []
 
     def open_read(self, path):
         if path not in self.contents:
@@ -32,6 +34,7 @@ class MemoryFiles:
         return io.BytesIO(self.contents[path])
 
     def open_write(self, path):
+        self.written.append(path)
         return _Written(self, path)
 
     def remove(self, path):
@@ -45,3 +48,14 @@ class MemoryFiles:
 @pytest.fixture
 def files():
     return MemoryFiles()
+
+
+@pytest.fixture(scope="module", params=["compiled", "python"])
+def both_loops(request):
+    """Runs a module's tests twice: with the compiled loops, and with what stands in for them."""
+    with pytest.MonkeyPatch.context() as patch:
+        if request.param == "python":
+            patch.setattr(native, "loops", None)
+        elif native.loops is None:
+            pytest.skip(native.missing)
+        yield

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import zstandard
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.dataflow import CorruptRecords, UnsafeRecord, read_records
@@ -51,7 +51,6 @@ def stream(data):
     return io.BufferedReader(LinesStream(io.BytesIO(data)))
 
 
-@settings(max_examples=50, deadline=None)
 @given(
     frames=st.lists(st.binary(min_size=1, max_size=2000), max_size=6),
     step=st.integers(1, 50),

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from collections import Counter
+from decimal import Decimal
+from fractions import Fraction
 from typing import Any
 
 import pytest
 
 from peerdisco.dataflow import BadRecord, Segment, default_partition
 from peerdisco.dataflow.collect import CHUNK_RECORDS, RunCollector, columns, labeller
-from peerdisco.dataflow.combine import CombiningCollector
+from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.segments import SegmentWriter
+from peerdisco.functions import sum_combiner
+
+pytestmark = pytest.mark.usefixtures("both_loops")
 
 RECORDS = [(f"word{number * 7919 % 3001}", number % 5) for number in range(20_000)]
 
@@ -121,6 +126,34 @@ def test_a_combiner_has_a_buffer_per_label_and_the_last_word(files, buffer_size,
     for key, value in RECORDS:
         expected[key] += value
     assert expected == sums
+
+
+@pytest.mark.parametrize("memory", [1, 1 << 30])
+@pytest.mark.parametrize("last", [1, 0.5, 1 << 70, Fraction(1, 3)])
+def test_sums_are_those_of_the_combiner_that_adds_up(files, memory, last):
+    records = [*RECORDS, ("word1", last), ("word1", 0.1), (1, 1), (1.0, 2), (True, 3)]
+    sums: dict[Any, Any] = {}
+    for key, value in records:
+        sum_combiner(key, value, sums, False, None)
+    added: dict[Any, Any] = {}
+    segments = feed(
+        SummingCollector(SegmentWriter(files, "out"), labeller(3, None, None), memory), records
+    )
+    for segment in segments:
+        for key, value in files.records(segment):
+            assert segment.label == default_partition(key, 3)
+            assert memory == 1 or key not in added
+            added[key] = added.get(key, 0) + value
+    assert pytest.approx(sums) == added
+    assert memory == 1 or sums == added
+
+
+def test_sums_need_no_order_of_the_keys(files):
+    keys = [Decimal(1), Decimal("nan"), "text"]
+    collector = SummingCollector(SegmentWriter(files, "out"), labeller(3, None, None), 1 << 20)
+    segments = feed(collector, [(key, 1) for key in keys] * 2)
+    found = [record for segment in segments for record in files.records(segment)]
+    assert sorted(str((key, 2)) for key in keys) == sorted(map(str, found))
 
 
 def test_only_what_a_combiner_returns_is_stored(files):

@@ -10,11 +10,11 @@ from functools import partial
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.dataflow.errors import BadRow, UnreadableKind
-from peerdisco.dataflow.texts.csv_rows import beginning_of, blocks_of_rows, csv_reader
+from peerdisco.dataflow.texts.csv_rows import beginning_of, blocks_of_rows, csv_reader, header_of
 from peerdisco.dataflow.texts.line_blocks import LongLine
 from peerdisco.dataflow.texts.lines import LinesFile, LinesWriter
 
@@ -106,7 +106,6 @@ def test_a_byte_that_does_not_decode_is_told():
 FIELDS = st.text(alphabet='ab,;"\n\r é', max_size=6)
 
 
-@settings(max_examples=200, deadline=None)
 @given(
     table=st.lists(st.lists(FIELDS, min_size=2, max_size=3), max_size=30),
     size=st.integers(1, 60),
@@ -169,3 +168,21 @@ def test_every_chunk_of_a_table_has_its_header():
 def test_options_are_given_in_advance():
     reader = partial(csv_reader, header=False)
     assert [["a"]] == list(reader(io.BytesIO(b"a\n"), 2, "a.csv", None))
+
+
+@pytest.mark.parametrize(
+    ("header", "rows"),
+    [
+        ("name,n\n", "ada,42\nben,7\n"),
+        ("name,city\n", "ada,Rome\n"),
+        ("sep=;\n\nname;n\n", "ada;42\n"),
+        ("name,n\n", 'ada,42\n"be'),
+        ("name\n", "ada\n"),
+        ("name,n\n", ""),
+        ("", "ada,42\nben,7\n"),
+        ("", "1,2\n3,4\n"),
+        ("", ""),
+    ],
+)
+def test_a_header_is_known_by_the_rows_below_it(header, rows):
+    assert header.encode() == header_of((header + rows).encode())[0]

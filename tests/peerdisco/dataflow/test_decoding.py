@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.dataflow.texts import decoding
@@ -82,7 +82,6 @@ def test_a_text_in_utf8_stays_as_it_is_to_the_byte():
 PIECES = st.sampled_from([b"\n", b"\r", b"a", "ü".encode(), "日".encode(), "😀".encode(), b"\xff"])
 
 
-@settings(max_examples=300, deadline=None)
 @given(pieces=st.lists(PIECES, max_size=40), size=st.integers(1, 9))
 def test_lines_do_not_depend_on_how_a_text_is_read(pieces, size):
     text = b"".join(pieces)

@@ -17,6 +17,8 @@ import pytest
 from peerdisco.dataflow import default_partition
 from peerdisco.dataflow.collect import labeller
 
+pytestmark = pytest.mark.usefixtures("both_loops")
+
 
 @dataclass(frozen=True)
 class Edge:

@@ -4,12 +4,14 @@ import io
 import threading
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.dataflow import BadRecord, Batch, CorruptRecords, RecordWriter, is_record_stream
 from peerdisco.dataflow.format import MAGIC, read_batches
 from peerdisco.dataflow.records import chain_reader, read_records
+
+pytestmark = pytest.mark.usefixtures("both_loops")
 
 PLAIN = st.recursive(
     st.none()
@@ -41,7 +43,6 @@ def records_of(data, *, trusted=False):
     return list(read_records(io.BytesIO(data), trusted=trusted))
 
 
-@settings(max_examples=60)
 @given(st.lists(st.tuples(PLAIN, PLAIN)))
 def test_records_come_out_as_they_went_in(records):
     keys, values = [key for key, _ in records], [value for _, value in records]

@@ -13,6 +13,8 @@ from peerdisco.dataflow.collect import RunCollector, labeller
 from peerdisco.dataflow.combine import CombiningCollector
 from peerdisco.dataflow.segments import SegmentWriter
 
+pytestmark = pytest.mark.usefixtures("both_loops")
+
 
 def collect(files, records, *, partitions=0, memory=1 << 30):
     collector = RunCollector(

@@ -24,11 +24,13 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.dataflow import BadRecord, default_partition
 from peerdisco.dataflow.keys import key_bytes, labels_of
+
+pytestmark = pytest.mark.usefixtures("both_loops")
 
 KEYS: list[Any] = ["word", b"word", 7, -1, 2.5, ("a", 1, None), None, True, frozenset("abc")]
 
@@ -269,7 +271,6 @@ def test_text_with_lone_surrogates_has_a_partition():
     )
 
 
-@settings(max_examples=50)
 @given(st.lists(st.one_of(st.text(), st.integers(), st.none()), min_size=1), st.integers(1, 9))
 def test_a_column_is_labelled_like_its_keys(keys, partitions):
     assert [default_partition(key, partitions) for key in keys] == labels_of(keys, partitions)

@@ -10,6 +10,8 @@ import pytest
 from peerdisco.dataflow import BadRecord, Batch
 from peerdisco.dataflow.ordering import sorted_records
 
+pytestmark = pytest.mark.usefixtures("both_loops")
+
 BATCHES = [
     Batch([f"{number * 7919 % 1009:04}" for number in range(500)], list(range(500)), None),
     Batch(["0003", "0001"], ["x", "y"], [2, 3]),
@@ -27,7 +29,8 @@ def test_records_are_sorted_by_key_and_none_is_lost(files, memory):
     expected += [("0003", "x")] * 2 + [("0001", "y")] * 3
     assert sorted(records, key=lambda pair: pair[0]) == records
     assert sorted(expected, key=repr) == sorted(records, key=repr)
-    assert bool(files.contents) == (memory < 1 << 30)
+    assert bool(files.written) == (memory < 1 << 30)
+    assert not files.contents
 
 
 @pytest.mark.parametrize("runs", [4, 5, 9, 100])

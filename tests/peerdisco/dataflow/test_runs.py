@@ -7,10 +7,12 @@ from itertools import chain
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.dataflow.runs import TRIAL_RECORDS, RunLengths, expand
+
+pytestmark = pytest.mark.usefixtures("both_loops")
 
 TRICKY = st.sampled_from(
     [0, 1, True, False, 1.0, 0.0, -0.0, "1", b"1", None, (1,), (True,), (1.0, "a"), ("a",), ((1,),)]
@@ -26,12 +28,11 @@ def count(*chunks):
     runs, refused = RunLengths(), []
     for chunk in chunks:
         keys, values = [key for key, _ in chunk], [value for _, value in chunk]
-        if not runs.add(chunk, keys, values):
+        if not runs.add(keys, values):
             refused += chunk
     return runs, refused
 
 
-@settings(max_examples=100)
 @given(st.lists(st.lists(st.tuples(TRICKY, TRICKY), min_size=1)))
 def test_types_that_compare_equal_are_never_confused(chunks):
     runs, refused = count(*chunks)
@@ -50,7 +51,7 @@ def test_equal_records_become_one_entry_in_sorted_order():
 def test_varied_values_are_counted_by_pair():
     runs, _ = count([("b", 2), ("a", 1), ("b", 2), ("b", 1)])
     [batch] = runs.drain()
-    assert (["a", "b", "b"], [1, 1, 2], [1, 1, 2]) == tuple(batch)
+    assert (["a", "b", "b"], [1, 2, 1], [1, 2, 1]) == tuple(batch)
 
 
 @pytest.mark.parametrize("value", [[1], {}, object(), 0.0, (1, True), ((1,), 2)])

@@ -6,14 +6,20 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from peerdisco.dataflow.snapshot_records import settled, take
+from peerdisco.dataflow.snapshot_records import settled, take_chunk
+
+pytestmark = pytest.mark.usefixtures("both_loops")
+
+
+def take(records, count=9):
+    return list(take_chunk(records, count))
 
 
 def test_what_has_a_hash_is_taken_as_it_is():
     records = [("a", 1), (("b", None), 2.5)]
     taken = take(iter(records))
     assert records == taken
-    assert all(one is other for one, other in zip(records, taken, strict=True))
+    assert records[1][0] is taken[1][0]
 
 
 def test_no_more_records_are_taken_than_asked_for():
@@ -60,7 +66,7 @@ def test_what_a_named_tuple_holds_is_copied():
 def test_what_is_no_pair_is_left_to_whoever_refuses_it():
     odd = {"a": 1, "b": 2}
     assert settled(odd) is odd
-    assert take([odd, 7]) == [odd, 7]
+    assert take(iter([odd, 7])) == [odd, 7]
 
 
 @pytest.mark.parametrize("last", [1, [1]])

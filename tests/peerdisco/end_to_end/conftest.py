@@ -1,4 +1,4 @@
-"""Real daemons: one cluster of three that all tests share, and nodes that a test starts itself."""
+"""Real daemons: a cluster of three that all tests share, and nodes of single tests."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from peerdisco.client.session import Session
 from peerdisco.client.target import parse_target
 from peerdisco.demo.nodes import DaemonProcess, daemons
 
-WAIT_S = 20.0
+WAIT_S = 60.0
 
 
 class CommandLine:
-    """Runs `peerdisco` as a person would."""
+    """Runs `peerdisco` in a process."""
 
     def __call__(self, *arguments, peer="", code=0, stdin=""):
         """Run a command to its end and check its exit code."""
@@ -37,12 +37,12 @@ class CommandLine:
         return subprocess.CompletedProcess(done.args, done.returncode, out, err)
 
     def json(self, *arguments, peer):
-        """The answer of a command as JSON."""
+        """The JSON output of a command."""
         return json.loads(self(*arguments, "--json", peer=peer).stdout)
 
 
 class Nodes:
-    """Starts nodes of a test's own."""
+    """Starts nodes for a single test."""
 
     def __init__(self, root):
         self.root = root
@@ -64,12 +64,12 @@ class Nodes:
 
 
 def client(node):
-    """A client that starts at that node and shares nothing with others."""
+    """A client of that node, with connections of its own."""
     return Cluster(Session(parse_target(node.http)))
 
 
 def wait_until(condition, what, timeout_s=WAIT_S):
-    """Wait for something that other processes do."""
+    """Wait until a condition holds in other processes."""
     deadline = time.monotonic() + timeout_s
     while not condition():
         assert time.monotonic() < deadline, f"not within {timeout_s:.0f} s: {what}"
@@ -78,7 +78,7 @@ def wait_until(condition, what, timeout_s=WAIT_S):
 
 @pytest.fixture(scope="package")
 def three(tmp_path_factory):
-    """A cluster of three nodes that no test may harm."""
+    """A cluster of three nodes, which tests must not damage."""
     with daemons(tmp_path_factory.mktemp("three"), 3, ("--slots", "2")) as nodes:
         yield nodes
 
@@ -121,5 +121,5 @@ def connect_to():
 
 @pytest.fixture(scope="session")
 def until():
-    """Waits for what other processes do."""
+    """Waits until a condition holds in other processes."""
     return wait_until

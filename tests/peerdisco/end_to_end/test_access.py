@@ -1,4 +1,4 @@
-"""Off loopback a node speaks TLS to holders of a token; and IPv6 is as good as IPv4."""
+"""Beyond loopback a node requires TLS and a token; IPv6 works like IPv4."""
 
 import http.client
 import re
@@ -34,7 +34,7 @@ def has_ipv6():
 
 
 def printed(node, label):
-    """What the node printed behind a label when it was ready."""
+    """What the node printed after a label when it was ready."""
     lines = [line.strip() for line in node.log.read_text().splitlines()]
     found = [line.removeprefix(label).strip() for line in lines if line.startswith(label)]
     return found[-1] if found else ""
@@ -46,7 +46,7 @@ def session(client_string):
 
 @pytest.fixture
 def open_node(nodes, until):
-    """A node whose client port anybody on the network can reach."""
+    """A node whose client port is reachable from the network."""
     node = DaemonProcess(nodes.root, "open")
     port = node.http_port
     started = nodes(
@@ -58,8 +58,8 @@ def open_node(nodes, until):
     return started
 
 
-def test_off_loopback_only_a_token_over_pinned_tls_opens_the_api(open_node, peerdisco, tmp_path):
-    """The node tells of a client string to begin with; every other way in is refused."""
+def test_beyond_loopback_the_api_needs_a_token_over_pinned_tls(open_node, peerdisco, tmp_path):
+    """The node prints a client string; every other access is refused."""
     port = open_node.http_port
     use = printed(open_node, "Use:")
     kept = Path(use.removeprefix("PEERDISCO=$(cat ").partition(")")[0])
@@ -112,7 +112,7 @@ def test_off_loopback_only_a_token_over_pinned_tls_opens_the_api(open_node, peer
 
 
 @pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6 loopback")
-def test_two_nodes_meet_over_ipv6(nodes, peerdisco, until):
+def test_two_nodes_form_a_cluster_over_ipv6(nodes, peerdisco, until):
     peer_ports, http_ports = free_ports(HOST, 2), free_ports(HOST, 2)
 
     def start(number, *more):
@@ -145,8 +145,8 @@ def test_two_nodes_meet_over_ipv6(nodes, peerdisco, until):
 
 
 @pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6 loopback")
-def test_all_interfaces_are_those_of_both_families(nodes, until):
-    """`[::]` is for IPv4 too, which the node itself tells others to use."""
+def test_all_interfaces_include_ipv4_and_ipv6(nodes, until):
+    """`[::]` also accepts IPv4, which the node announces to others."""
     peer_port, http_port = free_ports(HOST, 2)
     node = nodes(
         "both", "--listen", f"[::]:{peer_port}", "--http", f"[::]:{http_port}",

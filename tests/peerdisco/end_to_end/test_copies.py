@@ -6,12 +6,12 @@ import time
 import pytest
 
 from peerdisco.demo.nodes import join_token_of
-from peerdisco_gossip.twins import KNOWN_S
+from peerdisco_gossip.duplicates import KNOWN_S
 
 pytestmark = pytest.mark.slow
 
 
-def test_the_copy_ends_and_the_cluster_goes_on_with_the_original(nodes, peerdisco, until):
+def test_the_copy_stops_and_the_cluster_keeps_the_original(nodes, peerdisco, until):
     first = nodes("first")
     original = nodes("original", join=join_token_of(first))
     third = nodes("third", join=join_token_of(first))

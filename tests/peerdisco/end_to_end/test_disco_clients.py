@@ -1,9 +1,9 @@
-"""Disco's own clients against real nodes: to the byte what they send, through libcurl and without.
+"""Disco's own clients against real nodes: the same bytes that they send, with and without libcurl.
 
-`OldClient` is the wire of Disco 0.5: its Python client speaks through pycurl where that is
-installed, else through the HTTP client of Python 2. It resolves `disco://HOST/...` with the port of
-the node that it was told, tries nodes again by naming those that failed it, and reads a blob in
-ranges, the first of which also tells it the size.
+`OldClient` sends what the Python client of Disco 0.5 does: through pycurl where that is installed,
+else through the HTTP client of Python 2. It resolves `disco://HOST/...` with the port of its node,
+excludes nodes that failed when it retries, and reads a blob in ranges, the first of which also
+returns the size.
 """
 
 import base64
@@ -29,7 +29,7 @@ RANGE_BYTES = 10 << 20
 
 
 class OldError(Exception):
-    """What Disco called CommError: its `code` and the text of the answer."""
+    """Disco's CommError: `code` and the text of the response."""
 
     def __init__(self, code, text):
         super().__init__(code, text)
@@ -50,7 +50,7 @@ class OldClient:
         self.curl = curl
 
     def send(self, method, url, body=None, **headers):
-        """Headers and body of a good answer."""
+        """Headers and body of a successful response."""
         parts = urlsplit(url)
         port = self.port if parts.scheme in ("", "disco") else parts.port
         path = parts.path + (f"?{parts.query}" if parts.query else "")
@@ -67,7 +67,7 @@ class OldClient:
         return {name.lower(): value for name, value in response.getheaders()}, data
 
     def ask(self, method, url, value=None, token=None):
-        """The JSON of an answer; a value is sent as JSON."""
+        """The JSON of a response; a value is sent as JSON."""
         headers = {}
         if token is not None:
             basic = base64.b64encode(f"token:{token}".encode()).decode()
@@ -85,7 +85,7 @@ class OldClient:
             return self.push(name, data, replicas, (*exclude, str(urlsplit(places[0]).hostname)))
 
     def pull(self, url):
-        """A blob, read as Disco's `open_remote` does."""
+        """A blob, read like Disco's `open_remote` does."""
         data, size = b"", None
         while size is None or len(data) < size:
             end = len(data) + RANGE_BYTES if size is None else min(size, len(data) + RANGE_BYTES)
@@ -126,7 +126,7 @@ def old(request, three):
 
 @pytest.fixture
 def tag(old):
-    """The path of a tag that this test has for itself."""
+    """The path of a tag that only this test uses."""
     return f"/ddfs/tag/old:{'curl' if old.curl else 'plain'}"
 
 
@@ -147,8 +147,8 @@ def test_blobs_are_pushed_and_pulled_in_ranges(old, three):
         assert (int(headers["content-length"]), nothing) == (len(data), b"")
 
 
-def test_who_excludes_all_nodes_is_told_so(old):
-    """Else Disco's client would ask for a place for ever."""
+def test_excluding_all_nodes_is_an_error(old):
+    """Otherwise Disco's client would ask for a node for ever."""
     place = "/ddfs/new_blob/x?exclude=127.0.0.1%2Clocalhost&replicas=1"
     assert refusal(old, "GET", place) == (403, "Not enough nodes for replicas.")
     assert refusal(old, "GET", "/ddfs/new_blob/x?replicas=4")[0] == 403
@@ -208,7 +208,7 @@ def test_attributes_and_tokens_are_kept(old, tag):
     old.ask("DELETE", tag)
 
 
-def test_old_programs_and_new_ones_see_each_others_blobs_by_name(old, tag, three, connect_to):
+def test_disco_programs_and_ddfs_see_each_others_blobs_by_name(old, tag, three, connect_to):
     ddfs, name = DDFS(connect_to(three[1])), tag.rpartition("/")[2] + ":both"
     old.ask("POST", f"{tag}:both?delayed=&update=", [old.push("key", b"old", replicas=2)])
     ddfs.push(name, [(io.BytesIO(b"new"), "key"), (io.BytesIO(b"2"), "other")])
@@ -234,7 +234,7 @@ def add(pairs, params):
     yield "sum", sum(number for _, number in pairs)
 
 
-def test_what_an_old_program_pushed_is_an_input_of_jobs(old, tag, three, connect_to):
+def test_blobs_pushed_by_disco_programs_are_inputs_of_jobs(old, tag, three, connect_to):
     blobs = [old.push(f"part-{part}", f"{part}\n5\n".encode(), replicas=2) for part in range(3)]
     old.ask("POST", f"{tag}:job?delayed=&update=", blobs)
     cluster = connect_to(three[1])

@@ -1,4 +1,4 @@
-"""Disks that are full or damaged: said in words, and what was acknowledged stays."""
+"""Full and damaged disks are reported, and acknowledged data survives."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def greedy(line, params):
 
 
 def fill(path):
-    """Take all that is left."""
+    """Use all remaining space."""
     with contextlib.suppress(OSError), path.open("ab", buffering=0) as filler:
         while True:
             filler.write(bytes(1 << 12))
@@ -40,7 +40,7 @@ def fill(path):
 
 @pytest.fixture
 def small_disk(nodes):
-    """A file system with little room below the directories of the nodes."""
+    """A small file system for the data directories of the nodes."""
     mount, umount = shutil.which("mount"), shutil.which("umount")
     if os.geteuid() != 0 or not mount or not umount:
         pytest.skip("needs root and mount to make a small file system")
@@ -61,15 +61,10 @@ def small_disk(nodes):
         subprocess.run([umount, str(root)], check=True)
 
 
-def test_a_full_disk_costs_nothing_that_was_acknowledged(
-    small_disk,
-    nodes,
-    connect_to,
-    until,
-    peerdisco,
-    tmp_path,
+def test_a_full_disk_loses_no_acknowledged_data(
+    small_disk, nodes, connect_to, until, peerdisco, tmp_path
 ):
-    """First a file that is too big, then a disk without any room left, then not even a reserve."""
+    """First a file is too big, then the disk is full, then even the reserve is gone."""
     node = nodes("full")
     rng = random.Random(3)
     kept = rng.randbytes(1 << 20)
@@ -132,7 +127,7 @@ def test_a_full_disk_costs_nothing_that_was_acknowledged(
     assert [kept] == [file.read() for file in DDFS(connect_to(node)).pull("kept")]
 
 
-def test_damaged_metadata_is_named_and_not_replaced(nodes, peerdisco):
+def test_damaged_metadata_is_reported_and_not_replaced(nodes, peerdisco):
     node = nodes("damaged")
     node.stop()
     log = node.root / "metadata" / "log.sqlite"

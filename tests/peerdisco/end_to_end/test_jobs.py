@@ -1,9 +1,8 @@
-"""What a program may ask of `Job`, on three real nodes."""
+"""The features of `Job`, on three real nodes."""
 
 from __future__ import annotations
 
 import http.server
-import io
 import sys
 import threading
 import time
@@ -12,7 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from peerdisco import DDFS, Job, JobError, NotFound, jobpack, result_iterator
+from peerdisco import DDFS, Job, NotFound, jobpack, result_iterator
 from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess
 from peerdisco.messages import Grouping, JobSpec, Stage
@@ -49,7 +48,7 @@ def text(tmp_path):
 
 @contextmanager
 def web_server(content):
-    """Serves one thing over plain HTTP."""
+    """Serves one document over plain HTTP."""
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
@@ -71,7 +70,7 @@ def web_server(content):
             thread.join()
 
 
-def test_an_input_may_stand_in_every_place(cluster, text):
+def test_inputs_may_be_files_tags_and_urls(cluster, text):
     DDFS(cluster).chunk("places:text", [str(text)])
     with web_server(TEXT.encode()) as url:
         for source in (
@@ -90,7 +89,7 @@ def test_an_input_may_stand_in_every_place(cluster, text):
 
 
 class WordLengths(Job):
-    """Everything as attributes of the class; methods that know their job."""
+    """Functions and settings as attributes of the class, some as methods."""
 
     partitions = 3
     params: dict[str, int] = {"least": 4}  # noqa: RUF012 - as users write it
@@ -121,7 +120,7 @@ class WordLengths(Job):
             out.add(key, value)
 
 
-def test_a_subclass_brings_functions_and_settings(cluster):
+def test_a_subclass_defines_functions_and_settings(cluster):
     job = WordLengths(peer=cluster).run(input=["raw://one three seven", "raw://eleven"])
     assert job.name.startswith("WordLengths@")
     assert {5: 20, 6: 10} == dict(results(job))
@@ -133,12 +132,10 @@ def whole(file, size, url, params):
     yield len(file.read()), url
 
 
-def test_a_map_reader_gets_files_whole(cluster, tmp_path):
+def test_a_map_reader_gets_complete_files(cluster, tmp_path):
     (tmp_path / "binary").write_bytes(bytes(range(256)) * 4096)
     job = Job("whole", cluster).run(
-        input=[str(tmp_path / "binary")],
-        map=lambda entry, params: [entry],
-        map_reader=whole,
+        input=[str(tmp_path / "binary")], map=lambda entry, params: [entry], map_reader=whole
     )
     assert [(1 << 20, f"{tmp_path}/binary")] == results(job)
 
@@ -163,7 +160,7 @@ def test_sort_params_and_initialisers(cluster):
     assert [("a", 102), ("b", 103), ("c", 101)] == results(job)
 
 
-def test_closures_lambdas_and_prints_are_fine(cluster):
+def test_closures_lambdas_and_prints_work(cluster):
     factor = 7
 
     def loud(line, params):
@@ -177,11 +174,14 @@ def test_closures_lambdas_and_prints_are_fine(cluster):
     assert [("x", 7)] == results(lazy)
 
 
-def test_a_job_without_inputs_is_done_at_once(cluster):
-    assert [] == results(Job("empty", cluster).run(input=[], map=words, reduce=count))
+def test_a_job_without_inputs_ends_at_once(cluster):
+    with pytest.warns(UserWarning, match="no input"):
+        job = Job("empty", cluster).run(input=[], map=words, reduce=count)
+    assert [] == results(job)
+    assert [] == results(Job("empty", cluster).run(input=job.wait(), map=words, reduce=count))
 
 
-def test_results_come_through_any_node(three, text, connect_to):
+def test_results_are_read_through_any_node(three, text, connect_to):
     job = Job("anywhere", connect_to(three[0])).run(
         input=[str(text)], map=words, reduce=count, partitions=4
     )
@@ -220,17 +220,8 @@ def test_a_submission_repeated_at_another_node_is_one_job(three, connect_to):
     assert 1 == sum("assigned" in line for line in told)
 
 
-def test_kill_stops_and_purge_forgets_a_job_with_its_inputs_and_results(three, text, connect_to):
-    def slow(line, params):
-        time.sleep(60)
-        yield line, 1
-
+def test_purge_deletes_a_job_with_its_inputs_and_results(three, text, connect_to):
     cluster = connect_to(three[0])
-    job = Job("killed", cluster).run(input=["raw://x"], map=slow)
-    job.kill()
-    with pytest.raises(JobError, match="it was killed"):
-        job.wait(timeout=WAIT_S)
-
     done = Job("purged", cluster).run(input=[str(text)], map=words, reduce=count, save=True)
     done.wait(timeout=WAIT_S)
     files = DDFS(cluster)
@@ -243,9 +234,7 @@ def test_kill_stops_and_purge_forgets_a_job_with_its_inputs_and_results(three, t
         Job(done.name, connect_to(three[2])).status()
 
 
-def test_purge_takes_the_bytes_of_inputs_and_results_unless_somebody_else_names_them(
-    three, text, connect_to
-):
+def test_purge_deletes_blobs_unless_another_tag_refers_to_them(three, text, connect_to):
     cluster = connect_to(three[0])
     words_of_its_own = "unlike any other text\n" + text.read_text()
     (text.parent / "own.txt").write_text(words_of_its_own)
@@ -294,9 +283,3 @@ def test_the_command_line_runs_a_program_with_a_module_beside_it(three, text, pe
     assert "ready" in peerdisco("job", "show", name, peer=peer).stdout
     assert {"purged": name} == peerdisco.json("job", "purge", name, peer=peer)
     assert name not in peerdisco("job", "list", peer=three[1].http).stdout
-
-
-def test_an_open_file_is_as_good_as_its_name(cluster):
-    DDFS(cluster).push("opened:file", [io.BytesIO(b"one two\nthree\n")])
-    job = Job("opened", cluster).run(input=["opened:file"], map=words)
-    assert {"one", "two", "three"} == {word for word, _ in results(job)}

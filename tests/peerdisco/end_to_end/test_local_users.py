@@ -1,4 +1,4 @@
-"""Other users of a node's machine get nowhere without a token; its own need none."""
+"""Other users of a node's machine need a token; its own user does not."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def ask(
     user: int = NOBODY,
     headers: dict[str, str] | None = None,
 ) -> int:
-    """The status that a program of some user gets."""
+    """The status response for a program of a given user."""
     with connecting_as(user):
         connection = http.client.HTTPConnection(*address, timeout=10)
         connection.request(method, path, headers={"X-Peerdisco": "1", **(headers or {})})
@@ -55,7 +55,7 @@ def ask(
 
 
 def page(node: DaemonProcess) -> str:
-    """What a browser of the same user shows."""
+    """The page that a browser of the same user shows."""
     connection = http.client.HTTPConnection(*address_of(node), timeout=10)
     connection.request("GET", "/", headers={"Accept": "text/html"})
     text = connection.getresponse().read().decode()
@@ -74,7 +74,7 @@ def node(three: list[DaemonProcess]) -> DaemonProcess:
 
 @pytest.fixture
 def stranger(node: DaemonProcess, peerdisco: CommandLine) -> Iterator[Cluster]:
-    """Another user's program, with what the owner's `token create` printed."""
+    """A program of another user, with the output of the owner's `token create`."""
     value = peerdisco("token", "create", peer=node.http).stdout.strip()
     with connecting_as(NOBODY):
         cluster = Cluster(Session(parse_target(value)))
@@ -83,7 +83,7 @@ def stranger(node: DaemonProcess, peerdisco: CommandLine) -> Iterator[Cluster]:
 
 
 @needs_root
-def test_another_user_gets_no_further_than_the_health_check(node: DaemonProcess) -> None:
+def test_another_user_can_only_check_the_health(node: DaemonProcess) -> None:
     address = address_of(node)
     assert 200 == ask(address, "/healthz")
     for method, path in (
@@ -104,7 +104,7 @@ def test_another_user_gets_no_further_than_the_health_check(node: DaemonProcess)
 
 
 @needs_root
-def test_another_user_with_a_token_does_everything(node: DaemonProcess, stranger: Cluster) -> None:
+def test_another_user_with_a_token_has_full_access(node: DaemonProcess, stranger: Cluster) -> None:
     job = Job("guest", stranger).run(input=["raw://x"], map=lambda line, _: [(line, 1)])
     assert [("x", 1)] == list(result_iterator(job.wait(timeout=30)))
     token = base64.b64encode(f"token:{stranger.session.target.token}".encode()).decode()
@@ -114,7 +114,7 @@ def test_another_user_with_a_token_does_everything(node: DaemonProcess, stranger
     assert 401 != ask(address_of(node), "/ddfs/tag/guest", "PUT", headers=body)
 
 
-def test_a_task_reaches_its_node_as_the_user_that_it_runs_as(node: DaemonProcess) -> None:
+def test_a_task_can_use_its_node(node: DaemonProcess) -> None:
     def look(line: str, peer: str) -> Iterator[tuple[str, Any]]:
         from peerdisco import DDFS
 
@@ -126,7 +126,7 @@ def test_a_task_reaches_its_node_as_the_user_that_it_runs_as(node: DaemonProcess
 
 
 @needs_root
-def test_the_node_of_a_program_is_that_programs() -> None:
+def test_an_embedded_node_serves_only_the_user_of_its_program() -> None:
     node = start_embedded()
     try:
         assert 200 == ask(node.http_address, "/api/v1/members", user=0)
@@ -136,7 +136,7 @@ def test_the_node_of_a_program_is_that_programs() -> None:
 
 
 @needs_root
-def test_one_option_opens_the_port_to_all_users(nodes: Nodes, peerdisco: CommandLine) -> None:
+def test_one_option_admits_all_users(nodes: Nodes, peerdisco: CommandLine) -> None:
     node = nodes("open", "--trust-local-users")
     assert 200 == ask(address_of(node), "/api/v1/members")
     assert node.http == peerdisco("token", "create", peer=node.http).stdout.strip()
@@ -144,7 +144,7 @@ def test_one_option_opens_the_port_to_all_users(nodes: Nodes, peerdisco: Command
 
 
 @needs_root
-def test_what_the_first_release_made_stays_open_and_says_so(
+def test_a_node_of_the_first_release_still_admits_all_users_and_says_so(
     nodes: Nodes, peerdisco: CommandLine, until: Until, tmp_path: Path
 ) -> None:
     with tarfile.open(ARCHIVE) as archive:
@@ -166,7 +166,7 @@ def test_what_the_first_release_made_stays_open_and_says_so(
 
 
 @needs_root
-def test_an_upgrade_shuts_nobody_out_and_the_page_says_so(nodes: Nodes, tmp_path: Path) -> None:
+def test_an_upgrade_excludes_no_user_and_the_page_says_so(nodes: Nodes, tmp_path: Path) -> None:
     try:
         source = take_out(RELEASE, tmp_path / "source")
     except NoHistory as reason:
@@ -184,10 +184,10 @@ def test_an_upgrade_shuts_nobody_out_and_the_page_says_so(nodes: Nodes, tmp_path
 
 
 @needs_root
-def test_a_new_secret_shuts_out_who_has_a_token_and_loses_nothing(
+def test_a_new_secret_revokes_all_tokens_and_keeps_all_data(
     peerdisco: CommandLine, tmp_path: Path
 ) -> None:
-    """As docs/security.md tells to do it."""
+    """The procedure of docs/security.md."""
     with daemons(tmp_path, 2) as nodes:
         first, peers = nodes[0], ",".join(node.http for node in nodes)
         token = parse_target(peerdisco("token", "create", peer=first.http).stdout).token

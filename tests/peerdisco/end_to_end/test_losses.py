@@ -1,4 +1,4 @@
-"""Nodes die and the cluster goes on: what three nodes promise, and what one still can do."""
+"""What a cluster of three survives, and what a single node can still do."""
 
 import random
 import time
@@ -34,10 +34,8 @@ def impatient(node):
     return Cluster(Session(parse_target(node.http), patience_s=3.0))
 
 
-def test_one_of_three_may_die_amid_everything_and_two_leave_what_they_must(
-    tmp_path, connect_to, until
-):
-    """One story, since a cluster of its own takes seconds to start."""
+def test_a_cluster_survives_one_loss_and_reads_survive_two(tmp_path, connect_to, until):
+    """One test, since a cluster of its own takes seconds to start."""
     data = random.Random(1).randbytes(2 * (1 << 20))
     (tmp_path / "data").write_bytes(data)
     with daemons(tmp_path / "nodes", 3, ("--slots", "2")) as nodes:

@@ -1,4 +1,4 @@
-"""A task for which no node has enough memory."""
+"""A task that needs more memory than any node has."""
 
 import re
 
@@ -14,7 +14,7 @@ def map(line, params):  # noqa: A001 - Disco's name
     yield line, 1
 
 
-def test_after_three_nodes_the_job_says_what_it_lacked_and_what_to_do(cluster):
+def test_the_job_fails_after_three_nodes_and_says_what_to_do(cluster):
     job = Job("greedy", cluster).run(input=["raw://small", "raw://large"], map=map)
     with pytest.raises(JobError) as caught:
         job.wait(timeout=60)

@@ -1,4 +1,4 @@
-"""What tasks print is read while they run, and afterwards however they ended."""
+"""The output of tasks is available while they run and afterwards."""
 
 import time
 
@@ -19,7 +19,7 @@ def printed(job):
     return [text.rpartition("] ")[2] for text in texts if text.startswith("MSG:")]
 
 
-def test_lines_are_events_while_the_task_runs_and_survive_a_kill(cluster, until):
+def test_printed_lines_are_events_at_once_and_survive_a_kill(cluster, until):
     job = Job("prints", cluster).run(input=["raw://a"], map=map, params=600)
     until(lambda: printed(job) == ["begin a"], "the line of a task that runs")
     job.kill()
@@ -27,7 +27,7 @@ def test_lines_are_events_while_the_task_runs_and_survive_a_kill(cluster, until)
     assert ["begin a"] == printed(job)
 
 
-def test_each_line_is_told_once_in_order(cluster):
+def test_each_printed_line_is_one_event_in_order(cluster):
     job = Job("prints", cluster).run(input=["raw://a", "raw://b"], map=map, params=2.5)
     job.wait(timeout=60)
     lines = printed(job)
@@ -36,7 +36,7 @@ def test_each_line_is_told_once_in_order(cluster):
 
 
 @pytest.mark.slow
-def test_lines_outlive_the_node_on_which_they_were_printed(nodes, connect_to, until):
+def test_printed_lines_survive_the_loss_of_their_node(nodes, connect_to, until):
     from peerdisco.demo.nodes import join_token_of
 
     first = nodes("first", "--slots", "1")

@@ -1,4 +1,4 @@
-"""A program with no cluster at all, and programs that the command line cannot run."""
+"""Programs without a cluster, and files that contain no job."""
 
 import os
 import subprocess
@@ -36,7 +36,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.skipif(is_node(LOCAL), reason="needs this machine to run no node on port 8989")
-def test_a_program_without_a_cluster_brings_its_own_and_leaves_nothing(tmp_path):
+def test_a_program_without_a_cluster_starts_one_and_leaves_nothing_behind(tmp_path):
     (tmp_path / "program.py").write_text(PROGRAM)
     environment = {k: v for k, v in os.environ.items() if not k.startswith("PEERDISCO")}
     done = subprocess.run(
@@ -64,7 +64,7 @@ def test_a_program_without_a_cluster_brings_its_own_and_leaves_nothing(tmp_path)
         ),
     ],
 )
-def test_files_that_hold_no_job_are_refused(three, tmp_path, peerdisco, source, told):
+def test_files_without_a_job_are_refused(three, tmp_path, peerdisco, source, told):
     (tmp_path / "odd.py").write_text(source)
     done = peerdisco("job", "submit", str(tmp_path / "odd.py"), peer=three[0].http, code=2)
     assert told in done.stderr

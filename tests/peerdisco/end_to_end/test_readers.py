@@ -1,4 +1,4 @@
-"""pandas, pyarrow, Dask and DuckDB read and write tags by their names, where they are installed."""
+"""pandas, pyarrow, Dask and DuckDB read and write tags, where they are installed."""
 
 import fsspec
 import pytest
@@ -14,7 +14,7 @@ SUM = ROWS * (ROWS - 1) // 2
 
 @pytest.fixture
 def frame(three, monkeypatch):
-    """What the tags hold."""
+    """The contents of the tags."""
     pandas = pytest.importorskip("pandas")
     monkeypatch.setenv("PEERDISCO", three[0].http)
     fsspec.register_implementation("ddfs", DDFSFileSystem, clobber=True)

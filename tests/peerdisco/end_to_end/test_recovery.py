@@ -1,4 +1,4 @@
-"""A job's group loses its majority for good: it says so, a person recovers it, the job ends."""
+"""A job whose group lost its majority for good is recovered by an operator and finishes."""
 
 import pytest
 
@@ -21,13 +21,8 @@ def total(records, params):
     yield "total", sum(one for _, one in records)
 
 
-def test_a_job_whose_group_lost_its_majority_goes_on_with_the_copy_that_is_kept(
-    tmp_path,
-    peerdisco,
-    connect_to,
-    until,
-):
-    """Two of three voters go; the layout's group is left to them, and they come back to it."""
+def test_a_job_continues_after_the_recovery_of_its_group(tmp_path, peerdisco, connect_to, until):
+    """Two of three voters are lost; the layout's group recovers by itself when they return."""
     with daemons(tmp_path, 3, ("--slots", "2")) as nodes:
         kept, *lost = nodes
         job = Job("kept", connect_to(kept)).run(

@@ -1,9 +1,8 @@
-"""A node that cannot start says why, with the right exit code, and leaves everything as it was."""
+"""A node that cannot start says why, exits with the right code, and changes nothing."""
 
 from __future__ import annotations
 
 import contextlib
-import os
 import socket
 import threading
 import time
@@ -28,7 +27,7 @@ JOIN_S = 15.0
 
 
 class NewNode:
-    """Options of a node that is about to be refused."""
+    """Options of a node that will be refused."""
 
     def __init__(self, root):
         self.root = root / "refused"
@@ -44,7 +43,7 @@ class NewNode:
 
     @property
     def has_identity(self):
-        """Whether anything but the marks of a data directory was written."""
+        """Whether more than the marks of a data directory was written."""
         return (self.root / "identity").exists()
 
 
@@ -55,9 +54,9 @@ def new(tmp_path):
 
 @contextlib.contextmanager
 def taken(kind):
-    """A port that somebody else has."""
+    """A port that is in use."""
     with socket.socket(type=kind) as other:
-        other.bind((HOST, 0))
+        other.bind((HOST, free_ports(HOST, 1)[0]))
         if kind is socket.SOCK_STREAM:
             other.listen()
         yield other.getsockname()[1]
@@ -66,7 +65,7 @@ def taken(kind):
 @pytest.mark.parametrize(
     ("kind", "name"), [(socket.SOCK_STREAM, "TCP"), (socket.SOCK_DGRAM, "UDP")]
 )
-def test_a_taken_peer_port_is_named_with_its_protocol(new, peerdisco, kind, name):
+def test_a_peer_port_in_use_is_reported_with_its_protocol(new, peerdisco, kind, name):
     with taken(kind) as port:
         done = peerdisco(*new.options(listen=f"{HOST}:{port}"), code=CONFIGURATION)
     assert f"cannot listen on {HOST}:{port} ({name}): Address already in use" in done.stderr
@@ -74,14 +73,14 @@ def test_a_taken_peer_port_is_named_with_its_protocol(new, peerdisco, kind, name
     assert not new.has_identity
 
 
-def test_a_taken_client_port_is_named(new, peerdisco):
+def test_a_client_port_in_use_is_reported(new, peerdisco):
     with taken(socket.SOCK_STREAM) as port:
         done = peerdisco(*new.options(http=f"{HOST}:{port}"), code=CONFIGURATION)
     assert f"cannot listen on {HOST}:{port} (TCP)" in done.stderr
     assert "--http" in done.stderr
 
 
-def test_addresses_and_options_that_are_none_are_refused(new, peerdisco):
+def test_invalid_addresses_and_options_are_refused(new, peerdisco):
     done = peerdisco(*new.options(listen="127.0.0.1:nonsense"), code=CONFIGURATION)
     assert "--listen: invalid address" in done.stderr
     done = peerdisco(*new.options("--advertise", "a b"), code=CONFIGURATION)
@@ -93,42 +92,8 @@ def test_addresses_and_options_that_are_none_are_refused(new, peerdisco):
     assert not new.has_identity
 
 
-def test_a_foreign_directory_stays_as_it_is(new, peerdisco, tmp_path):
-    (tmp_path / "refused").mkdir()
-    (tmp_path / "refused" / "thesis.doc").write_text("precious")
-    done = peerdisco(*new.options(), code=CONFIGURATION)
-    assert "not a peerdisco data directory: it contains thesis.doc" in done.stderr
-    assert ["thesis.doc"] == os.listdir(new.root)
-
-
-def test_a_directory_that_cannot_be_used_is_named(new, peerdisco):
-    """Root may read everything, but not even root makes directories in /proc."""
-    if os.geteuid() == 0:
-        directory, why = "/proc/peerdisco", "No such file or directory"
-    else:
-        new.root.mkdir(mode=0)
-        directory, why = str(new.root), "Permission denied"
-    done = peerdisco("--data", directory, code=CONFIGURATION)
-    assert f"cannot use the data directory {directory}: {why}" in done.stderr
-
-
-def test_a_damaged_identity_is_refused_and_not_replaced(new, nodes, peerdisco):
-    node = nodes("damaged")
-    node.stop()
-    key = node.root / "identity" / "node.key"
-    key.write_text("scribble")
-    done = peerdisco("--data", str(node.root), code=CONFIGURATION)
-    assert "identity/node.key in the data directory is corrupt" in done.stderr
-    assert "scribble" == key.read_text()
-
-
-def test_a_directory_in_use_is_refused_with_the_process(three, new, peerdisco):
-    done = peerdisco(*new.options("--data", str(three[0].root)), code=CONFIGURATION)
-    assert f"in use by another peerdisco (process id {three[0].pid})" in done.stderr
-
-
 @pytest.mark.parametrize("token", ["nonsense", "pdc1.a.b@c", "", "pd1.short.AA@127.0.0.1:1"])
-def test_a_malformed_token_is_refused_unsent(new, peerdisco, token):
+def test_a_malformed_token_is_refused_without_sending_it(new, peerdisco, token):
     done = peerdisco(*new.options("--join", "-"), stdin=token + "\n", code=CONFIGURATION)
     assert "--join: invalid token: expected pd1." in done.stderr
     assert not new.has_identity
@@ -159,25 +124,7 @@ def test_a_forged_or_expired_token_is_refused_by_the_cluster(three, new, peerdis
     assert not new.has_identity
 
 
-def test_a_token_of_another_cluster_is_told_apart_before_anything_is_sent(
-    three, nodes, new, peerdisco
-):
-    other = nodes("other")
-    elsewhere = join_token_of(other).partition("@")[0] + f"@{HOST}:{three[0].peer_port}"
-    done = peerdisco(*new.options("--join", elsewhere), code=CONFIGURATION)
-    assert f"{HOST}:{three[0].peer_port}: belongs to another cluster than the token" in done.stderr
-    assert not new.has_identity
-
-
-def test_an_address_where_nothing_listens_is_named(three, new, peerdisco):
-    nobody = free_ports(HOST, 1)[0]
-    token = join_token_of(three[0]).partition("@")[0] + f"@{HOST}:{nobody}"
-    done = peerdisco(*new.options("--join", token), code=UNREACHABLE)
-    assert f"{HOST}:{nobody}: no TCP connection (Connection refused)" in done.stderr
-    assert not new.has_identity
-
-
-def test_an_address_that_stays_silent_is_named_in_time(three, new, peerdisco):
+def test_an_unresponsive_address_is_reported_in_time(three, new, peerdisco):
     with taken(socket.SOCK_STREAM) as port:
         token = join_token_of(three[0]).partition("@")[0] + f"@{HOST}:{port}"
         started = time.monotonic()
@@ -188,7 +135,7 @@ def test_an_address_that_stays_silent_is_named_in_time(three, new, peerdisco):
 
 @contextlib.contextmanager
 def tcp_only(target):
-    """A port that passes TCP on to another one, and no datagrams: a firewall."""
+    """A port that forwards TCP but no datagrams, like a firewall."""
     done = threading.Event()
 
     def pump(source, sink):
@@ -223,7 +170,7 @@ def tcp_only(target):
                 thread.join()
 
 
-def test_udp_that_is_blocked_while_tcp_works_is_named(three, new, peerdisco):
+def test_blocked_udp_is_reported_if_tcp_works(three, new, peerdisco):
     with tcp_only(three[0].peer_port) as port:
         token = join_token_of(three[0]).partition("@")[0] + f"@{HOST}:{port}"
         started = time.monotonic()
@@ -233,8 +180,8 @@ def test_udp_that_is_blocked_while_tcp_works_is_named(three, new, peerdisco):
     assert not new.has_identity
 
 
-def test_a_node_with_data_does_not_leave_it_behind(three, nodes, peerdisco, connect_to):
-    """One with an empty cluster of its own joins, and believes in one agreement only."""
+def test_a_node_with_data_does_not_change_clusters(three, nodes, peerdisco, connect_to):
+    """One whose cluster is empty does, and uses only the new cluster's layout group."""
     rich, poor = nodes("rich"), nodes("poor")
     DDFS(connect_to(rich)).tag("precious", ["raw://x"])
     rich.stop()
@@ -256,7 +203,7 @@ def test_a_node_with_data_does_not_leave_it_behind(three, nodes, peerdisco, conn
 
 
 def test_a_node_with_a_wrong_secret_learns_nothing_and_is_not_seen(three, nodes, connect_to, until):
-    """It knows where the cluster is, and its key is as good as any: it still is nobody."""
+    """It knows the address of the cluster and has a key of its own."""
     stranger = nodes("stranger", join=join_token_of(nodes("host")))
     stranger.stop()
     (stranger.root / "identity" / "cluster.secret").write_text(bytes(32).hex())

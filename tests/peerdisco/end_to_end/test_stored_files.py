@@ -1,4 +1,4 @@
-"""Files as people have them, stored in a real cluster and read by jobs."""
+"""Tables stored in a real cluster and read by jobs."""
 
 import csv
 import io
@@ -23,8 +23,8 @@ def total(pairs, params):
         yield city, sum(sold)
 
 
-def test_a_job_over_chunks_of_three_tables_sees_their_rows_by_column(cluster, tmp_path):
-    """Each has its own order of columns, rows of several lines, and more than one chunk."""
+def test_a_job_reads_the_rows_of_three_tables_by_column(cluster, tmp_path):
+    """Each has another order of columns, rows of several lines, and more than one chunk."""
     expected = {"Oslo": 0, "Rome\nItaly": 0}
     for number, columns in enumerate((["city", "sold"], ["sold", "city"], ["city", "x", "sold"])):
         text = io.StringIO(newline="")
@@ -43,7 +43,7 @@ def test_a_job_over_chunks_of_three_tables_sees_their_rows_by_column(cluster, tm
     assert dict(result_iterator(job.wait(timeout=60))) == expected
 
 
-def test_a_record_that_fails_is_named_by_its_file_and_lines(cluster, tmp_path):
+def test_a_failing_record_is_reported_with_its_file_and_lines(cluster, tmp_path):
     def fails(line, params):
         if "bad" in line:
             raise ValueError(line)

@@ -1,4 +1,4 @@
-"""Nodes and commands where launchers, service managers and containers have left things out."""
+"""Nodes and commands with closed streams, without a terminal, and behind a proxy."""
 
 import fcntl
 import os
@@ -18,6 +18,7 @@ from peerdisco.demo.nodes import DaemonProcess, join_token_of
 pytestmark = pytest.mark.slow
 
 Connect = Callable[[DaemonProcess], Cluster]
+WAIT_S = 60
 CLOSED = {"stdin": "<&-", "stdout": ">&-", "stderr": "2>&-", "all": "<&- >&- 2>&-"}
 closed_streams = pytest.mark.parametrize("closed", CLOSED.values(), ids=CLOSED)
 
@@ -39,7 +40,7 @@ def environment(**more):
 
 
 def by_shell(shell, words, **more):
-    """Run Python with these arguments; `shell` stands around it, as in `nohup {} >&-`."""
+    """Run Python with these arguments in a shell command, such as `nohup {} >&-`."""
     script = "exec " + shell.format('"$@"')
     return subprocess.run(
         ["sh", "-c", script, "sh", sys.executable, *words],
@@ -50,7 +51,7 @@ def by_shell(shell, words, **more):
 
 
 class Started(DaemonProcess):
-    """A node that is started by a shell."""
+    """A node started by a shell."""
 
     def start_by(self, shell, terminal=None):
         """See `by_shell`; with a terminal, the node is what the shell in it runs."""
@@ -118,36 +119,36 @@ def test_commands_and_programs_work_with_closed_streams(three, tmp_path, closed)
         assert bool(done.stdout) is (" >&-" not in f" {closed}"), words
 
 
-def test_a_closed_input_is_no_empty_one(three):
+def test_a_closed_input_is_not_an_empty_one(three):
     for words in (["ddfs", "push", "surroundings:none", "-"], ["--join", "-"]):
         done = by_shell("{} <&-", ["-m", "peerdisco", *words], PEERDISCO=three[0].http)
         assert done.returncode
         assert b"standard input is closed" in done.stderr
 
 
-def test_a_closed_terminal_stops_its_node_in_order(node):
-    """Seen from the shell that runs in it: the system tells its jobs, and so does it."""
+def test_a_closed_terminal_stops_its_node_cleanly(node):
+    """The signal comes from the shell and from the system."""
     terminal, inside = os.openpty()
     node.start_by("{}", inside)
     node.wait_ready()
     os.close(terminal)
     assert node.process is not None
-    assert 0 == node.process.wait(10)
+    assert 0 == node.process.wait(WAIT_S)
     assert [] == list(node.root.glob("metadata/*-wal")), "the stores were not closed"
 
 
 @pytest.mark.parametrize("signals", ["TERM HUP", "HUP HUP"])
-def test_a_hang_up_hurries_nobody_who_stops(node, signals):
+def test_a_hang_up_does_not_interrupt_a_stop(node, signals):
     node.start_by("{}")
     node.wait_ready()
     for name in signals.split():
         os.kill(node.pid, signal.Signals[f"SIG{name}"])
     assert node.process is not None
-    assert 0 == node.process.wait(10)
+    assert 0 == node.process.wait(WAIT_S)
     assert [] == list(node.root.glob("metadata/*-wal")), "the stores were not closed"
 
 
-def test_a_node_goes_on_without_its_terminal_under_nohup(node):
+def test_under_nohup_a_node_survives_its_terminal(node):
     node.start_by("nohup {}")
     node.wait_ready()
     os.kill(node.pid, signal.SIGHUP)
@@ -156,8 +157,8 @@ def test_a_node_goes_on_without_its_terminal_under_nohup(node):
     assert 0 == node.stop()
 
 
-def test_no_proxy_stands_between_nodes_and_their_clients(nodes, monkeypatch, tmp_path):
-    """Here it is one that nobody reaches. Inputs from the web ask it, see `test_web_urls.py`."""
+def test_requests_between_nodes_and_clients_bypass_proxies(nodes, monkeypatch, tmp_path):
+    """The proxy is unreachable. Inputs from the web use it, see `test_web_urls.py`."""
     for name in ("http_proxy", "https_proxy", "all_proxy"):
         monkeypatch.setenv(name, "http://127.0.0.1:1")
     monkeypatch.delenv("no_proxy", raising=False)

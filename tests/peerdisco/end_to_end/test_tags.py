@@ -1,4 +1,4 @@
-"""Tags on three real daemons: tokens, history, chunks of every format, `ddfs://`."""
+"""Tags on three real daemons: tokens, history, chunks of every format."""
 
 from __future__ import annotations
 
@@ -8,12 +8,10 @@ import urllib.request
 from collections.abc import Callable
 from typing import Any
 
-import fsspec
 import pytest
 
 from peerdisco import DDFS, Job, JobError, result_iterator
 from peerdisco.client import Cluster
-from peerdisco.client.filesystem import DDFSFileSystem
 from peerdisco.demo.nodes import DaemonProcess
 
 pytestmark = pytest.mark.slow
@@ -37,11 +35,7 @@ def stripped(fd, size, url):
         yield line.decode().strip()
 
 
-def test_tokens_hold_on_every_node_and_are_nowhere_in_clear(
-    three,
-    peerdisco,
-    connect_to,
-):
+def test_tokens_apply_on_every_node_and_are_not_stored_in_clear_text(three, peerdisco, connect_to):
     peer, other = three[0].http, three[1].http
     peerdisco("ddfs", "tag", "tokens:t", "raw://7", "-t", SECRET, peer=peer)
     done = peerdisco("ddfs", "urls", "tokens:t", peer=other, code=1)
@@ -67,7 +61,7 @@ def test_tokens_hold_on_every_node_and_are_nowhere_in_clear(
     assert not list(files_with(three[0].root.parent, SECRET.encode()))
 
 
-def test_a_deleted_tag_comes_back_through_another_node(three, peerdisco, connect_to):
+def test_a_deleted_tag_is_restored_through_another_node(three, peerdisco, connect_to):
     ddfs = DDFS(connect_to(three[0]), token=SECRET)
     ddfs.push("back:t", [io.BytesIO(b"lost and found")])
     ddfs.setattr("back:t", "colour", "red")
@@ -91,7 +85,7 @@ def test_a_deleted_tag_comes_back_through_another_node(three, peerdisco, connect
 
 
 def files_with(root, data):
-    """Files that hold these bytes; the node may be deleting some of its own meanwhile."""
+    """Files that contain these bytes; the node may delete files at the same time."""
     for path in sorted(root.rglob("*")):
         try:
             if path.is_file() and data in path.read_bytes():
@@ -111,7 +105,7 @@ def test_jobs_read_chunks_of_every_format(cluster, tmp_path, form):
     assert list(result_iterator(job.wait(), peer=cluster)) == [("sum", sum(range(20_000)))]
 
 
-def test_a_text_is_the_same_chunks_by_whatever_way_it_comes(three, connect_to):
+def test_equal_texts_become_equal_chunks_by_every_way(three, connect_to):
     text = "".join(LINES * 8).encode()
     request = urllib.request.Request(
         f"http://{three[0].http}/api/v1/tags/chunks:posted/chunks", text, {"X-Peerdisco": "1"}
@@ -122,18 +116,3 @@ def test_a_text_is_the_same_chunks_by_whatever_way_it_comes(three, connect_to):
     _, urls = ddfs.chunk("chunks:pushed", io.BytesIO(text))
     assert urls == ddfs.urls("chunks:posted")
     assert sum(map(len, ddfs.pull("chunks:posted"))) < len(text) / 2
-
-
-def test_tags_are_files_to_fsspec(three):
-    text = "".join(LINES)
-    files = DDFSFileSystem(peer=three[0].http, skip_instance_cache=True)
-    files.ddfs.chunk("fs:lines@txt", io.BytesIO(text.encode()), chunk_size=100_000)
-    fsspec.register_implementation("ddfs", DDFSFileSystem, clobber=True)
-    with fsspec.open("ddfs://fs/lines.txt", "rt", newline="", peer=three[1].http) as file:
-        assert file.read() == text
-    assert files.cat_file("fs/lines.txt", start=1000, end=1020).decode() == text[1000:1020]
-    files.pipe_file("fs/copy.txt", b"whole")
-    assert files.glob("fs/*.txt") == ["fs/copy.txt", "fs/lines.txt"]
-    files.rm("fs", recursive=True)
-    assert not files.exists("fs")
-    files.ddfs.cluster.session.close()

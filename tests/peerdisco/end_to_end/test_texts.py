@@ -1,4 +1,4 @@
-"""What jobs see of texts as people have them, by every path on which a text comes to a map."""
+"""Texts of any encoding and compression give jobs the same lines, wherever they are stored."""
 
 import bz2
 import gzip
@@ -17,7 +17,7 @@ def entries(entry, params):
 
 
 def run(cluster, source, **options):
-    """What a map saw, and what the job's events say of the input."""
+    """The records that a map got, and the events of the job about its input."""
     job = Job("texts", cluster).run(input=[source], map=entries, **options)
     seen = sorted(entry for entry, _ in result_iterator(job.wait(timeout=60)))
     return seen, [text for _, (_, _, text) in job.events() if "UTF-8" in text]
@@ -25,7 +25,7 @@ def run(cluster, source, **options):
 
 @pytest.fixture
 def sources(cluster, tmp_path):
-    """One text, in every place where it can be."""
+    """One text in every possible place."""
     path, packed = tmp_path / "customers.txt", tmp_path / "customers.txt.gz"
     path.write_bytes(CUSTOMERS)
     packed.write_bytes(gzip.compress(CUSTOMERS))
@@ -39,7 +39,7 @@ def sources(cluster, tmp_path):
     return [str(path), str(packed), f"file://{path}", f"file://{packed}", *tags]
 
 
-def test_a_text_has_the_same_lines_wherever_it_is(cluster, sources):
+def test_a_text_has_the_same_lines_wherever_it_is_stored(cluster, sources):
     for source in sources:
         seen, events = run(cluster, source)
         assert ["M\\xf6ller\n", "M\\xfcller\rjunior\n"] == seen, source
@@ -48,12 +48,12 @@ def test_a_text_has_the_same_lines_wherever_it_is(cluster, sources):
         assert "line 1 " in events[0], source
 
 
-def test_a_job_may_say_the_encoding_of_its_texts(cluster, sources):
+def test_a_job_may_specify_the_encoding_of_its_texts(cluster, sources):
     for source in sources:
         assert (["Möller\n", "Müller\rjunior\n"], []) == run(cluster, source, encoding="latin-1")
 
 
-def test_a_damaged_file_is_refused_by_name(cluster, tmp_path):
+def test_a_damaged_file_is_named_in_the_error(cluster, tmp_path):
     streams = [bytearray(bz2.compress(b"record %d\n" % number * 50)) for number in range(20)]
     streams[5][len(streams[5]) // 2] ^= 0x55
     path = tmp_path / "log.bz2"
@@ -65,7 +65,7 @@ def test_a_damaged_file_is_refused_by_name(cluster, tmp_path):
                 run(cluster, source, **options)
 
 
-def test_a_table_has_the_same_rows_wherever_it_is(cluster, tmp_path):
+def test_a_table_has_the_same_rows_wherever_it_is_stored(cluster, tmp_path):
     table = 'id;note\n1;"two\nlines"\n2;Zürich\n'.encode()
     expected = [("1", "two\nlines"), ("2", "Zürich")]
     files = DDFS(cluster)

@@ -1,4 +1,4 @@
-"""Real daemons: garbage collection, draining a node, and lookups, by command line."""
+"""Garbage collection, draining a node and lookups with real daemons and commands."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Keys and values of every kind go through real nodes, and come back as what they were."""
+"""Keys and values of all types are returned unchanged by real nodes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ WAIT_S = 60
 
 @dataclass(frozen=True)
 class Visit:
-    """Not installed on any node."""
+    """A class that no node has."""
 
     page: str
     at: dt.datetime
@@ -57,8 +57,8 @@ def count(records, params):
         yield str(type(key)), sum(ones)
 
 
-def test_one_moment_is_one_group_whatever_its_zones(cluster):
-    """Each task writes it in another zone."""
+def test_equal_times_of_different_zones_are_one_group(cluster):
+    """Each task uses another time zone."""
 
     def moments(hours, params):
         zone = dt.timezone(dt.timedelta(hours=int(hours)))
@@ -71,7 +71,7 @@ def test_one_moment_is_one_group_whatever_its_zones(cluster):
     assert [12] == [total for _, total in result_iterator(job.wait(timeout=WAIT_S))]
 
 
-def test_what_holds_data_is_read_without_trust(three, cluster, peerdisco):
+def test_data_is_read_without_trust(three, cluster, peerdisco):
     values = VALUES  # by value: the tests are no modules that nodes have
 
     def yields(line, params):
@@ -92,7 +92,7 @@ def test_what_holds_data_is_read_without_trust(three, cluster, peerdisco):
     assert [0, {"page": "start", "at": "2026-07-01T12:00:00Z"}] in map(json.loads, encoded)
 
 
-def test_a_value_that_cannot_be_stored_is_named_with_its_record(cluster):
+def test_a_value_that_cannot_be_stored_is_reported_with_its_record(cluster):
     def locks(line, params):
         yield "fine", [1]
         yield "odd", threading.Lock()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import io
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, redirect_stdout, suppress
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from peerdisco.execution import ExecutionConfig, Runner
 from peerdisco.host.disk import HostDisk
 from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, Stage
 from peerdisco.worker.local_files import LocalFiles
+from peerdisco.worker.messages import InputsWanted, encode
 from peerdisco.worker.service import Service
 
 STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
@@ -30,7 +32,8 @@ class StoredBlob:
 class MemoryBlobs:
     """Blobs that all nodes see; none has a local copy unless a test says so."""
 
-    def __init__(self):
+    def __init__(self, root):
+        self._root = root
         self.contents: dict[str, bytes] = {}
         self.paths: dict[str, str] = {}
         self.owners: dict[str, str] = {}
@@ -42,8 +45,11 @@ class MemoryBlobs:
         self.contents[blob_id] = data
         return blob_id
 
-    async def put(self, source, /, *, owner):
-        blob_id = self.add(b"".join([piece async for piece in source]))
+    async def adopt(self, path, size, /, *, owner):
+        [file] = self._root.glob(f"**/{path}")
+        data = file.read_bytes()
+        assert len(data) == size
+        blob_id = self.add(data)
         self.owners[blob_id] = owner
         return StoredBlob(blob_id)
 
@@ -96,13 +102,14 @@ class Peer:
         yield self._cut(pieces, self._network.cuts.pop(0) if self._network.cuts else None)
 
     async def _cut(self, pieces, after):
-        """Seven bytes at a time: the network keeps no borders."""
+        """In other pieces than they were sent: the network keeps no borders."""
         sent = 0
         async for piece in pieces:
-            for start in range(0, len(piece), 7):
+            step = max(7, len(piece) // 1000)
+            for start in range(0, len(piece), step):
                 if after is not None and sent >= after:
                     raise ConnectionResetError("cut")
-                part = piece[start : start + 7]
+                part = piece[start : start + step]
                 sent += len(part)
                 yield part
 
@@ -134,11 +141,15 @@ class LocalProcess:
         self.starves = False
         self.busy = False
         self.began = False
+        self._is_asking, self._answer = False, None
 
     async def send(self, frame, output):
         if self._ended.is_set():
             raise ConnectionError("ended")
         self._output = output
+        if self._is_asking:
+            self._answer = frame
+            return
         self.busy, self.began = True, False
         self._frames = self._service.handle(frame)
 
@@ -153,7 +164,8 @@ class LocalProcess:
         if self._ended.is_set():
             return None
         with redirect_stdout(io.StringIO()) as printed:
-            frame = next(self._frames)
+            frame = self._frames.send(self._answer) if self._answer else next(self._frames)
+        self._answer, self._is_asking = None, frame == encode(InputsWanted())
         self._output.write(printed.getvalue().encode())
         return frame
 
@@ -222,9 +234,11 @@ class Node:
         )
 
     def files(self):
-        """All files below its data directory, apart from logs."""
+        """All files below its data directory, which may be changing."""
         return sorted(
-            str(path.relative_to(self.root)) for path in self.root.rglob("*") if path.is_file()
+            os.path.relpath(os.path.join(folder, name), self.root)
+            for folder, _, names in os.walk(self.root)
+            for name in names
         )
 
 
@@ -235,7 +249,7 @@ class World:
         self._root = root
         self._stack = stack
         self._attempts = 0
-        self.blobs = MemoryBlobs()
+        self.blobs = MemoryBlobs(root)
         self.network = Network()
 
     async def start(self, name, **settings):

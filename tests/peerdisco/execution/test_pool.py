@@ -4,11 +4,19 @@ import asyncio
 import io
 
 import pytest
+from msgspec.structs import replace
 
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.pool import STARTS_MAX, NoSlot, Pool, WorkerLost
 from peerdisco.messages import Assignment, Finished
-from peerdisco.worker.messages import InputKind, LocalInput, RunTask
+from peerdisco.worker.messages import (
+    InputKind,
+    InputsBrought,
+    InputsWanted,
+    LocalInput,
+    RunTask,
+    encode,
+)
 
 
 def request_of(node, world, name="one", **functions):
@@ -21,8 +29,12 @@ def request_of(node, world, name="one", **functions):
     return RunTask(assignment, pack, (text,), "out", 1 << 20)
 
 
+async def no_answer(_):
+    return None
+
+
 async def run(pool, request):
-    completed = await pool.execute(request, io.BytesIO(), lambda progress: None)
+    completed = await pool.execute(request, io.BytesIO(), no_answer)
     assert isinstance(completed.outcome, Finished), completed
 
 
@@ -111,6 +123,17 @@ async def test_a_process_that_ended_before_it_began_costs_no_attempt(world, node
     assert [False, True] == started(node)
 
 
+async def test_idle_processes_that_have_ended_are_not_taken_for_a_job_that_cannot_begin(
+    world, node
+):
+    pool = Pool(node.processes, ExecutionConfig(slots=STARTS_MAX))
+    request = request_of(node, world)
+    for process in range(STARTS_MAX):
+        pool._idle.append(await pool._start(request.assignment.pack, request.pack_path))
+        node.processes.started[process].kill()
+    await run(pool, request)
+
+
 async def test_processes_that_never_begin_are_given_up(world, node):
     """The job's imports may crash whatever process loads them."""
     node.processes.stillborn = True
@@ -132,6 +155,21 @@ async def test_a_process_that_dies_amid_a_task_is_lost(world, node):
     assert [False] == started(node)
 
 
+async def test_a_process_that_dies_while_it_waits_for_an_answer_is_lost(world, node):
+    """The node was blamed, and a task that had run out of memory was tried again and again."""
+    request = request_of(node, world)
+    missing = replace(request, assignment=replace(request.assignment, missing=(0,)))
+
+    async def kill(response):
+        if not isinstance(response, InputsWanted):
+            return None
+        node.processes.started[0].kill()
+        return encode(InputsBrought((), (), is_last=True))
+
+    with pytest.raises(WorkerLost, match="killed by SIGKILL"):
+        await Pool(node.processes, ExecutionConfig()).execute(missing, io.BytesIO(), kill)
+
+
 async def test_running_out_of_memory_is_called_that(world, node):
     pool = Pool(node.processes, ExecutionConfig())
     request = request_of(node, world)
@@ -144,12 +182,13 @@ async def test_running_out_of_memory_is_called_that(world, node):
 
 
 async def test_a_task_has_a_time_limit(world, node):
-    pool = Pool(node.processes, ExecutionConfig(task_timeout_s=0.2))
+    pool = Pool(node.processes, ExecutionConfig())
     request = request_of(node, world)
     await run(pool, request)
     node.processes.started[0].stalls = True
+    limited = replace(request, assignment=replace(request.assignment, timeout_s=0.2))
     with pytest.raises(WorkerLost, match="exceeded its time limit"):
-        await run(pool, request)
+        await run(pool, limited)
     assert [False] == started(node)
 
 

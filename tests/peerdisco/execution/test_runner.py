@@ -5,15 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
+import msgspec
 import pytest
 
 from peerdisco.execution import ExecutionConfig, Runner
 from peerdisco.messages import (
+    GAVE_WAY,
     ErrorKind,
     Failed,
     Finished,
     Input,
     InputsLost,
+    MoreInputs,
 )
 from peerdisco.util import kvgroup
 
@@ -72,6 +75,60 @@ async def test_a_job_on_two_nodes_counts_exactly_and_leaves_nothing(world, until
     await until(lambda: one.files() == two.files() == [])
 
 
+async def reduced(world, node, more_inputs, **options):
+    """The outcome of a reduce that begins with one of the outputs of tasks 0, 1 and 2."""
+    pack, asked = world.pack(SEED), []
+    mapped = [
+        segments(await node.runner.run(world.assignment(pack, "map", [Input((url,))])), number)
+        for number, url in enumerate(("raw://a%20b", "raw://b%20c", "raw://c%20d"))
+    ]
+
+    async def answer(assignment):
+        asked.append(assignment.missing)
+        return await more_inputs(mapped, assignment.missing)
+
+    node.runner.more_inputs = answer
+    assignment = world.assignment(pack, "reduce", mapped[0], final=True)
+    options = {"missing": (1, 2)} | options
+    return await node.runner.run(msgspec.structs.replace(assignment, **options)), asked
+
+
+async def test_inputs_that_are_made_later_are_brought_until_none_is_missing(world):
+    async def one_by_one(mapped, missing):
+        return MoreInputs(tuple(mapped[missing[0]]), missing[1:])
+
+    outcome, asked = await reduced(world, await world.start("one"), one_by_one)
+    assert [(1, 2), (2,)] == asked
+    assert {"a": 1, "b": 2, "c": 2, "d": 1} == dict(world.results(outcome))
+
+
+async def test_waiting_for_inputs_takes_nothing_of_a_tasks_time(world):
+    async def late(mapped, missing):
+        await asyncio.sleep(1.1)
+        return MoreInputs((*mapped[1], *mapped[2]))
+
+    outcome, _ = await reduced(world, await world.start("one"), late, timeout_s=1.0)
+    assert isinstance(outcome, Finished), outcome
+
+
+async def test_an_attempt_that_gives_way_ends_with_its_process(world, until):
+    async def refuse(mapped, missing):
+        return MoreInputs((), missing, gives_way=True)
+
+    node = await world.start("one", workers_warm=0)
+    outcome, _ = await reduced(world, node, refuse)
+    assert outcome == GAVE_WAY
+    await until(lambda: not node.processes.started[-1].alive)
+
+
+async def test_a_later_input_that_is_lost_names_its_producer(world):
+    async def lost(mapped, missing):
+        return MoreInputs((Input(("segment://one/segments/job@1/9.9/0",), producer=2),), (1,))
+
+    outcome, _ = await reduced(world, await world.start("one"), lost)
+    assert InputsLost((2,)) == outcome
+
+
 async def test_a_pack_is_fetched_once_for_all_attempts_of_a_job(world):
     node = await world.start("one", slots=2)
     pack = world.pack(SEED)
@@ -105,7 +162,7 @@ async def test_a_damaged_segment_is_lost_like_a_missing_one(world):
 
 async def test_an_input_nobody_can_read_is_named_with_every_reason(world):
     node = await world.start("one")
-    bad = Input(("blob:b3-absent", "ftp://x/y", "file://elsewhere/x", "file:relative"))
+    bad = Input(("blob:b3-absent", "ftp:x/y", "file://elsewhere/x", "file:relative"))
     outcome = await node.runner.run(world.assignment(world.pack(SEED), "map", [bad]))
     assert isinstance(outcome, Failed)
     error = outcome.error
@@ -157,6 +214,19 @@ async def test_a_file_url_is_a_file_of_the_nodes_own_disk(world):
     assert [("a", 1), ("a", 1)] == world.results(good)
     assert isinstance(bad, Failed)
     assert (ErrorKind.INPUT, urls[1]) == (bad.error.kind, bad.error.input)
+
+
+async def test_attempts_are_counted_by_how_they_end(world):
+    node = await world.start("one")
+    good, bad = world.pack(SEED), world.pack({"map": failing})
+    for pack, url in (
+        (good, "raw://x"),
+        (good, "raw://y"),
+        (good, "blob:b3-absent"),
+        (bad, "raw://x"),
+    ):
+        await node.runner.run(world.assignment(pack, "map", [Input((url,))]))
+    assert (2, 1, 1) == node.runner.ended
 
 
 async def test_a_users_exception_comes_with_the_node_and_the_printed_lines(world, until):

@@ -26,7 +26,7 @@ class Staging:
         task = self.world.assignment("b3-pack", "map", list(inputs))
         # Not under "spool", which a node that starts clears.
         spool = Spool(self.node.disk, "staging/x/1.0", limit)
-        return await self._stager.inputs(task, spool)
+        return await self._stager.inputs(task.inputs, spool)
 
     async def one(self, *urls):
         [staged] = await self.stage(Input(urls))
@@ -118,7 +118,7 @@ async def test_failing_servers_are_named_with_their_reasons(staging, web_server)
     unreadable = await staging.one(*urls)
     assert isinstance(unreadable, Unreadable)
     missing, silent, refused = unreadable.reasons
-    assert "answered 404 Not Found" in missing
+    assert "returned 404 Not Found" in missing
     assert "sent nothing for" in silent
     assert "127.0.0.1:1" in refused
     assert str(unreadable).startswith(f"cannot read {' or '.join(urls)}: ")

@@ -200,3 +200,12 @@ def test_on_macos_a_sync_reaches_the_medium(tmp_path, monkeypatch):
     assert [51, 51, "fsync"] == asked
     with pytest.raises(OSError, match="lost"):
         sync_directory(tmp_path)
+
+
+async def test_a_file_that_another_process_wrote_can_be_synced(disk, tmp_path, monkeypatch):
+    (tmp_path / "result").write_bytes(b"x")
+    synced = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_ino))
+    await disk.sync("result")
+    disk.close()
+    assert synced == [(tmp_path / "result").stat().st_ino]

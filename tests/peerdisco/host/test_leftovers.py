@@ -9,7 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.host.leftovers import VARIABLE, end_leftovers, mark_of
+from peerdisco.host.leftovers import end_leftovers, mark_of
+from peerdisco.worker.process.handover import OWNER_VARIABLE
+from peerdisco.worker.process.programs import environment
 from tests.peerdisco.worker.processes import is_gone, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere such programs escape")
@@ -19,7 +21,11 @@ def leaving(line, params):
     """Starts a program that is nobody's child, tells its number, and goes on."""
     command = "sleep 60 >/dev/null 2>&1 & echo $!"
     said = subprocess.run(
-        ["/bin/sh", "-c", command], start_new_session=True, capture_output=True, check=True
+        ["/bin/sh", "-c", command],
+        start_new_session=True,
+        capture_output=True,
+        check=True,
+        env=environment(),
     )
     Path(params).write_bytes(said.stdout)
     while True:
@@ -74,7 +80,7 @@ def test_only_what_belongs_to_the_same_data_is_ended(tmp_path):
     (tmp_path / "link").symlink_to("one")
     programs = [
         subprocess.Popen(["sleep", "60"], env={**os.environ, **more})
-        for more in (mark_of(tmp_path / "one"), mark_of(tmp_path / "two"), {VARIABLE: "0:1"})
+        for more in (mark_of(tmp_path / "one"), mark_of(tmp_path / "two"), {OWNER_VARIABLE: "0:1"})
     ]
     try:
         end_leftovers(mark_of(tmp_path / "link"))

@@ -21,6 +21,13 @@ def lineage(line, params):
     yield line, (os.getpid(), os.getppid())
 
 
+async def template_of(tasks, pack):
+    """The first task process of a job has none."""
+    await tasks.complete(pack)
+    [(_, template)] = tasks.read(await tasks.complete(pack))
+    return template
+
+
 def endless(line, params):
     yield line, os.getpid()
     while True:
@@ -70,8 +77,9 @@ async def test_processes_leave_no_file_in_the_data_directory(tasks):
 @LINUX
 async def test_a_job_goes_on_when_its_template_was_killed(tasks):
     pack = tasks.pack(lineage)
-    [(_, template)] = tasks.read(await tasks.complete(pack))
+    template = await template_of(tasks, pack)
     os.kill(template, signal.SIGKILL)
+    await until(lambda: is_gone(template))
     [(_, other)] = tasks.read(await tasks.complete(pack))
     assert other != template
 
@@ -79,7 +87,7 @@ async def test_a_job_goes_on_when_its_template_was_killed(tasks):
 @LINUX
 async def test_everything_starts_anew_when_the_parent_of_all_was_killed(tasks):
     pack = tasks.pack(lineage)
-    [(_, template)] = tasks.read(await tasks.complete(pack))
+    template = await template_of(tasks, pack)
     parent = tasks.processes._parent
     assert parent is not None
     parent.process.kill()
@@ -92,7 +100,7 @@ async def test_everything_starts_anew_when_the_parent_of_all_was_killed(tasks):
 @LINUX
 async def test_a_task_ends_with_its_template(tasks):
     pack = tasks.pack(lineage)
-    [(_, template)] = tasks.read(await tasks.complete(pack))
+    template = await template_of(tasks, pack)
     process = await tasks.start(pack)
     await until(lambda: process._pid)
     os.kill(template, signal.SIGKILL)
@@ -102,7 +110,7 @@ async def test_a_task_ends_with_its_template(tasks):
 @LINUX
 async def test_a_job_that_is_over_keeps_no_template(tasks):
     pack = tasks.pack(lineage)
-    [(_, template)] = tasks.read(await tasks.complete(pack))
+    template = await template_of(tasks, pack)
     tasks.processes.forget(pack)
     await until(lambda: is_gone(template))
 

@@ -8,6 +8,7 @@ import os
 import sqlite3
 import threading
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -245,10 +246,17 @@ def test_a_file_system_that_cannot_keep_the_log_is_refused(tmp_path, monkeypatch
         SqliteStore(tmp_path / "a.sqlite")
 
 
+@pytest.fixture
+def on_disk():
+    """A directory on a disk, which `tmp_path` need not be."""
+    with TemporaryDirectory(prefix="peerdisco-") as directory:
+        yield Path(directory)
+
+
 @pytest.mark.skipif(not hasattr(os, "RWF_NOWAIT"), reason="this machine tells nothing of its cache")
-async def test_what_a_crash_left_is_read_from_the_disk(tmp_path):
+async def test_what_a_crash_left_is_read_from_the_disk(on_disk):
     """After a failed sync the cache may hold what the disk does not."""
-    other, path = tmp_path / "other", tmp_path / "a.sqlite"
+    other, path = on_disk / "other", on_disk / "a.sqlite"
     for file in (other, path, Path(f"{path}-wal")):
         file.write_bytes(bytes(1 << 16))
         with file.open("rb") as written:

@@ -444,7 +444,7 @@ async def test_a_question_that_is_cut_short_is_no_error_of_this_node(method, cap
         await asyncio.sleep(0.05)
         writer.transport.abort()
         async with asyncio.timeout(5):
-            while "question_cut_short" not in caplog.text:  # noqa: ASYNC110 - a log rings no bell
+            while "request_truncated" not in caplog.text:  # noqa: ASYNC110 - a log rings no bell
                 await asyncio.sleep(0.01)
     finally:
         await runner.cleanup()

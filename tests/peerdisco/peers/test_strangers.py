@@ -14,7 +14,7 @@ from aiohttp import web
 from peerdisco.host.tls import MutualTls
 from peerdisco.peers import Peers
 from peerdisco.security.secrets import node_id_of_private
-from peerdisco_webui.http.listener import STRANGERS_MAX
+from peerdisco_webui.http.listener import UNAUTHENTICATED_MAX
 
 NODES = [(node_id_of_private(key), key) for key in (b"1" * 32, b"2" * 32)]
 
@@ -38,7 +38,7 @@ async def test_peers_reach_each_other_beside_strangers_that_never_begin_tls():
     ):
         assert await one.call(NODES[1][0], "echo", b"", timeout=30)
         streams = []
-        for _ in range(STRANGERS_MAX + 1):
+        for _ in range(UNAUTHENTICATED_MAX + 1):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             connections.callback(writer.close)
             streams.append(reader)

@@ -1,4 +1,4 @@
-"""Tokens: what people paste, and how it is refused."""
+"""Tokens that people paste, and how invalid ones are refused."""
 
 import pytest
 
@@ -11,7 +11,7 @@ SECRET = ClusterSecret(bytes(range(32)))
 NONCE = bytes(8)
 
 
-def test_a_join_token_reads_back_with_its_addresses():
+def test_a_join_token_is_parsed_with_its_addresses():
     text = join_token(SECRET, (("10.0.0.5", 8990), ("fd00::1", 9000)), 2000.0, NONCE)
     token = parse_token(text, "pd1")
     assert (("10.0.0.5", 8990), ("fd00::1", 9000)) == token.addresses
@@ -19,13 +19,13 @@ def test_a_join_token_reads_back_with_its_addresses():
     assert token == parse_token(f"peerdisco --join {text}\n", "pd1"), "the whole line was kept"
 
 
-def test_the_secret_never_stands_in_a_token_or_a_log():
+def test_the_secret_is_never_in_a_token_or_a_log():
     text = join_token(SECRET, (("h", 1),), 2000.0, NONCE)
     assert SECRET.raw.hex() not in text
     assert SECRET.raw.hex() not in repr(SECRET)
 
 
-def test_an_expired_grant_is_refused_and_names_the_clocks():
+def test_an_expired_grant_is_refused_with_a_hint_about_clocks():
     grant = make_grant(SECRET, "join", 2000.0, NONCE)
     with pytest.raises(BadToken, match=r"expired 500 s ago.*clocks"):
         check_grant(SECRET, "join", grant, now=2500.0)
@@ -40,7 +40,7 @@ def test_a_damaged_grant_is_refused(damage):
         check_grant(SECRET, "join", damage(grant), now=0.0)
 
 
-def test_a_grant_for_one_purpose_or_cluster_is_no_good_for_another():
+def test_a_grant_is_valid_for_one_purpose_and_cluster():
     grant = make_grant(SECRET, "join", 2000.0, NONCE)
     with pytest.raises(BadToken):
         check_grant(SECRET, "api", grant, now=0.0)
@@ -51,7 +51,7 @@ def test_a_grant_for_one_purpose_or_cluster_is_no_good_for_another():
 @pytest.mark.parametrize(
     "text", ["", "pd1", "pd1.abc.def@h", "pdc1.x@y", "hello", "pd1." + "a" * 24 + ".x"]
 )
-def test_what_is_not_a_token_is_refused_with_its_form(text):
+def test_other_text_is_refused_with_the_format_of_a_token(text):
     with pytest.raises(BadToken, match=r"pd1\.<fingerprint>"):
         parse_token(text, "pd1")
 
@@ -68,6 +68,6 @@ def test_addresses_are_parsed(text, address):
 @pytest.mark.parametrize(
     "text", ["", "h:0", "h:99999", "::1", "a b", "h:x", "@", "node..1:8990", "h" * 64]
 )
-def test_what_is_no_address_is_refused(text):
+def test_invalid_addresses_are_refused(text):
     with pytest.raises(BadToken):
         parse_address(text, 7)

@@ -11,6 +11,7 @@ from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
     Completed,
     InputKind,
+    InputsWanted,
     LocalInput,
     Progress,
     RunTask,
@@ -57,13 +58,20 @@ class Bench:
         assignment = Assignment("job", pack, 0, stage, 3, 7, label, (), partitions, final)
         return RunTask(assignment, pack, tuple(inputs), f"out-{self._runs}", memory)
 
-    def run(self, request):
-        *before, last = map(decode_response, self.service.handle(encode(request)))
-        assert isinstance(last, Completed)
-        for frame in before:
-            assert isinstance(frame, Progress)
-            self.progress.append(frame)
-        return last.outcome
+    def run(self, request, later=()):
+        """The outcome of a task; `later` has the inputs that arrive each time that it waits."""
+        frames, later = self.service.handle(encode(request)), list(later)
+        response = decode_response(next(frames))
+        while not isinstance(response, Completed):
+            if isinstance(response, InputsWanted):
+                response = decode_response(frames.send(encode(later.pop(0))))
+                continue
+            assert isinstance(response, Progress)
+            self.progress.append(response)
+            response = decode_response(next(frames))
+        assert not later
+        assert next(frames, None) is None
+        return response.outcome
 
     def map(self, functions, *inputs, **options):
         outcome = self.run(self.request(self.pack(functions), "map", inputs, **options))
@@ -89,7 +97,9 @@ class Bench:
 
     def segments(self, outcome, label):
         return [
-            LocalInput(f"segment://node/{output.url}", InputKind.RECORDS, output.url)
+            LocalInput(
+                f"segment://node/{output.url}", InputKind.RECORDS, output.url, size=output.size
+            )
             for output in outcome.outputs
             if output.label == label
         ]

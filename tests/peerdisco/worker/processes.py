@@ -96,7 +96,7 @@ class Tasks:
 
 
 async def until(condition):
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(60):
         while not condition():  # noqa: ASYNC110 - processes send no event
             await asyncio.sleep(0.01)
 

@@ -1,12 +1,20 @@
 """Chunks as maps see them: compressed texts, and streams in Disco's format."""
 
+import csv
 import io
+from functools import partial
 
 import pytest
 
 from peerdisco.dataflow.records import chain_reader
+from peerdisco.dataflow.texts.csv_rows import csv_reader
 from peerdisco.dataflow.texts.disco_format import DiscoWriter
 from peerdisco.dataflow.texts.lines import LinesWriter
+
+
+def read_table(file, size, url):
+    return csv.DictReader(io.TextIOWrapper(file))
+
 
 LINES = ["one\n", "zwei\n", "trois\n"]
 
@@ -15,9 +23,9 @@ def entries(entry, params):
     yield entry, 1
 
 
-def compressed(*frames):
+def compressed(*frames, beginning=b""):
     file = io.BytesIO()
-    writer = LinesWriter(file)
+    writer = LinesWriter(file, beginning)
     for frame in frames:
         writer.write(frame)
     writer.close()
@@ -53,6 +61,33 @@ def test_a_map_reader_gets_the_text_in_a_chunk_and_its_size(bench):
     functions = {"map": entries, "map_reader": reader}
     outcome = bench.map(functions, bench.text(compressed(b"one\nzwei\n", b"trois\n")), final=True)
     assert [15, b"trois\n", 0, b"one\n"] == [entry for entry, _ in bench.records(outcome)]
+
+
+@pytest.mark.parametrize("reader", [read_table, partial(csv_reader)])
+def test_each_part_of_a_table_has_its_header(bench, reader):
+    part = compressed(b"ben,20\n", b"cleo,5\n", beginning=b"name,n\nada,42\nann,7\n")
+    outcome = bench.map({"map": entries, "map_reader": reader}, bench.text(part), final=True)
+    expected = [{"name": "ben", "n": "20"}, {"name": "cleo", "n": "5"}]
+    assert expected == [row for row, _ in bench.records(outcome)]
+
+
+@pytest.mark.parametrize(("beginning", "warned"), [(b"name,n\nada,42\n", 0), (b"a,x\nb,y\n", 1)])
+def test_a_first_row_that_may_be_data_is_told(bench, beginning, warned):
+    part = compressed(b"c,z\n", beginning=beginning)
+    outcome = bench.map({"map": entries, "map_reader": read_table}, bench.text(part), final=True)
+    told = [one for one in outcome.warnings if "taken for a header" in one]
+    assert warned == len(told)
+
+
+def test_a_part_with_a_header_is_a_file_like_any_other(bench):
+    def reader(fd, size, url):
+        fd.seek(-5, 2)
+        yield from (size, fd.read(), fd.seek(3), fd.read(7), fd.seek(9), fd.read())
+
+    part = compressed(b"ben,20\n", b"cle,5\n", beginning=b"name,n\nada,42\n")
+    outcome = bench.map({"map": entries, "map_reader": reader}, bench.text(part), final=True)
+    expected = [20, b"le,5\n", 3, b"e,n\nben", 9, b"n,20\ncle,5\n"]
+    assert expected == [entry for entry, _ in bench.records(outcome)]
 
 
 def test_records_of_disco_are_entries_as_they_are(bench):

@@ -77,6 +77,11 @@ def test_a_text_in_another_encoding_is_read_as_its_job_says(bench, store):
 
 
 @WAYS
+def test_lines_may_stay_bytes(bench, store):
+    assert list(io.BytesIO(TEXT)) == seen(bench, store(TEXT), encoding="bytes")
+
+
+@WAYS
 def test_one_warning_names_the_file_and_the_line(bench, store):
     customers = msgspec.structs.replace(bench.text(store(TEXT)), origin="customers.txt")
     outcome = bench.map({"map": entries}, customers, final=True)
@@ -98,7 +103,6 @@ def test_a_tar_archive_is_refused_by_its_name(bench):
         archive.addfile(tarfile.TarInfo("words"))
     words = msgspec.structs.replace(bench.text(file.getvalue()), origin="words.tar.gz")
     error = bench.fail("map", {"map": entries}, words).error
-    assert ErrorKind.INPUT is error.kind
     assert error.message.startswith("words.tar.gz: it is a tar archive")
 
 

@@ -1,12 +1,18 @@
 """How a task fails: whose fault, where, at which record, and that the worker goes on."""
 
+import io
 import json
 import subprocess
 import sys
+import tarfile
 
 import pytest
 
+from peerdisco import room
+from peerdisco.dataflow.values.trust import loads_untrusted
+from peerdisco.functions import csv_reader, json_reader
 from peerdisco.messages import ErrorKind
+from peerdisco.worker.exceptions import as_data
 from peerdisco.worker.messages import InputKind, LocalInput
 
 
@@ -27,7 +33,7 @@ def test_a_raising_map_is_shown_with_its_own_frames_its_input_and_its_record(ben
     assert lines[0] == "Traceback (most recent call last):"
     assert f'File "{__file__}", line' in lines[1]
     assert "in parse" in lines[1]
-    assert lines[-1] == "  (worker under test: map task 3, attempt 7)"
+    assert lines[-1] == "  (worker under test: map task 3)"
     assert "worker/tasks.py" not in error.traceback
 
 
@@ -75,6 +81,47 @@ def test_wrong_functions_are_the_users_fault(bench, function, message):
     assert message in error.message
 
 
+class Throttled(Exception):
+    """What a program's own client of some server raises."""
+
+
+@pytest.mark.parametrize(
+    ("error", "may_pass"),
+    [
+        (ConnectionRefusedError("no server"), True),
+        (TimeoutError(), True),
+        (OSError(28, "No space left on device"), True),
+        (Throttled(), True),
+        (FileNotFoundError(2, "No such file"), False),
+        (PermissionError(13, "Permission denied"), False),
+        (io.UnsupportedOperation("not writable"), False),
+        (ValueError("poison"), False),
+    ],
+    ids=lambda value: type(value).__name__,
+)
+def test_failures_of_the_system_and_those_that_the_job_names_may_pass(bench, error, may_pass):
+    def raising(line, params):
+        raise error
+
+    functions = {"map": raising, "retry_on": (Throttled,)}
+    failed = bench.fail("map", functions, bench.text("a")).error
+    assert (ErrorKind.USER, may_pass) == (failed.kind, failed.may_pass)
+
+
+def test_an_input_in_the_wrong_format_is_not_read_again(bench):
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w") as archive:
+        archive.addfile(tarfile.TarInfo("words"))
+    for functions, text, message in (
+        ({"map_reader": json_reader}, "{a}\n", "blob:text, line 1: not valid JSON"),
+        ({"map_reader": csv_reader}, "a,b\n1\n", "blob:text, line 2: the row has 1 fields"),
+        ({}, packed.getvalue(), "blob:text: it is a tar archive"),
+    ):
+        error = bench.fail("map", {"map": entries, **functions}, bench.text(text)).error
+        assert error.message.startswith(message)
+        assert (ErrorKind.USER, False, "") == (error.kind, error.may_pass, error.traceback)
+
+
 def test_the_worker_goes_on_after_a_failure(bench):
     bench.fail("map", {"map": parse}, bench.text("x"))
     assert bench.map({"map": entries}, bench.text("x")).records_in == 1
@@ -85,6 +132,13 @@ def test_an_input_that_is_gone_is_an_input_error(bench):
     error = bench.fail("map", {"map": entries}, gone).error
     assert (ErrorKind.INPUT, "file:///no/such") == (error.kind, error.input)
     assert error.message == "cannot open file:///no/such: No such file or directory"
+
+
+def test_a_full_disk_is_the_nodes_fault_also_while_it_copies_an_input(bench, monkeypatch):
+    monkeypatch.setattr(room, "margin_of", lambda total: 2 * total)
+    functions = {"map": entries, "schemes": {"db": lambda url: io.BytesIO(b"a")}}
+    error = bench.fail("map", functions, LocalInput("db://row", InputKind.LINES)).error
+    assert (ErrorKind.NODE, True) == (error.kind, "No space left" in error.message)
 
 
 def test_a_damaged_segment_is_an_input_error_also_inside_the_users_reduce(bench):
@@ -160,3 +214,25 @@ def test_a_stage_without_its_function_is_explained(bench):
     error = bench.fail("reduce", {"map": entries}).error
     assert error.message == "the job has a reduce stage, but no reduce function"
     assert "neither map nor reduce" in bench.fail("shuffle", {"map": entries}).error.message
+
+
+class Endless:
+    """Pickles as a list that is very long."""
+
+    pickled = 0
+
+    def __reduce__(self):
+        return list, (), None, self._items()
+
+    def _items(self):
+        for number in range(1_000_000):
+            Endless.pickled = number
+            yield number
+
+
+def test_an_exception_that_holds_much_is_not_copied_to_be_left_out():
+    """A copy of a large table would end the task for its memory, in place of the user's error."""
+    error = ValueError("bad table")
+    error.table = Endless()
+    assert loads_untrusted(as_data(error))[2:] == (("bad table",), {})
+    assert Endless.pickled < 100_000

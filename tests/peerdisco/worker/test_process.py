@@ -320,10 +320,26 @@ async def test_imports_that_start_threads_make_tasks_fresh_interpreters(tasks, t
     [(one, threads)], [(other, _)] = tasks.read(first), tasks.read(second)
     assert one != other
     assert threads == 2
-    assert isinstance(first.outcome, Finished)
-    [warning] = first.outcome.warnings
+    assert isinstance(second.outcome, Finished)
+    [warning] = second.outcome.warnings
     assert "new interpreters" in warning
     assert "threads" in warning
+
+
+@LINUX
+@pytest.mark.parametrize("name", ["pyarrow", "polars"])
+async def test_libraries_of_tables_are_loaded_once_for_all_tasks(tasks, name):
+    library = pytest.importorskip(name)
+
+    def parent(line, params):
+        assert library.__name__
+        yield line, os.getppid()
+
+    pack = tasks.pack(parent)
+    completed = [await tasks.complete(pack) for _ in range(2)]
+    [one], [other] = map(tasks.read, completed)
+    assert one == other
+    assert [(), ()] == [one.outcome.warnings for one in completed]
 
 
 def start_thread():

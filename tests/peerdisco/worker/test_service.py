@@ -93,7 +93,7 @@ def test_functions_that_cannot_be_loaded_here_are_explained(bench):
             return __import__, ("module_only_on_the_client",)
 
     outcome = bench.run(bench.request(bench.pack({"map": Elsewhere()}), "map", []))
-    assert outcome.error.kind is ErrorKind.USER
+    assert outcome.error.kind is ErrorKind.WORKER_LOST, "another node may have the module"
     assert "No module named 'module_only_on_the_client'" in outcome.error.message
     assert "must also be installed on the nodes" in outcome.error.message
 

@@ -18,7 +18,7 @@ WINDOW_BITS = {
     "x-gzip": 16 + zlib.MAX_WBITS,
     "deflate": zlib.MAX_WBITS,
 }
-"""What is understood, and how zlib is told of it."""
+"""Supported codings, with the window size for zlib."""
 PIECE_BYTES = 256 << 10
 
 

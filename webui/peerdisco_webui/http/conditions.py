@@ -35,13 +35,13 @@ def check_match(headers: Mapping[str, str], current: str) -> None:
 
 
 def range_holds(headers: Mapping[str, str], current: str) -> bool:
-    """Whether a `Range` is still meant: `If-Range` may say that it was for another version."""
+    """Whether a `Range` applies: `If-Range` may restrict it to another version."""
     wanted = headers.get("If-Range")
     return wanted is None or wanted.strip() == f'"{current}"'
 
 
 def byte_range(header: str, size: int) -> tuple[int, int] | None:
-    """The first byte and the one behind the last that `Range` wants of so many; None for all.
+    """The range of a `Range` header as (start, end), end exclusive; None for all.
 
     Several ranges may be ignored, and units other than bytes must be (section 14.2). Raises
     BadRequest and RangeNotSatisfiable.
@@ -65,7 +65,7 @@ def byte_range(header: str, size: int) -> tuple[int, int] | None:
 def expected_version(headers: Mapping[str, str]) -> int | None:
     """The version of a tag that a write is for: from `If-Match`; 0 from `If-None-Match: *`.
 
-    None is no condition. Raises BadRequest for conditions that writes of tags do not take.
+    None means no condition. Raises BadRequest for conditions that writes of tags do not take.
     """
     match, none_match = headers.get("If-Match"), headers.get("If-None-Match")
     if match is None and none_match is None:

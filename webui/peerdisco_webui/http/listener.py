@@ -1,8 +1,7 @@
-"""A port that strangers cannot fill: of connections that proved nothing, the oldest go first.
+"""Limits unauthenticated connections: if there are too many, the oldest are closed.
 
-A connection takes a descriptor from the moment it is accepted, long before TLS and HTTP know whose
-it is. So it is counted from there on, until a request on it was let in; from then on it is nobody's
-business how long it lasts.
+A connection occupies a descriptor as soon as it is accepted, long before TLS and HTTP authenticate
+it. So it counts from then on, until a request on it has been authorized.
 """
 
 from __future__ import annotations
@@ -18,21 +17,21 @@ from typing import cast
 
 from aiohttp import web
 
-STRANGERS_MAX = 200
-"""So many connections that proved nothing a port has; each takes one of 1,024 descriptors."""
-STRANGERS_PER_ADDRESS_MAX = 50
-"""So many of them from one address; local programs share theirs, and only the total holds there."""
+UNAUTHENTICATED_MAX = 200
+"""Unauthenticated connections per port; each occupies one of 1,024 descriptors."""
+UNAUTHENTICATED_PER_ADDRESS_MAX = 50
+"""The same per address; not for local programs, which share one address."""
 HANDSHAKE_S = 30.0
 """How long a client may take for TLS."""
 TELL_S = 60.0
-"""At most one line in this time tells of connections that had to go."""
+"""Closed connections are logged at most once in this time."""
 BACKLOG = 128
 
 log = logging.getLogger(__name__)
 
 
-class Strangers:
-    """Connections of a port on which no request was let in yet, oldest first."""
+class UnauthenticatedConnections:
+    """Unauthenticated connections of a port, oldest first."""
 
     def __init__(self) -> None:
         self._waiting: dict[object, asyncio.Transport] = {}
@@ -41,7 +40,7 @@ class Strangers:
         self._handshakes: asyncio.TaskGroup | None = None
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
-        """The time in which they may come; who waits at its end is closed."""
+        """Accept connections while the application serves; close the remaining ones at its end."""
         async with asyncio.TaskGroup() as self._handshakes:
             yield
             for transport in self._waiting.values():
@@ -49,7 +48,7 @@ class Strangers:
             self._waiting.clear()
 
     def shake_hands(self, handshake: Coroutine[object, object, None]) -> None:
-        """Let the handshake of a stranger go on beside the others."""
+        """Run a TLS handshake concurrently with the others."""
         assert self._handshakes is not None, "connections come while the application serves"
         self._handshakes.create_task(handshake)
 
@@ -58,11 +57,11 @@ class Strangers:
         host = _host(transport)
         self._waiting[_ends(transport)] = transport
         if not _is_local(host):
-            self._leave_room(STRANGERS_PER_ADDRESS_MAX, host)
-        self._leave_room(STRANGERS_MAX, None)
+            self._leave_room(UNAUTHENTICATED_PER_ADDRESS_MAX, host)
+        self._leave_room(UNAUTHENTICATED_MAX, None)
 
-    def let_in(self, request: web.Request) -> None:
-        """A request proved that its connection is no stranger's."""
+    def authorized(self, request: web.Request) -> None:
+        """A request on this connection was authorized: stop counting it."""
         if self._waiting and request.transport is not None:
             self._waiting.pop(_ends(request.transport), None)
 
@@ -85,12 +84,12 @@ class Strangers:
             self._told_at, self._dropped = now, 0
 
 
-STRANGERS = web.AppKey("strangers", Strangers)
+UNAUTHENTICATED = web.AppKey("unauthenticated", UnauthenticatedConnections)
 """Where an application has those of its port."""
 
 
 def _ends(transport: asyncio.BaseTransport) -> object:
-    """What tells a connection from all others, with TLS or below it."""
+    """Identifies a connection, with or without TLS."""
     return transport.get_extra_info("peername"), transport.get_extra_info("sockname")
 
 
@@ -109,7 +108,7 @@ def _is_local(host: str) -> bool:
 @asynccontextmanager
 async def listening(
     runner: web.AppRunner,
-    strangers: Strangers,
+    unauthenticated: UnauthenticatedConnections,
     host: str | None,
     port: int,
     context: ssl.SSLContext | None,
@@ -117,7 +116,7 @@ async def listening(
     """Let a runner that was set up serve a port; yields the address that was bound."""
 
     def entrance() -> _Entrance:
-        return _Entrance(runner, strangers, context)
+        return _Entrance(runner, unauthenticated, context)
 
     # asyncio takes "::" for IPv6 alone, and None for both.
     where = None if host == "::" else host
@@ -133,22 +132,25 @@ class _Entrance(asyncio.Protocol):
     """Takes a connection until aiohttp can: at once, or after the handshake of TLS."""
 
     def __init__(
-        self, runner: web.AppRunner, strangers: Strangers, context: ssl.SSLContext | None
+        self,
+        runner: web.AppRunner,
+        unauthenticated: UnauthenticatedConnections,
+        context: ssl.SSLContext | None,
     ) -> None:
         self._runner = runner
-        self._strangers = strangers
+        self._unauthenticated = unauthenticated
         self._context = context
         self._early = bytearray()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """See asyncio."""
         plain = cast("asyncio.Transport", transport)
-        self._strangers.arrive(plain)
+        self._unauthenticated.arrive(plain)
         if self._context is None:
             self._hand_over(plain)
         else:
             plain.pause_reading()  # what comes is for TLS
-            self._strangers.shake_hands(self._secure(plain, self._context))
+            self._unauthenticated.shake_hands(self._secure(plain, self._context))
 
     def data_received(self, data: bytes) -> None:
         """What came with the end of the handshake."""
@@ -159,10 +161,10 @@ class _Entrance(asyncio.Protocol):
             secure = await asyncio.get_running_loop().start_tls(
                 plain, self, context, server_side=True, ssl_handshake_timeout=HANDSHAKE_S
             )
-        except Exception as error:  # whatever a stranger sends instead of TLS
+        except Exception as error:  # whatever a client sends instead of TLS
             log.debug(f"handshake_failed peer={_host(plain)} error={error!r}")
             plain.abort()
-            # The frames refer to the error, and hold 256 KiB until somebody looks for such circles.
+            # Frames and error form a cycle, which holds 256 KiB until garbage is collected.
             traceback.clear_frames(error.__traceback__)
             return
         if secure is not None and not secure.is_closing():

@@ -1,4 +1,4 @@
-"""Who may do what, and which requests a web page elsewhere could have forged.
+"""Authorization, and protection from requests that other web pages forge.
 
 Everything is refused unless it passes all of these, in this order:
 
@@ -7,11 +7,11 @@ Everything is refused unless it passes all of these, in this order:
    elsewhere may open pages, nothing more.
 3. A request that changes something bears a JSON content type or the header `X-Peerdisco`: a
    foreign page can send neither without being asked by CORS, to which we never agree. For Disco's
-   programs see `_is_program`.
+   programs see `_is_from_disco`.
 4. The caller has the access that the route asks for, by a token or, on loopback, by being the user
    that runs the node; any other listener demands TLS and a token (`check_exposure`).
 
-Whoever may submit a job may run code on every node.
+Anyone who may submit a job can run code on every node.
 """
 
 from __future__ import annotations
@@ -43,8 +43,10 @@ LOCAL_USERS = (
     "local users, start the node with --trust-local-users"
 )
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
-_DISCO_PATH = re.compile(r"(/proxy/[^/]+/[A-Z]+)?/ddfs/")
-_PROGRAM = re.compile(r"(PycURL|curl|Python-urllib)/")
+_DISCO_PATH = re.compile(r"(/proxy/[^/]+/[A-Z]+)?/(ddfs|disco)/")
+_PROGRAM = re.compile(
+    r"(PycURL|curl|Python-urllib|python-requests|Wget|Go-http-client|haskell-HTTP|Java)/|Go .*http"
+)
 """How programs name themselves that send the content type of a form with whatever they post."""
 
 
@@ -55,6 +57,10 @@ class Access(enum.IntEnum):
     READ = 1
     WRITE = 2
     ADMIN = 3
+
+
+GRANTED: web.RequestKey[Access] = web.RequestKey("access", Access)
+"""Under this key an admitted request says what its caller may do."""
 
 
 class InsecureListener(Exception):
@@ -81,17 +87,17 @@ class Policy:
 
 
 def by_token(verify: Callable[[str], Access]) -> Policy:
-    """Lets in who has a token, and nobody else."""
+    """Requires a token."""
     return Policy(verify, lambda _: False)
 
 
-def anybody(_: web.Request) -> bool:
-    """Knows everybody; for loopback alone."""
+def any_client(_: web.Request) -> bool:
+    """Trusts every connection; for loopback only."""
     return True
 
 
-everybody = Policy(lambda _: Access.PUBLIC, anybody)
-"""Asks for no token, and knows none."""
+public_policy = Policy(lambda _: Access.PUBLIC, any_client)
+"""Requires no token, and accepts none."""
 
 
 class OwnUser:
@@ -139,12 +145,12 @@ def session_cookie(request: web.Request) -> str:
 
 
 def check_exposure(host: str, *, tls: bool, authorize: Policy) -> None:
-    """Raises InsecureListener for a listener that anybody on the network could use or read."""
+    """Raises InsecureListener for a listener that any client on the network could use or read."""
     if is_loopback(host):
         return
     if not tls:
         raise InsecureListener(f"HTTP on {host or 'all interfaces'} requires TLS")
-    if authorize.knows is anybody:
+    if authorize.knows is any_client:
         raise InsecureListener(f"HTTP on {host or 'all interfaces'} requires tokens")
 
 
@@ -183,7 +189,7 @@ class Guard:
         self._check_write(request)
         if needed is None or needed is Access.PUBLIC:
             return
-        granted = self.authorize(request)
+        granted = request[GRANTED] = self.authorize(request)
         if granted < needed:
             if token_of(request) and granted is not Access.PUBLIC:
                 raise Forbidden(
@@ -219,7 +225,7 @@ class Guard:
     def _check_write(self, request: web.Request) -> None:
         if request.method in _SAFE_METHODS or WRITE_HEADER in request.headers:
             return
-        if is_discos(request.path) and _is_program(request):
+        if is_discos(request.path) and _is_from_disco(request):
             return
         if request.content_type != "application/json" or hdrs.CONTENT_TYPE not in request.headers:
             raise WrongMediaType(
@@ -227,7 +233,13 @@ class Guard:
             )
 
 
-def _is_program(request: web.Request) -> bool:
+def is_program(request: web.Request) -> bool:
+    """Whether a request is from a program, by its name: every browser has one, and another."""
+    name = request.headers.get(hdrs.USER_AGENT)
+    return not name or _PROGRAM.match(name) is not None
+
+
+def _is_from_disco(request: web.Request) -> bool:
     """Whether a write is from one of Disco's programs, which send nothing of ours.
 
     A form of a foreign page can send three content types. libcurl sends one of them with every
@@ -235,9 +247,7 @@ def _is_program(request: web.Request) -> bool:
     first, as for the header of rule 3. A script that sends no type at all sends an `Origin`, which
     rule 2 refuses.
     """
-    if request.content_type not in _FORM_TYPES:
-        return True
-    return _PROGRAM.match(request.headers.get(hdrs.USER_AGENT, "")) is not None
+    return request.content_type not in _FORM_TYPES or is_program(request)
 
 
 def host_of(url: str) -> str:

@@ -1,8 +1,8 @@
 """Bodies and parameters: how requests become values and values become responses.
 
 A body is never buffered beyond its route's limit: a declared length over it is refused unread, an
-undeclared one is cut off at it. Streams are handed on in pieces and never buffered at all. Who
-waits to be asked for a body (`Expect: 100-continue`) is asked when it is read, so after all guards.
+undeclared one is cut off at it. Streams are passed on in pieces and never buffered. A client that
+sends `Expect: 100-continue` is asked for the body when it is read, which is after authorization.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ ITEMS_MAX = 2_000_000
 ASIDE_BYTES = 256 << 10
 """What takes longer than this much text is done beside the loop."""
 BODY_SILENCE_S = 60.0
-"""A body of which nothing comes for so long is given up."""
+"""A body is abandoned if no data arrives for this time."""
 BODY_BYTES_PER_S_MIN = 500
 """So is one that is slower than this, over as long a time. Only waiting for the client counts."""
 PIECE_BYTES_MAX = 1 << 20
@@ -60,7 +60,7 @@ Browsers would show a dialog for it, again and again while a page renews itself.
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """Who asks for something of a tag.
+    """The caller of a request about a tag.
 
     Attributes:
         token: The token of the tag that came with the request; None when none did.
@@ -74,7 +74,7 @@ class Caller:
     operation: tuple[str, int] | None = None
 
 
-NOBODY = Caller()
+ANONYMOUS = Caller()
 
 
 def json_response(value: object, *, status: int = 200) -> web.Response:
@@ -93,7 +93,7 @@ def problem_response(error: ApiError, *, in_browser: bool = False) -> web.Respon
     if isinstance(error, Unauthorized):
         headers["WWW-Authenticate"] = BROWSER_CHALLENGE if in_browser else CHALLENGES
     if isinstance(error, TagTokenNeeded):
-        headers["WWW-Authenticate"] = PROOF_HEADER  # a scheme for which browsers ask nobody
+        headers["WWW-Authenticate"] = PROOF_HEADER  # a scheme for which browsers show no dialog
     if isinstance(error, RangeNotSatisfiable):
         headers[hdrs.CONTENT_RANGE] = f"bytes */{error.size}"
     return web.Response(
@@ -119,11 +119,17 @@ async def read_body(request: web.Request, limit: int) -> bytes:
 
 
 async def read_items(request: web.Request) -> bytes:
-    """The body of a route that takes JSON. Raises TooLarge when it holds too many values.
+    """The body of a route that takes JSON. Raises TooLarge."""
+    return checked_json(await read_body(request, JSON_BYTES_MAX))
+
+
+def checked_json(body: bytes) -> bytes:
+    """The same text. Raises TooLarge when it is too long or holds too many values.
 
     Each takes far more memory than the three bytes that it may have there, and time.
     """
-    body = await read_body(request, JSON_BYTES_MAX)
+    if len(body) > JSON_BYTES_MAX:
+        raise TooLarge(f"JSON is too large: at most {JSON_BYTES_MAX} bytes are allowed")
     if len(body) > ITEMS_MAX and body.count(b",") + body.count(b"[") > ITEMS_MAX:
         raise TooLarge(
             f"request body too complex: it has more than {ITEMS_MAX} lists and commas; split it "
@@ -215,10 +221,10 @@ def slices(piece: bytes) -> Iterator[bytes | memoryview]:
 
 
 def caller_of(request: web.Request, token: str | None = None) -> Caller:
-    """Who asks for something of a tag, from three headers.
+    """The caller of a request about a tag, from three headers.
 
     `X-Peerdisco-Tag-Token` is a token of the tag, percent-encoded and possibly empty; without the
-    header it is `token`. `X-Peerdisco-User` says who asks; without it, as from curl, we say from
+    header it is `token`. `X-Peerdisco-User` names the user; without it, as from curl, we say from
     where, so that every tag has an owner and quotas can count it. `X-Peerdisco-Operation` is
     `<session>/<number>` and lets a repetition be recognised. None of them ever stands in a URL,
     where logs would keep it.
@@ -273,7 +279,7 @@ def query_seconds(request: web.Request, name: str, default: float, *, most: floa
 
 
 def query_durability(request: web.Request) -> Durability | None:
-    """What a put shall wait for, from the query; None when it does not say."""
+    """The `durability` parameter of a put; None if it is missing."""
     text = request.query.get("durability")
     if text is not None and text not in list(Durability):
         raise BadRequest(f"invalid durability {text[:40]!r}: use {', '.join(Durability)}")

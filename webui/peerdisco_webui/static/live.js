@@ -5,6 +5,7 @@
 
 const PERIOD_MS = 2000;
 const PATIENCE_MS = 6000;
+const ACTION_PATIENCE_MS = 60000;
 const FAILURES_UNTIL_NOTICE = 2;
 
 let failures = 0;
@@ -96,6 +97,52 @@ async function showJoinCommand(button) {
   button.disabled = false;
 }
 
+// A button with `data-path` changes something, after a question if it has one. `data-then` is the page
+// to go to; {name} in it is that of the answer.
+async function act(button) {
+  const { path, method, question, then } = button.dataset;
+  const failure = document.getElementById("failure");
+  failure.hidden = true;
+  if (question && !(await confirmed(question, button.textContent))) return;
+  button.disabled = true;
+  let text = "";
+  try {
+    const response = await fetch(path, {
+      method,
+      headers: { "X-Peerdisco": "1" },
+      signal: AbortSignal.timeout(ACTION_PATIENCE_MS),
+    });
+    if (!response.ok) text = await reason(response);
+    else if (then?.includes("{name}")) {
+      const { name } = await response.json();
+      return location.assign(then.replace("{name}", encodeURIComponent(name)));
+    } else if (then) return location.assign(then);
+  } catch {
+    text = "The node is not responding.";
+  }
+  button.disabled = false;
+  failure.querySelector("p").textContent = text;
+  failure.hidden = !text;
+  clearTimeout(timer);
+  await refresh();
+}
+
+function confirmed(question, label) {
+  const dialog = document.getElementById("confirm");
+  document.getElementById("question").textContent = question;
+  dialog.querySelector("[value=yes]").textContent = label;
+  dialog.returnValue = "";
+  dialog.showModal();
+  return new Promise((resolve) => {
+    dialog.addEventListener("close", () => resolve(dialog.returnValue === "yes"), { once: true });
+  });
+}
+
+document.documentElement.classList.add("live"); // shows the buttons that need this file
+document.addEventListener("click", (event) => {
+  const button = event.target.closest("button[data-path]");
+  if (button) act(button);
+});
 const join = document.getElementById("join");
 if (join) {
   join.hidden = false;

@@ -1,4 +1,4 @@
-// Exchanges the token behind # for a session, and leaves no trace of it in the address bar.
+// Exchanges the token after # for a session, and leaves no trace of it in the address bar.
 
 const PATIENCE_MS = 10000;
 
@@ -25,6 +25,6 @@ function say(text) {
   words.hidden = false;
 }
 
-// A link that is opened where this page is already open changes nothing but what is behind #.
+// A link that is opened where this page is already open changes nothing but what is after #.
 addEventListener("hashchange", logIn);
 logIn();

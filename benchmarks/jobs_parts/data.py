@@ -1,0 +1,114 @@
+"""The inputs: texts with the distributions of real ones, the same for every run of one size."""
+
+from __future__ import annotations
+
+import random
+import string
+from collections.abc import Iterable, Iterator
+from itertools import accumulate
+from pathlib import Path
+
+PARTS = 4
+"""Each input is in so many files."""
+
+WORDS, VOCABULARY = 8_700_000, 200_000
+"""50 MB."""
+HITS, ADDRESSES, URLS = 500_000, 50_000, 20_000
+"""52 MB."""
+LINES, LINE_BYTES, KEY_BYTES = 1_000_000, 100, 10
+LINKS, PAGES = 1_000_000, 200_000
+SALES, PRODUCTS, CATEGORIES = 2_000_000, 100_000, 1000
+
+
+def make(folder: Path, size: float) -> None:
+    """Write all inputs, as large as `size` times those above."""
+    for name, lines in {
+        "words": _words(round(WORDS * size)),
+        "hits": _hits(round(HITS * size)),
+        "lines": _lines(round(LINES * size)),
+        "links": _links(round(LINKS * size), round(PAGES * size)),
+        "sales": _sales(round(SALES * size), round(PRODUCTS * size)),
+        "products": _products(round(PRODUCTS * size)),
+    }.items():
+        _write(folder / name, lines)
+
+
+def files(folder: Path, name: str) -> list[str]:
+    """The files of one input."""
+    return sorted(map(str, (folder / name).iterdir()))
+
+
+def _write(folder: Path, lines: Iterable[str]) -> None:
+    folder.mkdir(parents=True)
+    every = list(lines)
+    for part in range(PARTS):
+        some = every[len(every) * part // PARTS : len(every) * (part + 1) // PARTS]
+        (folder / f"{part}.txt").write_text("\n".join(some) + "\n")
+
+
+def _zipf(count: int, exponent: float) -> list[float]:
+    """Cumulative weights: the n-th thing is n ** exponent times as rare as the first."""
+    return list(accumulate((number + 1) ** -exponent for number in range(count)))
+
+
+def _words(count: int) -> Iterator[str]:
+    """Lines of words, of which the frequent ones are short."""
+    rng = random.Random(1)
+    vocabulary: dict[str, None] = {}
+    while len(vocabulary) < VOCABULARY:
+        length = round(2.2 + 0.44 * (len(vocabulary) + 1).bit_length() + rng.gauss(0, 1.2))
+        vocabulary["".join(rng.choices(string.ascii_lowercase, k=min(14, max(2, length))))] = None
+    words = rng.choices(list(vocabulary), cum_weights=_zipf(VOCABULARY, 1.1), k=count)
+    start = 0
+    while start < count:
+        end = start + rng.randint(6, 18)
+        yield " ".join(words[start:end])
+        start = end
+
+
+def _hits(count: int) -> Iterator[str]:
+    """A web server's log."""
+    rng = random.Random(2)
+    addresses = [".".join(map(str, rng.choices(range(1, 255), k=4))) for _ in range(ADDRESSES)]
+    urls = [f"/{rng.choice('abcdef') * 4}/{rng.choice('ghijk') * 4}/{page}" for page in range(URLS)]
+    visitors = rng.choices(addresses, cum_weights=_zipf(ADDRESSES, 1.0), k=count)
+    visited = rng.choices(urls, cum_weights=_zipf(URLS, 1.0), k=count)
+    for number, (address, url) in enumerate(zip(visitors, visited, strict=True)):
+        time = f"10/Oct/2026:{number // 3600 % 24:02}:{number // 60 % 60:02}:{number % 60:02} +0000"
+        yield f'{address} - - [{time}] "GET {url} HTTP/1.1" 200 {100 + rng.getrandbits(15)}'
+
+
+def _lines(count: int) -> Iterator[str]:
+    """Lines of equal length, each with a random key at its beginning."""
+    rng = random.Random(3)
+    characters = string.ascii_letters + string.digits
+    for number in range(count):
+        key = "".join(rng.choices(characters, k=KEY_BYTES))
+        yield f"{key} {number:032X}".ljust(LINE_BYTES - 1, "ABCDEFGH"[number % 8])
+
+
+def _links(count: int, pages: int) -> Iterator[str]:
+    """Which page links to which; each links to one at least, and a few are popular."""
+    rng = random.Random(4)
+    sources = [*range(pages), *rng.choices(range(pages), k=count - pages)]
+    rng.shuffle(sources)
+    popular = rng.sample(range(pages), pages)
+    targets = rng.choices(popular, cum_weights=_zipf(pages, 0.8), k=count)
+    return (f"{source}\t{target}" for source, target in zip(sources, targets, strict=True))
+
+
+def _sales(count: int, products: int) -> Iterator[str]:
+    """Number of the sale, product and price."""
+    rng = random.Random(5)
+    popular = rng.sample(range(products), products)
+    sold = rng.choices(popular, cum_weights=_zipf(products, 0.6), k=count)
+    prices = rng.choices(range(1, 1000), k=count)
+    rows = enumerate(zip(sold, prices, strict=True))
+    return (f"{number},{product},{price}" for number, (product, price) in rows)
+
+
+def _products(count: int) -> Iterator[str]:
+    """Product, category and name."""
+    rng = random.Random(6)
+    for product in range(count):
+        yield f"{product},category{rng.randrange(CATEGORIES)},the product {product}"

@@ -1,0 +1,43 @@
+"""The interpreter of the systems that peerdisco is compared with, in an environment of its own."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+import tomllib
+import venv
+from pathlib import Path
+
+REPOSITORY = Path(__file__).parents[2]
+FOLDER = REPOSITORY / ".venv" / "peers"
+GROUP = "bench"
+PACKAGES = {"ray": "ray", "dask": "distributed", "spark": "pyspark"}
+"""The modules of the systems."""
+
+
+def python() -> Path:
+    """The interpreter, with the group's packages installed when it is first asked for.
+
+    What cannot be installed for this Python or without a network is left out.
+    """
+    program = FOLDER / "bin" / "python"
+    if not program.exists():
+        print(f"installing Ray, Dask and Spark in {FOLDER}: a few minutes, only once", flush=True)
+        venv.create(FOLDER, with_pip=True)
+        with (REPOSITORY / "pyproject.toml").open("rb") as file:
+            requirements = tomllib.load(file)["dependency-groups"][GROUP]
+        for requirement in requirements:
+            command = [program, "-m", "pip", "install", "-q", "--no-compile", requirement]
+            subprocess.run(command, stdout=sys.stderr, check=False)
+    return program
+
+
+def why_not(system: str) -> str:
+    """What keeps a peer from running; empty when nothing does."""
+    if system == "spark" and shutil.which("java") is None:
+        return "there is no Java"
+    command = [python(), "-c", f"import {PACKAGES[system]}"]
+    if subprocess.run(command, capture_output=True, check=False).returncode:
+        return f"{PACKAGES[system]} cannot be imported by {python()}"
+    return ""

@@ -1,0 +1,63 @@
+"""Dask's distributed scheduler, with two processes on this machine.
+
+Parts and results travel pickled: Dask's own way with large lists and dicts takes ten times as long.
+"""
+
+from __future__ import annotations
+
+import logging
+import pickle
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from operator import getitem
+from pathlib import Path
+from typing import Any
+
+from distributed import Client, LocalCluster
+from jobs_parts.session import Work
+from jobs_parts.task_graphs import PARTS, works
+
+
+class _Dask:
+    """See jobs_parts.task_graphs.Graph."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        return self._client.submit(_unpacked, function, *arguments, pure=False)
+
+    def split(self, function: Callable[..., Any], *arguments: Any) -> Sequence[Any]:
+        packed = self._client.submit(_packed, function, *arguments, pure=False)
+        return [self._client.submit(getitem, packed, part, pure=False) for part in range(PARTS)]
+
+    def results(self, references: Sequence[Any]) -> list[Any]:
+        packed = [self._client.submit(pickle.dumps, one, 5) for one in references]
+        return list(map(pickle.loads, self._client.gather(packed)))
+
+
+def _packed(function: Callable[..., Any], *arguments: Any) -> list[bytes]:
+    return [pickle.dumps(part, 5) for part in function(*arguments)]
+
+
+def _unpacked(function: Callable[..., Any], *arguments: Any) -> Any:
+    return function(*[pickle.loads(one) if isinstance(one, bytes) else one for one in arguments])
+
+
+@contextmanager
+def session(data: Path) -> Iterator[Mapping[str, Work]]:
+    """See jobs_parts.session."""
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        LocalCluster(
+            n_workers=2,
+            threads_per_worker=1,
+            host="127.0.0.1",
+            dashboard_address=None,
+            local_directory=directory,
+            silence_logs=logging.ERROR,
+        ) as cluster,
+        Client(cluster) as client,
+    ):
+        yield works(_Dask(client), data, Path(directory))

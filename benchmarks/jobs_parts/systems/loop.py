@@ -1,0 +1,72 @@
+"""A plain loop in one process, which no framework for Python functions can pass on one core."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+
+from jobs_parts.data import files
+from jobs_parts.programs import ROUNDS, gathered, hits, link, ranked, read_all, shares, words
+from jobs_parts.session import Work
+
+
+@contextmanager
+def session(data: Path) -> Iterator[Mapping[str, Work]]:
+    """See jobs_parts.session."""
+
+    def wordcount() -> dict[str, int]:
+        counts: dict[str, int] = {}
+        for line in read_all(files(data, "words")):
+            for word, count in words(line, None):
+                counts[word] = counts.get(word, 0) + count
+        return counts
+
+    def groupby() -> dict[str, int]:
+        sums: dict[str, int] = {}
+        for line in read_all(files(data, "hits")):
+            for key, value in hits(line, None):
+                sums[key] = sums.get(key, 0) + value
+        return sums
+
+    def sort() -> Iterator[bytes]:
+        lines: list[bytes] = []
+        for path in files(data, "lines"):
+            with open(path, "rb") as file:
+                lines += file
+        lines.sort()
+        with target.open("wb") as file:
+            file.writelines(lines)
+        return target.open("rb")
+
+    def join() -> dict[str, int]:
+        categories = {}
+        for line in read_all(files(data, "products")):
+            product, category, _ = line.split(",")
+            categories[int(product)] = category
+        sums: dict[str, int] = {}
+        for line in read_all(files(data, "sales")):
+            _, product, price = line.split(",")
+            category = categories[int(product)]
+            sums[category] = sums.get(category, 0) + int(price)
+        return sums
+
+    def pagerank() -> dict[int, float]:
+        links = gathered(
+            pair for line in read_all(files(data, "links")) for pair in link(line, None)
+        )
+        ranks = dict.fromkeys(links, 1.0)
+        for _ in range(ROUNDS):
+            ranks = ranked(links, shares(links, ranks))
+        return ranks
+
+    with tempfile.TemporaryDirectory() as directory:
+        target = Path(directory) / "sorted"
+        yield {
+            "wordcount": wordcount,
+            "groupby": groupby,
+            "sort": sort,
+            "join": join,
+            "pagerank": pagerank,
+        }

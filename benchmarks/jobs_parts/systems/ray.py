@@ -1,0 +1,78 @@
+"""Ray, with two processors on this machine."""
+
+from __future__ import annotations
+
+import logging
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import ray
+from jobs_parts.session import Work
+from jobs_parts.task_graphs import PARTS, works
+
+PROCESSORS = 2
+STORE_BYTES = 2 << 30
+STARTS_MAX = 5
+
+
+class _Ray:
+    """See jobs_parts.task_graphs.Graph."""
+
+    def __init__(self) -> None:
+        self._remote = cache(lambda function, count: ray.remote(num_returns=count)(function))
+
+    def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        return self._remote(function, 1).remote(*arguments)
+
+    def split(self, function: Callable[..., Any], *arguments: Any) -> Sequence[Any]:
+        parts: Sequence[Any] = self._remote(function, PARTS).remote(*arguments)
+        return parts
+
+    def results(self, references: Sequence[Any]) -> list[Any]:
+        return list(ray.get(list(references)))
+
+
+@contextmanager
+def session(data: Path) -> Iterator[Mapping[str, Work]]:
+    """See jobs_parts.session."""
+    # Its sockets are there, and their paths may not be long.
+    with tempfile.TemporaryDirectory(
+        prefix="ray-", dir="/tmp", ignore_cleanup_errors=True
+    ) as directory:
+        _start(directory)
+        try:
+            system = _Ray()
+            # Its worker processes are there when they have done something.
+            system.results([system.call(_wait) for _ in range(2 * PROCESSORS)])
+            yield works(system, data, Path(directory))
+        finally:
+            ray.shutdown()
+
+
+def _wait() -> None:
+    time.sleep(0.5)
+
+
+def _start(directory: str) -> None:
+    """Start it; it gives up after 30 s, which a busy machine may need for the first start."""
+    for attempt in range(1, STARTS_MAX + 1):
+        try:
+            ray.init(
+                num_cpus=PROCESSORS,
+                include_dashboard=False,
+                object_store_memory=STORE_BYTES,
+                logging_level=logging.ERROR,
+                log_to_driver=False,
+                _node_ip_address="127.0.0.1",
+                _temp_dir=directory,
+            )
+            return
+        except Exception:
+            ray.shutdown()
+            if attempt == STARTS_MAX:
+                raise

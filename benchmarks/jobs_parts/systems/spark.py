@@ -1,0 +1,97 @@
+"""Spark's RDDs, whose operators do these works, with two processors on this machine."""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from itertools import chain
+from operator import add
+from pathlib import Path
+
+from jobs_parts.data import files
+from jobs_parts.programs import DAMPING, KEY_BYTES, ROUNDS, hits, link, words
+from jobs_parts.session import Work
+from pyspark import RDD, SparkConf, SparkContext
+
+PARTS = 4
+
+
+@contextmanager
+def session(data: Path) -> Iterator[Mapping[str, Work]]:
+    """See jobs_parts.session."""
+    os.environ["PYSPARK_PYTHON"] = sys.executable
+    os.environ["SPARK_LOCAL_IP"] = "127.0.0.1"
+    with tempfile.TemporaryDirectory() as directory:
+        settings = {
+            "spark.driver.host": "127.0.0.1",
+            "spark.driver.bindAddress": "127.0.0.1",
+            "spark.driver.memory": "4g",
+            "spark.local.dir": directory,
+            "spark.ui.enabled": "false",
+            "spark.ui.showConsoleProgress": "false",
+        }
+        configuration = SparkConf().setAll(list(settings.items()))
+        context = SparkContext("local[2]", "jobs", conf=configuration)
+        context.setLogLevel("ERROR")
+        try:
+            yield _works(context, data, Path(directory))
+        finally:
+            context.stop()
+
+
+def _works(context: SparkContext, data: Path, target: Path) -> Mapping[str, Work]:
+    def read(name: str) -> RDD[str]:
+        return context.textFile(",".join(files(data, name)), PARTS)
+
+    def wordcount() -> dict[str, int]:
+        return dict(read("words").flatMap(words).reduceByKey(add, PARTS).collect())
+
+    def groupby() -> dict[str, int]:
+        return dict(read("hits").flatMap(hits).reduceByKey(add, PARTS).collect())
+
+    def sort() -> Iterable[bytes]:
+        folder = target / f"sorted-{len(list(target.iterdir()))}"
+        pairs = read("lines").map(lambda line: (line[:KEY_BYTES], line[KEY_BYTES:]))
+        ordered = pairs.sortByKey(numPartitions=PARTS).map(lambda pair: pair[0] + pair[1])
+        ordered.saveAsTextFile(str(folder))
+        return chain.from_iterable(path.open("rb") for path in sorted(folder.glob("part-*")))
+
+    def join() -> dict[str, int]:
+        def price(line: str) -> tuple[int, int]:
+            _, product, price = line.split(",")
+            return int(product), int(price)
+
+        def category(line: str) -> tuple[int, str]:
+            product, category, _ = line.split(",")
+            return int(product), category
+
+        joined = read("sales").map(price).join(read("products").map(category), PARTS)
+        sums = joined.map(lambda row: (row[1][1], row[1][0])).reduceByKey(add, PARTS)
+        return dict(sums.collect())
+
+    def pagerank() -> dict[int, float]:
+        links = read("links").flatMap(link).groupByKey(PARTS).mapValues(list).cache()
+        ranks = links.mapValues(lambda _: 1.0)
+        for _ in range(ROUNDS):
+            given = links.join(ranks, PARTS).flatMap(
+                lambda page: [(target, page[1][1] / len(page[1][0])) for target in page[1][0]]
+            )
+            sums = given.reduceByKey(add, PARTS)
+            ranks = links.leftOuterJoin(sums, PARTS).mapValues(
+                lambda page: 1 - DAMPING + DAMPING * (page[1] or 0.0)
+            )
+        found = dict(ranks.collect())
+        links.unpersist()
+        return found
+
+    return {
+        "wordcount": wordcount,
+        "groupby": groupby,
+        "groupby_combiner": groupby,
+        "sort": sort,
+        "join": join,
+        "pagerank": pagerank,
+    }

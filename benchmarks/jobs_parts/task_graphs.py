@@ -1,0 +1,166 @@
+"""The works as graphs of tasks, for systems that run these: Ray and Dask.
+
+Tasks cut their records into parts with plain loops; a task for each part goes on with them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from itertools import chain
+from pathlib import Path
+from typing import Any, Protocol
+from zlib import crc32
+
+from jobs_parts import programs
+from jobs_parts.data import files
+from jobs_parts.programs import ROUNDS, add_up, hits, keyed, link, part_of, splitters, trade, words
+from jobs_parts.session import Work
+
+PARTS = 4
+
+
+class Graph(Protocol):
+    """A system that runs tasks."""
+
+    def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Start a task; a reference to its result, which other tasks can take for an argument."""
+
+    def split(self, function: Callable[..., Any], *arguments: Any) -> Sequence[Any]:
+        """Start a task that returns a list of PARTS; a reference to each of them."""
+
+    def results(self, references: Sequence[Any]) -> list[Any]:
+        """Wait for results."""
+
+
+def works(graph: Graph, data: Path, target: Path) -> Mapping[str, Work]:
+    """All works. Sorted lines go to files below `target`."""
+
+    def count(cut: Callable[..., Any], function: Callable[..., Any], name: str) -> dict[Any, Any]:
+        parts = [graph.split(cut, function, path) for path in files(data, name)]
+        return _merged(
+            graph.results([graph.call(_add_up, *part) for part in zip(*parts, strict=True)])
+        )
+
+    def sort() -> Iterable[bytes]:
+        paths = files(data, "lines")
+        limits = splitters(paths, PARTS)
+        parts = [graph.split(_cut_lines, path, limits) for path in paths]
+        written = [
+            graph.call(_write_sorted, str(target / str(number)), *part)
+            for number, part in enumerate(zip(*parts, strict=True))
+        ]
+        return chain.from_iterable(open(path, "rb") for path in graph.results(written))
+
+    def join() -> dict[str, int]:
+        paths = [*files(data, "products"), *files(data, "sales")]
+        parts = [graph.split(_cut_by_number, trade, path) for path in paths]
+        return add_up(
+            chain.from_iterable(
+                sums.items()
+                for sums in graph.results(
+                    [graph.call(_join, *part) for part in zip(*parts, strict=True)]
+                )
+            )
+        )
+
+    def pagerank() -> dict[int, float]:
+        parts = [graph.split(_cut_by_number, link, path) for path in files(data, "links")]
+        links = [graph.call(_gathered, *part) for part in zip(*parts, strict=True)]
+        ranks = [graph.call(_first_ranks, some) for some in links]
+        for _ in range(ROUNDS):
+            given = [graph.split(_shares, *some) for some in zip(links, ranks, strict=True)]
+            ranks = [
+                graph.call(_ranked, some, *part)
+                for some, part in zip(links, zip(*given, strict=True), strict=True)
+            ]
+        return _merged(graph.results(ranks))
+
+    return {
+        "wordcount": partial(count, _cut_sums, words, "words"),
+        "groupby": partial(count, _cut_records, hits, "hits"),
+        "groupby_combiner": partial(count, _cut_sums, hits, "hits"),
+        "sort": sort,
+        "join": join,
+        "pagerank": pagerank,
+    }
+
+
+def _merged(parts: Iterable[dict[Any, Any]]) -> dict[Any, Any]:
+    merged: dict[Any, Any] = {}
+    for part in parts:
+        merged.update(part)
+    return merged
+
+
+def _cut_records(function: Callable[..., Any], path: str) -> list[list[Any]]:
+    parts: list[list[Any]] = [[] for _ in range(PARTS)]
+    with open(path) as file:
+        for line in file:
+            for record in function(line):
+                parts[crc32(record[0].encode()) % PARTS].append(record)
+    return parts
+
+
+def _cut_sums(function: Callable[..., Any], path: str) -> list[list[Any]]:
+    sums: dict[str, int] = {}
+    with open(path) as file:
+        for line in file:
+            for key, value in function(line):
+                sums[key] = sums.get(key, 0) + value
+    parts: list[list[Any]] = [[] for _ in range(PARTS)]
+    for record in sums.items():
+        parts[crc32(record[0].encode()) % PARTS].append(record)
+    return parts
+
+
+def _cut_by_number(function: Callable[..., Any], path: str) -> list[list[Any]]:
+    parts: list[list[Any]] = [[] for _ in range(PARTS)]
+    with open(path) as file:
+        for line in file:
+            for record in function(line):
+                parts[record[0] % PARTS].append(record)
+    return parts
+
+
+def _cut_lines(path: str, limits: Sequence[bytes]) -> list[list[Any]]:
+    parts: list[list[Any]] = [[] for _ in range(PARTS)]
+    with open(path, "rb") as file:
+        for line in file:
+            for record in keyed(line):
+                parts[part_of(record[0], PARTS, limits)].append(record)
+    return parts
+
+
+def _write_sorted(path: str, *parts: list[tuple[bytes, bytes]]) -> str:
+    records = sorted(chain(*parts))
+    with open(path, "wb") as file:
+        file.writelines(key + rest for key, rest in records)
+    return path
+
+
+def _add_up(*parts: list[Any]) -> dict[Any, Any]:
+    return add_up(chain(*parts))
+
+
+def _join(*parts: list[Any]) -> dict[str, int]:
+    return programs.join(chain(*parts))
+
+
+def _gathered(*parts: list[Any]) -> dict[int, list[int]]:
+    return programs.gathered(chain(*parts))
+
+
+def _first_ranks(links: Mapping[int, Any]) -> dict[int, float]:
+    return dict.fromkeys(links, 1.0)
+
+
+def _shares(links: Mapping[int, Any], ranks: Mapping[int, float]) -> list[dict[int, float]]:
+    parts: list[dict[int, float]] = [{} for _ in range(PARTS)]
+    for page, share in programs.shares(links, ranks).items():
+        parts[page % PARTS][page] = share
+    return parts
+
+
+def _ranked(links: Mapping[int, Any], *given: Mapping[int, float]) -> dict[int, float]:
+    return programs.ranked(links, add_up(chain.from_iterable(some.items() for some in given)))

@@ -1,0 +1,38 @@
+"""The memory that a worker process takes for the README's program over a large text."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from common_parts.process_tree import descendants, peak_mb
+from jobs_parts.data import files
+from jobs_parts.systems.peerdisco import cluster, map, reduce  # noqa: A004 - the README's program
+
+from peerdisco import DDFS, Job, TimedOut
+
+COPIES = 10
+"""Of the text for counting, which has 50 MB."""
+
+SAMPLE_S = 0.1
+
+
+def measure(data: Path) -> float:
+    """The largest peak of all worker processes, in MB."""
+    text = "".join(Path(path).read_text() for path in files(data, "words"))
+    copy = data / "copy"
+    peak = 0.0
+    with cluster() as nodes:
+        peers = ",".join(node.http for node in nodes)
+        for number in range(COPIES):
+            copy.write_text(f"{number}\n{text}")  # equal texts would be stored once
+            DDFS(peers).chunk("bench:copies", [copy])
+        copy.unlink()
+        job = Job("memory", peer=peers).run(input=["tag://bench:copies"], map=map, reduce=reduce)
+        while True:
+            for node in nodes:
+                peak = max([peak, *(peak_mb(process) for process in descendants(node.pid))])
+            try:
+                job.wait(timeout=SAMPLE_S)
+            except TimedOut:
+                continue
+            return peak

@@ -1,0 +1,64 @@
+"""How far peerdisco grows, and what small work costs.
+
+    make bench NAME=scale                               all parts
+    make bench NAME=scale ARGS="--only big_job,..."     some of them
+
+A part is a file in `scale_parts/`: its function `measure` takes nothing and returns its keys with
+their figures. Each part runs in a process of its own, alone on the machine. The last line is one
+JSON object with all keys. `reference_s` tells how quick the machine was before and after.
+"""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import json
+import multiprocessing
+import os
+import platform
+import sys
+from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+
+from common_parts.reference import reference_s
+
+PARTS = sorted(path.stem for path in (Path(__file__).parent / "scale_parts").glob("[a-z]*.py"))
+
+
+def run(part: str) -> dict[str, object]:
+    """What one part measures."""
+    measure: Callable[[], dict[str, object]] = importlib.import_module(
+        f"scale_parts.{part}"
+    ).measure
+    return measure()
+
+
+def main() -> None:
+    """Measure, and say so."""
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--only", default=",".join(PARTS), help="comma-separated parts")
+    parts = parser.parse_args().only.split(",")
+    unknown = [part for part in parts if part not in PARTS]
+    if unknown:
+        sys.exit(f"no such part: {', '.join(unknown)}; there are {', '.join(PARTS)}")
+    before = reference_s()
+    print(
+        f"load {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores, "
+        f"Python {platform.python_version()}, reference {before} s",
+        flush=True,
+    )
+    figures: dict[str, object] = {}
+    for part in parts:
+        with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as alone:
+            found = alone.submit(run, part).result()
+        print(f"{part}: {json.dumps(found)}", flush=True)
+        figures |= found
+    figures["reference_s"] = [before, reference_s()]
+    print(json.dumps(figures))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,159 @@
+"""Membership: detection times, false deaths, a cluster that starts at once, a busy cluster.
+
+The protocol cores of all nodes run in one process, in virtual time, over the simulated network of
+`tests/gossip/world.py`. So the figures depend on the code alone, not on the machine.
+
+False deaths are measured as in the Lifeguard paper (arXiv 1707.00788, interval experiment): some of
+128 members are blocked again and again, all at the same time. What they send and receive then
+waits, while their timers go on. A death is false if its subject was never blocked, whichever node
+declares it. `SWIM` is the same protocol without Lifeguard's timeouts and local health.
+"""
+
+from __future__ import annotations
+
+import itertools
+import statistics
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+ROOT = Path(__file__).parent.parent.parent
+sys.path[:0] = [str(ROOT), str(ROOT / "gossip")]
+
+from peerdisco.codec import encode  # noqa: E402 - needs the path above
+from peerdisco.status.facts import LOAD_KEY, NodeLoad  # noqa: E402
+from peerdisco.status.load import INTERVAL_S, news_in  # noqa: E402
+from peerdisco_gossip.config import GossipConfig  # noqa: E402
+from peerdisco_gossip.limits import HEADER_BYTES, TAG_BYTES  # noqa: E402
+from peerdisco_gossip.members import MemberState  # noqa: E402
+from tests.gossip.world import World  # noqa: E402
+
+LAN, LOCAL = GossipConfig(), GossipConfig.local()
+SWIM = replace(LAN, suspicion_mult=5.0, suspicion_max_mult=1.0, confirmations=0, awareness_max=1)
+
+MEMBERS = 128
+BLOCKED_FOR_S = 120.0
+GRID = ((4, 32.768, 0.064), (8, 16.384, 1.024), (16, 8.192, 0.064), (32, 32.768, 4.096))
+"""Blocked members, and for how long they are blocked and then free, in turns."""
+
+SEEDS = 25
+SIZES = (2, 3, 5, 10)
+BUSY_NODES = 500
+BUSY_S = 20.0
+
+
+def measure() -> dict[str, object]:
+    """All figures of this part."""
+    return (
+        detection()
+        | false_deaths()
+        | {
+            "gossip_join_1000_s": join_s(1000),
+            "gossip_busy_bytes_s": busy_bytes_s(),
+        }
+    )
+
+
+def letters(count: int) -> list[str]:
+    """Names of nodes."""
+    names = itertools.product("abcdefghijklmnop", repeat=3)
+    return ["".join(name) for name in itertools.islice(names, count)]
+
+
+def detection() -> dict[str, object]:
+    """Seconds until all nodes on one machine know that one was killed, without and with a hint."""
+    plain, hinted, false = [], [], 0
+    for seed, size in itertools.product(range(SEEDS), SIZES):
+        plain.append(killed_s(seed, size, hint=False))
+        hinted.append(killed_s(seed, size, hint=True))
+        false += paused(seed, size)
+    return {
+        "gossip_killed_s": [round(statistics.median(plain), 2), round(max(plain), 2)],
+        "gossip_killed_with_hint_s": [round(statistics.median(hinted), 2), round(max(hinted), 2)],
+        "gossip_paused_dead": false,
+    }
+
+
+def _local(seed: int, size: int) -> tuple[World, list[str]]:
+    world, names = World(LOCAL, seed), letters(size)
+    world.cluster(names)
+    world.run(3.0)
+    return world, names
+
+
+def killed_s(seed: int, size: int, *, hint: bool) -> float:
+    """Until a killed node is dead in every view."""
+    world, names = _local(seed, size)
+    world.crash(names[-1])
+    if hint:
+        world.suspect(names[0], names[-1])
+    took: float = world.run_until(
+        lambda: world.all_believe(names[-1], MemberState.DEAD), limit=30.0
+    )
+    return took
+
+
+def paused(seed: int, size: int) -> int:
+    """How many views give up a node that pauses for a second."""
+    world, names = _local(seed, size)
+    world.stall(names[-1], 1.0)
+    world.run(6.0)
+    return len(world.seen(MemberState.DEAD))
+
+
+def false_deaths() -> dict[str, object]:
+    """Of healthy members, as a share of what SWIM declares; and both numbers."""
+    ours = sum(blocked(LAN, *cell) for cell in GRID)
+    plain = sum(blocked(SWIM, *cell) for cell in GRID)
+    return {
+        "gossip_false_pct_of_swim": round(100 * ours / plain, 1),
+        "gossip_false_deaths": [ours, plain],
+    }
+
+
+def blocked(config: GossipConfig, count: int, blocked_s: float, free_s: float) -> int:
+    """False deaths while some members are blocked again and again."""
+    world = World(config)
+    world.introduce(letters(MEMBERS))
+    world.run(5.0)
+    victims = dict.fromkeys(world.rng.sample(list(world.nodes), count))
+    until = world.now + BLOCKED_FOR_S
+    while world.now < until:
+        for name in victims:
+            world.hold(name, blocked_s)
+        world.run(blocked_s + free_s)
+    return sum(event.about not in victims for event in world.seen(MemberState.DEAD))
+
+
+def join_s(count: int) -> float:
+    """Until all nodes know each other that join through the first one at the same moment."""
+    world = World(LAN)
+    world.cluster(letters(count))
+    while any(len(node.core.members) < count for node in world.nodes.values()):
+        world.run(0.25)
+    return world.now
+
+
+def busy_bytes_s() -> float:
+    """What a node sends per second in a cluster where tasks start and end all the time."""
+    world, names = World(LAN), letters(BUSY_NODES)
+    world.introduce(names)
+    reported: dict[str, NodeLoad] = {}
+
+    def report(name: str) -> None:
+        """As `Loads.run` does."""
+        load = NodeLoad(slots_busy=world.rng.randrange(32), free_bytes=1 << 40, since=1)
+        if reported.get(name) != news_in(load):
+            world.set_metadata(name, LOAD_KEY, encode(load))
+            reported[name] = news_in(load)
+        world.at(INTERVAL_S, lambda: report(name))
+
+    for name in names:
+        world.at(world.rng.random() * INTERVAL_S, lambda name=name: report(name))  # type: ignore[misc]  # mypy infers no lambda with defaults
+    settle_s = 60.0
+    world.run(settle_s)
+    packets, size = world.packets, world.packet_bytes + world.exchanged_bytes
+    world.run(BUSY_S)
+    size = world.packet_bytes + world.exchanged_bytes - size
+    size += (world.packets - packets) * (HEADER_BYTES + TAG_BYTES + 1)
+    return round(size / BUSY_S / BUSY_NODES)

@@ -1,0 +1,33 @@
+"""300 small jobs at once, on real daemons and on simulated machines."""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from scale_parts._cluster import peers_of, three_nodes
+from scale_parts.trivial_jobs import run_job
+
+from peerdisco_sim.measure.many_jobs import measure as simulated
+from peerdisco_sim.measure.meter import Meter
+
+JOBS = 300
+
+
+def measure() -> dict[str, object]:
+    """All are submitted within moments, and no node loses another's trust meanwhile."""
+    with three_nodes() as nodes:
+        peers = peers_of(nodes)
+        run_job(peers)
+        began = time.monotonic()
+        with ThreadPoolExecutor(JOBS) as clients:
+            list(clients.map(lambda _: run_job(peers), range(JOBS)))
+        took_s = time.monotonic() - began
+        logs = [node.log.read_text(errors="replace") for node in nodes]
+    finished = simulated(JOBS, Meter())
+    return {
+        "jobs_300_s": round(took_s, 1),
+        "jobs_300_suspicions": sum(log.count("state=SUSPECT") for log in logs),
+        "sim_jobs_300_s": finished.makespan_s,
+        "sim_jobs_300_cpu_ms": finished.cpu_ms,
+    }

@@ -1,0 +1,294 @@
+"""How long storage holds an event loop while it looks after a million blobs.
+
+Five nodes in this process, with their real stores and disks, have three copies of each blob. One
+tag names all of them. A garbage collection marks them and begins to sweep; then a machine is lost,
+and another is drained, each followed for a while. What counts is the CPU time of the longest
+callback.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import heapq
+import os
+import random
+import tempfile
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+from peerdisco.codec import encode
+from peerdisco.host.disk import HostDisk
+from peerdisco.host.store import SqliteStore
+from peerdisco_dht import (
+    AddNodes,
+    FinishHandover,
+    LayoutMachine,
+    NodeState,
+    RemoveNodes,
+    SetState,
+    Site,
+    Storage,
+    StorageConfig,
+    StorageNode,
+)
+from peerdisco_dht.blobs.blob_store import INLINE, ROWS
+from peerdisco_dht.blobs.identity import chunk_list_of, key_of_blob
+from peerdisco_dht.blobs.messages import BlobRow, Role, Where
+from peerdisco_dht.blobs.pins import Pins
+from peerdisco_dht.keys import node_of_key
+from peerdisco_dht.layout.layout import Command
+from peerdisco_dht.tags.head import SEGMENT_ENTRIES_MAX, Replace, Segment, SegmentContent
+from peerdisco_dht.tags.tags import PREFIX
+
+BLOBS = int(os.environ.get("BLOBS", "1000000"))
+NODES = 5
+FOLLOWED_S = 60.0
+FILL_ROWS = 20_000
+SHOWN = 5
+
+
+class Longest:
+    """Measures every callback of this process's loops."""
+
+    def __init__(self) -> None:
+        self.found: list[tuple[float, str]] = []
+
+    def install(self) -> None:
+        """From now on."""
+        run = asyncio.Handle._run  # noqa: SLF001 - asyncio offers nothing else
+
+        def measured(handle: asyncio.Handle) -> None:
+            began = time.thread_time()
+            run(handle)
+            took = time.thread_time() - began
+            if len(self.found) < SHOWN or took > self.found[0][0]:
+                heapq.heappush(self.found, (took, _name(handle)))
+                if len(self.found) > SHOWN:
+                    heapq.heappop(self.found)
+
+        asyncio.Handle._run = measured  # noqa: SLF001
+
+    def take(self, phase: str) -> float:
+        """The longest of a phase in milliseconds; prints some."""
+        found, self.found = sorted(self.found, reverse=True), []
+        for took, name in found:
+            print(f"{phase}: {1000 * took:7.1f} ms  {name}", flush=True)
+        return 1000 * found[0][0] if found else 0.0
+
+
+def _name(handle: asyncio.Handle) -> str:
+    callback = handle._callback  # noqa: SLF001
+    task = getattr(callback, "__self__", None)
+    waiting, names = task.get_coro() if isinstance(task, asyncio.Task) else None, []
+    while (name := getattr(waiting, "__qualname__", None)) is not None:
+        names.append(name)
+        waiting = getattr(waiting, "cr_await", None)
+    return " > ".join(names[-4:]) or getattr(callback, "__qualname__", repr(callback))
+
+
+class Cluster:
+    """The nodes, and what they need of each other."""
+
+    def __init__(self, root: Path) -> None:
+        self.machine = LayoutMachine(lambda _: None)
+        rng = random.Random(1)
+        self.nodes = {
+            name: Node(self, name, root / name)
+            for name in sorted(node_of_key(rng.randbytes(20)) for _ in range(NODES))
+        }
+        self.up = list(self.nodes)
+
+    def change(self, command: Command) -> None:
+        """Change the layout on all nodes that are up."""
+        self.machine.apply(0, encode(command))
+        for name in self.up:
+            self.nodes[name].storage.adopt(self.machine.layout)
+
+    async def hand_over(self) -> None:
+        """Finish a change, as the leader of the layout does."""
+        while self.machine.layout.previous:
+            await asyncio.sleep(0.5)
+            if await self.nodes[self.up[0]].storage.handed_over():
+                self.change(FinishHandover(self.machine.layout.since))
+
+
+class Node:
+    """One node; it is its own Rpc and its own Members."""
+
+    def __init__(self, cluster: Cluster, name: str, root: Path) -> None:
+        self.cluster, self.name = cluster, name
+        self.handlers: dict[str, Callable[..., Any]] = {}
+        self.serve = self.serve_fetch = self.serve_push = self.handlers.__setitem__
+        self.log, self.index = SqliteStore(root / "log"), SqliteStore(root / "index")
+        self.disk = HostDisk(root)
+        site = Site(
+            name,
+            self.log,
+            self.index,
+            self.disk,
+            self,
+            self,
+            random.Random(name),
+            os.urandom,
+            # All nodes share one thread, which must not look like a failure.
+            StorageConfig(60.0, 60.0, 600.0, repair_interval_s=1e9, collection_interval_s=1e9),
+            time.time,
+        )
+        self.storage = Storage(site, datagrams=None)
+
+    def alive(self) -> list[str]:
+        """See Members."""
+        return self.cluster.up
+
+    def address_of(self, node: str) -> None:
+        """See Members."""
+
+    async def call(self, peer: str, method: str, body: bytes, *, timeout: float) -> bytes:
+        """See Rpc. Each end has callbacks of its own."""
+        if peer not in self.cluster.up:
+            raise ConnectionRefusedError(peer)
+        handler: Awaitable[bytes] = self.cluster.nodes[peer].handlers[method](self.name, body)
+        await asyncio.sleep(0)
+        async with asyncio.timeout(timeout):
+            answer = await handler
+        await asyncio.sleep(0)
+        return answer
+
+    @asynccontextmanager
+    async def fetch(
+        self, peer: str, method: str, body: bytes, *, timeout: float
+    ) -> AsyncIterator[AsyncIterator[bytes]]:
+        """See Rpc."""
+        del timeout
+        yield self.cluster.nodes[peer].handlers[method](self.name, body)
+
+    async def push(
+        self,
+        peer: str,
+        method: str,
+        body: bytes,
+        source: AsyncIterator[bytes],
+        *,
+        timeout: float,
+        size: int | None = None,
+    ) -> bytes:
+        """See Rpc."""
+        del timeout, size
+        answer: bytes = await self.cluster.nodes[peer].handlers[method](self.name, body, source)
+        return answer
+
+
+@functools.cache
+def _row(size: int) -> bytes:
+    return encode(BlobRow(size, Where.INLINE, Role.REPLICA, Pins(("@tags/1",)), 1.0))
+
+
+async def fill(cluster: Cluster, blobs: dict[str, bytes]) -> None:
+    """Give each node its copies, as puts would have; in order, which SQLite takes quickest."""
+    writes: dict[str, list[tuple[bytes, bytes | None]]] = {name: [] for name in cluster.nodes}
+    storage = next(iter(cluster.nodes.values())).storage
+    for blob, data in sorted(blobs.items()):
+        row = _row(len(data))
+        for name in storage.replica_set(key_of_blob(blob)):
+            rows = writes[name]
+            rows += [(ROWS + blob.encode(), row), (INLINE + blob.encode(), data)]
+            if len(rows) >= FILL_ROWS:
+                await cluster.nodes[name].index.commit(rows)
+                writes[name] = []
+    for name, rows in writes.items():
+        await cluster.nodes[name].index.commit(rows)
+
+
+async def name_all(storage: Storage, ids: Iterable[str]) -> None:
+    """One tag for all blobs, without asking for each whether it is there."""
+    segments, rest = [], iter(ids)
+    while some := tuple((f"blob:{blob}",) for blob in islice(rest, SEGMENT_ENTRIES_MAX)):
+        stored = await storage.blobs.put_bytes(encode(SegmentContent(some)))
+        segments.append(Segment(stored.id, len(some)))
+    router = storage.tags._router  # noqa: SLF001 - `replace` would ask for each blob
+    await router.submit(PREFIX + "all", router.numbered(encode(Replace(tuple(segments), 1.0))))
+
+
+@contextmanager
+def timed(what: str) -> Iterator[None]:
+    """Print how long something takes."""
+    began = time.monotonic()
+    yield
+    print(f"{what}: {time.monotonic() - began:.0f} s", flush=True)
+
+
+async def play(root: Path) -> float:
+    """All phases; the longest callback in milliseconds."""
+    longest, cluster = Longest(), Cluster(root)
+    cluster.change(AddNodes(tuple(StorageNode(name) for name in cluster.nodes)))
+    blobs = {chunk_list_of(data).id: data for data in map(b"%d".__mod__, range(BLOBS))}
+    first, *_, drained, lost = cluster.nodes.values()
+    found = []
+    async with asyncio.TaskGroup() as group:
+        tasks = {
+            name: group.create_task(node.storage.run()) for name, node in cluster.nodes.items()
+        }
+        for node in cluster.nodes.values():
+            await node.storage.wait_started()
+        await name_all(first.storage, blobs)
+        with timed("fill"):
+            await fill(cluster, blobs)
+        del blobs
+        longest.install()
+        await sweep_for_a_while(first.storage)
+        found.append(longest.take("collection"))
+
+        tasks[lost.name].cancel()
+        cluster.up.remove(lost.name)
+        cluster.change(RemoveNodes((lost.name,)))
+        found.append(await follow(cluster, first.storage, longest, "lost machine"))
+        cluster.change(SetState(drained.name, NodeState.DRAINING))
+        found.append(await follow(cluster, first.storage, longest, "drain"))
+        for task in tasks.values():
+            task.cancel()
+    for node in cluster.nodes.values():
+        await node.log.close()
+        await node.index.close()
+    return max(found)
+
+
+async def sweep_for_a_while(storage: Storage) -> None:
+    """Run a garbage collection to its end, or for a while once all is marked."""
+    with timed("marking"):
+        await storage.collector.start()
+        progress = await storage.collector.progress()
+        while progress.phase in ("begin", "mark"):
+            await asyncio.sleep(1.0)
+            progress = await storage.collector.progress()
+    assert progress.references >= BLOBS, progress
+    until = time.monotonic() + FOLLOWED_S
+    while progress.phase == "sweep" and time.monotonic() < until:
+        await asyncio.sleep(1.0)
+        progress = await storage.collector.progress()
+    assert not progress.failed, progress
+    print(f"collection: {progress.counts}", flush=True)
+
+
+async def follow(cluster: Cluster, storage: Storage, longest: Longest, phase: str) -> float:
+    """Watch the nodes work for a while, as the pages do."""
+    await cluster.hand_over()
+    until = time.monotonic() + FOLLOWED_S
+    while time.monotonic() < until:
+        await asyncio.sleep(2.0)
+        conditions = await storage.health.conditions()
+    await storage.health.inventory()
+    sent = sum(condition.repair.blobs_sent for condition in conditions.values())
+    checked = sum(condition.repair.checked for condition in conditions.values())
+    print(f"{phase}: {checked} copies checked, {sent} sent", flush=True)
+    return longest.take(phase)
+
+
+def measure() -> dict[str, object]:
+    """See the top of this file."""
+    with tempfile.TemporaryDirectory(prefix="peerdisco-scale-") as root:
+        return {"loop_ms_max_million_blobs": round(asyncio.run(play(Path(root))), 1)}

@@ -1,0 +1,36 @@
+"""The same bytes as many stored files and as few: what a file costs as such."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from pathlib import Path
+
+from scale_parts._cluster import cpu_s, peers_of, three_nodes
+
+from peerdisco.client import DDFS
+
+FILE_BYTES = 500_000
+FILES = 200
+ROUNDS = 3
+
+
+def measure() -> dict[str, object]:
+    """Half a megabyte more in a file of its own, instead of in one that is there anyway."""
+    with three_nodes() as nodes, tempfile.TemporaryDirectory() as directory:
+        ddfs = DDFS(peers_of(nodes))
+
+        def used_s(count: int, name: str) -> float:
+            paths = []
+            for number in range(count):
+                path = Path(directory) / f"{name}-{number}"
+                path.write_bytes(os.urandom(FILES * FILE_BYTES // count))
+                paths.append(str(path))
+            before = cpu_s(nodes)
+            ddfs.push(name, paths)
+            return cpu_s(nodes) - before
+
+        used_s(FILES, "warm-up")
+        many = sum(used_s(FILES, f"many-{number}") for number in range(ROUNDS))
+        few = sum(used_s(2, f"few-{number}") for number in range(ROUNDS))
+    return {"file_cpu_ms": round(1000 * (many - few) / (ROUNDS * (FILES - 2)), 2)}

@@ -1,0 +1,44 @@
+"""A job of two maps and a reduce over a few words, one after the other: what a user waits for."""
+
+from __future__ import annotations
+
+import time
+
+from scale_parts._cluster import cpu_s, peers_of, sync_ms, three_nodes
+
+from peerdisco.client import Job, result_iterator
+from peerdisco_sim.measure.small_job import measure as syncs_in_series
+
+JOBS = 200
+WARM_UP_JOBS = 20
+
+
+def run_job(peers: str) -> float:
+    """The seconds from the submission to the last record."""
+    began = time.monotonic()
+    job = Job("trivial", peer=peers).run(
+        input=["raw://one two", "raw://two"],
+        map=lambda line, params: [(word, 1) for word in line.split()],
+        reduce=lambda pairs, params: [("words", sum(count for _, count in pairs))],
+    )
+    assert list(result_iterator(job.wait())) == [("words", 3)]
+    return time.monotonic() - began
+
+
+def measure() -> dict[str, object]:
+    """Each job is submitted, run, archived and read."""
+    with three_nodes() as nodes:
+        peers = peers_of(nodes)
+        for _ in range(WARM_UP_JOBS):
+            run_job(peers)
+        cpu_before = cpu_s(nodes)
+        times = sorted(run_job(peers) for _ in range(JOBS))
+        used_s = cpu_s(nodes) - cpu_before
+        sync = sync_ms(nodes[0].root)
+    return {
+        "trivial_p50_ms": round(1000 * times[JOBS // 2], 1),
+        "trivial_p99_ms": round(1000 * times[JOBS * 99 // 100], 1),
+        "trivial_cpu_ms": round(1000 * used_s / JOBS, 1),
+        "trivial_syncs": syncs_in_series(),
+        "sync_ms": sync,
+    }

@@ -1,0 +1,43 @@
+"""A set of blob ids in two bytes each, with false positives and no false negatives. Pure.
+
+See Bloom 1970. About one in 400 ids that were not added seems to be in it.
+"""
+
+from __future__ import annotations
+
+import struct
+
+from peerdisco_dht.blobs.identity import HASH_BYTES
+
+BITS_PER_ID = 16
+BITS_MIN = 1 << 12
+PROBES = struct.Struct("<4Q")
+"""Ids are hashes already: each quarter of one is a probe."""
+
+
+class BloomFilter:
+    """Ids of blobs, as their 32 bytes.
+
+    Args:
+        expected: How many different ids will be added, at least roughly.
+        seed: Filters with different seeds have different false positives.
+    """
+
+    def __init__(self, expected: int = 0, seed: int = 0) -> None:
+        bits = max(BITS_MIN, expected * BITS_PER_ID)
+        self._modulus = bits + 2 * (seed % 512) + 1
+        self._bits = bytearray(self._modulus // 8 + 1)
+
+    def add(self, digest: bytes) -> None:
+        """Add an id."""
+        for word in PROBES.unpack(digest[:HASH_BYTES]):
+            bit = word % self._modulus
+            self._bits[bit >> 3] |= 1 << (bit & 7)
+
+    def __contains__(self, digest: bytes) -> bool:
+        """Whether the id was added, or seems so."""
+        return all(
+            self._bits[bit >> 3] >> (bit & 7) & 1
+            for word in PROBES.unpack(digest[:HASH_BYTES])
+            for bit in (word % self._modulus,)
+        )

@@ -1,0 +1,48 @@
+"""Methods that nodes call on each other, with the types of their requests and answers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence, Sized
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from peerdisco.codec import BadMessage, Message, decode, encode
+
+Q = TypeVar("Q")
+A = TypeVar("A")
+T = TypeVar("T")
+
+
+class Nothing(Message, frozen=True, array_like=True):
+    """A request or an answer without content; no bytes on the wire."""
+
+
+NOTHING = Nothing()
+
+
+@dataclass(frozen=True, slots=True)
+class Method(Generic[Q, A]):
+    """One method; `Site.call` and `EpochRpc.call` send requests."""
+
+    name: str
+    request: type[Q]
+    answer: type[A]
+
+
+def pack(message: object) -> bytes:
+    """The bytes of a request or an answer."""
+    return b"" if message is NOTHING else encode(message)
+
+
+def unpack(data: bytes, kind: type[T]) -> T:
+    """The request or answer in its bytes; raises BadMessage."""
+    return NOTHING if kind is Nothing else decode(data, kind)  # type: ignore[return-value]  # T is Nothing
+
+
+def complete(peer: str, answers: Sequence[T], requests: Sized) -> Sequence[T]:
+    """The answers, if there is one for each request; raises BadMessage."""
+    if len(answers) != len(requests):
+        raise BadMessage(
+            f"incomplete response from {peer}: {len(answers)} of {len(requests)} items"
+        )
+    return answers

@@ -1,0 +1,68 @@
+"""Which photos show the same? Finds copies of another size or brightness by a fingerprint.
+
+Each photo is one entry, with its name and content. These are in the plain format PGM; for others
+there is Pillow: `Image.open(io.BytesIO(content))`.
+"""
+
+import random
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from peerdisco import Job
+from peerdisco.functions import file_reader
+from peerdisco.util import kvgroup
+
+GRID = 4
+"""A fingerprint tells of so many fields in each direction whether they are light or dark."""
+
+COPIES = {"original": (128, 1.0), "small": (32, 1.0), "dark": (64, 0.6)}
+"""Their sizes in pixels and how light they are."""
+
+
+def make_photos(folder: Path, scenes: int) -> None:
+    """Some scenes of light and dark fields, three photos of each."""
+    chance = random.Random(8)
+    for scene in range(scenes):
+        fields = chance.sample([50, 200] * (GRID * GRID // 2), GRID * GRID)
+        for name, (size, light) in COPIES.items():
+            rows = (fields[y * GRID // size * GRID :][:GRID] for y in range(size))
+            pixels = bytes(
+                int(row[x * GRID // size] * light + chance.uniform(-20, 20))
+                for row in rows
+                for x in range(size)
+            )
+            header = f"P5 {size} {size} 255\n".encode()
+            (folder / f"scene{scene}-{name}.pgm").write_bytes(header + pixels)
+
+
+def fingerprint(photo: tuple[str, bytes], params: Any) -> Iterator[tuple[str, str]]:
+    name, content = photo
+    header, _, pixels = content.partition(b"\n")
+    size = int(header.split()[1])
+    brightness = [0] * (GRID * GRID)
+    for place, pixel in enumerate(pixels):
+        y, x = divmod(place, size)
+        brightness[y * GRID // size * GRID + x * GRID // size] += pixel
+    average = sum(brightness) / len(brightness)
+    yield "".join(".#"[field > average] for field in brightness), Path(name).name
+
+
+def alike(records: Iterable[Any], params: Any) -> Iterator[tuple[str, list[str]]]:
+    for print_, names in kvgroup(records):
+        yield print_, sorted(names)
+
+
+if __name__ == "__main__":
+    with TemporaryDirectory() as folder:
+        make_photos(Path(folder), 6)
+        job = Job("images").run(
+            input=sorted(Path(folder).iterdir()),
+            map_reader=file_reader,
+            map=fingerprint,
+            reduce=alike,
+            sort=True,
+        )
+        for print_, names in job.result():
+            print(print_, *names)

@@ -1,0 +1,69 @@
+"""A search engine: index what is written about cities, then find those that fit some words best.
+
+The index says for each word where it occurs and how often. A rare word counts for more than one
+that is everywhere.
+"""
+
+import random
+import sys
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from math import log
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from peerdisco import Job, result_iterator
+from peerdisco.util import kvgroup
+
+CITIES = ["Basel", "Bergen", "Cork", "Ghent", "Graz", "Leeds", "Lyon", "Padua", "Porto", "Turku"]
+SIGHTS = ["a castle", "an old harbour", "a cathedral", "a river", "a university", "a market"]
+
+Index = dict[str, dict[str, int]]
+
+
+def make_guide(path: Path) -> None:
+    """One line for each city: its name and three of the sights, made up."""
+    chance = random.Random(5)
+    with path.open("w") as guide:
+        for city in CITIES:
+            first, second, third = chance.sample(SIGHTS, 3)
+            guide.write(f"{city}: This city has {first}, {second} and {third}.\n")
+
+
+def words_of(text: str) -> list[str]:
+    return [word.strip(".,:;!?") for word in text.lower().split()]
+
+
+def post(line: str, params: Any) -> Iterator[tuple[str, tuple[str, int]]]:
+    city, _, text = line.partition(":")
+    for word, count in Counter(words_of(text)).items():
+        yield word, (city, count)
+
+
+def index(records: Iterable[Any], params: Any) -> Iterator[tuple[str, dict[str, int]]]:
+    for word, places in kvgroup(records):
+        yield word, dict(places)
+
+
+def search(index: Index, query: str) -> list[str]:
+    """The cities with any of the words, best first."""
+    scores = Counter[str]()
+    for word in words_of(query):
+        places = index.get(word, {})
+        for city, count in places.items():
+            scores[city] += count * log(len(CITIES) / len(places))
+    return [city for city, score in scores.most_common() if score > 0]
+
+
+if __name__ == "__main__":
+    query = " ".join(sys.argv[1:]) or "a castle and an old harbour"
+    with TemporaryDirectory() as folder:
+        guide = Path(folder) / "guide.txt"
+        make_guide(guide)
+        job = Job("index").run(input=[guide], map=post, reduce=index, sort=True, partitions=2)
+        found = search(dict(result_iterator(job.wait())), query)
+        texts = dict(line.split(": ") for line in guide.read_text().splitlines())
+    print(f"{len(found)} cities for {query!r}")
+    for city in found[:3]:
+        print(f"  {city}: {texts[city]}")

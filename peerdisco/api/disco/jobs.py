@@ -1,0 +1,315 @@
+"""Disco's REST of jobs, under `/disco/`: every node is the "master" of its callers.
+
+Next: `outputs.py`, about the URLs of what jobs leave.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+
+import msgspec
+from aiohttp import hdrs, web
+
+from peerdisco import jobpack
+from peerdisco.api.disco.outputs import DiscoOutputs, results_of
+from peerdisco.api.disco.repeated import Repeated
+from peerdisco.api.disco.wire import read_value
+from peerdisco.api.failures import translated
+from peerdisco.api.jobs import STATES, JobsApi
+from peerdisco.api.submissions import Submissions
+from peerdisco.coordination import JobRefused, JobStatus, JobUnreachable, NoSuchJob
+from peerdisco.coordination.jobs import Jobs
+from peerdisco.coordination.outputs import OutputReader
+from peerdisco.foreign import DISCO_PACK
+from peerdisco.foreign.packs import BadDiscoPack, parse_disco
+from peerdisco.messages import JobSpec, RunOptions
+from peerdisco_dht import Storage
+from peerdisco_webui.disco_errors import Refused
+from peerdisco_webui.disco_urls import calendar
+from peerdisco_webui.errors import ApiError
+from peerdisco_webui.http.conditions import byte_range
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import aside, json_response, query_int, read_body
+from peerdisco_webui.job_messages import JobState
+
+NEVER = 1 << 53
+"""A version that no job reaches: asks for its end."""
+WAIT_S_MAX = 30.0
+"""A long poll ends after this time at the latest; clients ask again."""
+WAITED_MAX = 100
+"""Jobs that one request waits for."""
+EVENTS_MAX = 1000
+LIST_MAX = 1000
+MASTER = "master"
+"""The sender in events about the job itself."""
+UNKNOWN = "unknown job"
+ACCEPT, FAILURES = "accept_new_jobs", "max_failure_rate"
+DIGITS_MAX = 9
+"""Of a setting."""
+
+
+class DiscoJobs:
+    """Handlers of jobs below `/disco/`.
+
+    Args:
+        jobs: The jobs of the cluster.
+        views: Their REST of `/api/v1`.
+        outputs: What finished stages keep.
+        storage: Holds packs and results.
+        submissions: Makes job packs of Disco's.
+        send: Answers with a segment, by its URL.
+    """
+
+    def __init__(
+        self,
+        jobs: Jobs,
+        views: JobsApi,
+        outputs: OutputReader,
+        storage: Storage,
+        submissions: Submissions,
+        send: Callable[[web.Request, str], Awaitable[web.StreamResponse]],
+    ) -> None:
+        self._jobs = jobs
+        self._views = views
+        self._outputs = DiscoOutputs(jobs, outputs, storage, send)
+        self._storage = storage
+        self._submissions = submissions
+        self._settings: dict[str, int] = {}
+        """Of submissions at this node, until it ends."""
+        self._repeated = Repeated()
+
+    def routes(self) -> tuple[Route, ...]:
+        """The routes."""
+        control = "/disco/ctrl"
+        return (
+            *(
+                Route("POST", f"/disco/job/{path}", self.submit, Access.WRITE)
+                for path in ("", "{any}", "{any}/{more}")
+            ),
+            Route("GET", f"{control}/joblist", self.jobs, Access.READ),
+            Route("GET", f"{control}/jobinfo", self.show, Access.READ),
+            Route("GET", f"{control}/parameters", self.pack, Access.READ),
+            Route("GET", f"{control}/rawevents", self.raw_events, Access.READ),
+            Route("GET", f"{control}/jobevents", self.events, Access.READ),
+            Route("GET", f"{control}/get_stageresults", self.stage_results, Access.READ),
+            Route("POST", f"{control}/get_results", self.results, Access.WRITE),
+            Route("GET", f"{control}/get_settings", self.settings, Access.READ),
+            Route("POST", f"{control}/save_settings", self.save_settings, Access.ADMIN),
+            Route("POST", f"{control}/kill_job", self.kill, Access.WRITE),
+            Route("POST", f"{control}/clean_job", self.clean, Access.WRITE),
+            Route("POST", f"{control}/purge_job", self.purge, Access.WRITE),
+            *self._outputs.routes(),
+        )
+
+    async def submit(self, request: web.Request) -> web.StreamResponse:
+        """Start the job of a pack; its name. What is wrong with it comes with status 200, too."""
+        if not self._settings.get(ACCEPT, 1):
+            raise Refused(403, "This node does not accept new jobs")
+        body = await read_body(request, jobpack.PACK_BYTES_MAX)
+        digest = await aside(len(body), _digest, body)
+        if (job := self._repeated.take(digest)) is not None:
+            with suppress(JobRefused):  # it was given up meanwhile, and will never run
+                return await self._start(request, digest, job, body)
+        try:
+            pack = await aside(len(body), parse_disco, body)
+            inputs = [one for given in pack.inputs for one in await self._outputs.inputs(given)]
+            options = RunOptions(retries=self._settings.get(FAILURES))
+            job = self._submissions.disco_job(pack, inputs, options)
+            return await self._start(request, digest, job, body)
+        except (BadDiscoPack, jobpack.BadPack, JobRefused) as error:
+            return json_response(["error", f"Job failed to start: {error}"])
+        except ApiError as error:
+            if error.status == 503:  # clients try again
+                raise
+            return json_response(["error", f"Job failed to start: {error.detail}"])
+
+    async def _start(
+        self, request: web.Request, digest: bytes, job: JobSpec, body: bytes
+    ) -> web.StreamResponse:
+        """Submit a job; its name. Raises JobRefused, and Refused when the outcome is unknown."""
+        self._repeated.begin(digest, job, request)
+        try:
+            made = await aside(len(body), jobpack.build, job, {DISCO_PACK: body})
+            await self._jobs.submit(made)
+        except JobUnreachable as error:
+            self._repeated.end(digest, request, is_known=False)
+            raise Refused(503, str(error)) from None
+        except (JobRefused, jobpack.BadPack):
+            self._repeated.end(digest, request, is_known=True)
+            raise
+        self._repeated.end(digest, request, is_known=True)
+        return json_response(["ok", job.name])
+
+    async def jobs(self, request: web.Request) -> web.StreamResponse:
+        """[time, status, name] of each job, newest first."""
+        del request
+        page = await self._views.list(prefix="", after="", limit=LIST_MAX)
+        return json_response(
+            [[int(job.submitted_at), job.state.value, job.name] for job in page.jobs]
+        )
+
+    async def show(self, request: web.Request) -> web.StreamResponse:
+        """A job in numbers."""
+        status = await self._named(request)
+        view = await self._views.status(status.name)
+        inputs: list[str] = []
+        worker = ""
+        with suppress(ApiError, jobpack.BadPack):  # it may just have been purged
+            spec = await self._spec(status.pack)
+            inputs, worker = [url for urls in spec.inputs for url in urls], spec.worker
+        results = results_of(request, status)
+        return json_response(
+            {
+                "timestamp": calendar(status.submitted),
+                "active": view.state.value,
+                "pipeline": [
+                    [
+                        stage.name,
+                        stage.pending,
+                        stage.waiting,
+                        stage.running,
+                        stage.done,
+                        stage.failed,
+                    ]
+                    for stage in view.stages
+                ],
+                "results": [one if isinstance(one, str) else one[0] for one in results],
+                "inputs": inputs,
+                "worker": worker,
+                "hosts": [attempt.node for attempt in view.attempts],
+                "owner": status.owner,
+            }
+        )
+
+    async def pack(self, request: web.Request) -> web.StreamResponse:
+        """The job pack, as it was submitted."""
+        data = await self._read((await self._named(request)).pack)
+        disco_pack = jobpack.payload(data, jobpack.parse(data, python=None)).disco_pack
+        return web.Response(body=disco_pack or data, content_type="application/octet-stream")
+
+    async def raw_events(self, request: web.Request) -> web.StreamResponse:
+        """All events as lines, or the rest from a byte on."""
+        events = await self._events(request)
+        lines = (json.dumps(event, separators=(",", ":")) for event in events)
+        text = "".join(f"{line}\n" for line in lines).encode()
+        wanted = byte_range(request.headers.get(hdrs.RANGE, ""), len(text))
+        if wanted is None:
+            return web.Response(body=text, content_type="text/plain")
+        start, stop = wanted
+        place = {hdrs.CONTENT_RANGE: f"bytes {start}-{stop - 1}/{len(text)}"}
+        return web.Response(
+            status=206, body=text[start:stop], headers=place, content_type="text/plain"
+        )
+
+    async def events(self, request: web.Request) -> web.StreamResponse:
+        """The latest events that contain a text, newest first."""
+        count = query_int(request, "num", 10, most=EVENTS_MAX)
+        text = request.query.get("filter", "").lower()
+        events = await self._events(request)
+        found = [event for event in reversed(events) if text in " ".join(event).lower()]
+        return web.Response(body=msgspec.json.encode(found[:count]), content_type="text/plain")
+
+    async def stage_results(self, request: web.Request) -> web.StreamResponse:
+        """What a finished stage left."""
+        status, stage = await self._named(request), request.query.get("stage", "")
+        return json_response(await self._outputs.of_stage(request, status, stage))
+
+    async def results(self, request: web.Request) -> web.StreamResponse:
+        """[name, [status, results]] of some jobs, once one of them has ended or time is over."""
+        timeout_ms, names = await read_value(request, tuple[float, tuple[str, ...]])
+        if len(names) > WAITED_MAX:
+            raise Refused(400, f"one request can wait for at most {WAITED_MAX} jobs")
+        found = [await self._outputs.find(name) for name in names]
+        if timeout_ms > 0 and found and all(map(_is_active, found)):
+            await self._until_one_ends(names, min(timeout_ms / 1000, WAIT_S_MAX))
+            found = [await self._outputs.find(name) for name in names]
+        return json_response(
+            [
+                [name, [_word(status), results_of(request, status) if status else []]]
+                for name, status in zip(names, found, strict=True)
+            ]
+        )
+
+    async def settings(self, request: web.Request) -> web.StreamResponse:
+        """Those that were set."""
+        del request
+        return json_response(self._settings)
+
+    async def save_settings(self, request: web.Request) -> web.StreamResponse:
+        """Set some; their values are numbers in strings."""
+        given = await read_value(request, dict[str, str])
+        for name, value in given.items():
+            is_number = value.isdecimal() and len(value) <= DIGITS_MAX
+            if name not in (ACCEPT, FAILURES) or not is_number:
+                raise Refused(400, f"Invalid setting {name}: use numbers for {ACCEPT}, {FAILURES}")
+        self._settings |= {name: int(value) for name, value in given.items()}
+        return json_response("Settings saved")
+
+    async def kill(self, request: web.Request) -> web.StreamResponse:
+        """Stop a job, if there is one of that name."""
+        with suppress(NoSuchJob):
+            await self._jobs.kill(await read_value(request, str))
+        return json_response("")
+
+    clean = kill
+    """A job that has ended stays in the list, as its results do."""
+
+    async def purge(self, request: web.Request) -> web.StreamResponse:
+        """Stop a job and delete its results, if there is one of that name."""
+        with suppress(NoSuchJob):
+            await self._jobs.purge(await read_value(request, str))
+        return json_response("")
+
+    async def _named(self, request: web.Request) -> JobStatus:
+        status = await self._outputs.find(request.query.get("name", ""))
+        if status is None:
+            raise Refused(404, "Unknown job")
+        return status
+
+    async def _until_one_ends(self, names: Sequence[str], timeout_s: float) -> None:
+        async def wait(name: str) -> None:
+            with suppress(NoSuchJob, JobUnreachable):
+                await self._jobs.wait(name, since=NEVER, timeout_s=timeout_s)
+
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(wait(name)) for name in names]
+            await asyncio.wait(tasks, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+            for task in tasks:
+                task.cancel()
+
+    async def _events(self, request: web.Request) -> list[tuple[str, str, str]]:
+        name = (await self._named(request)).name
+        events = await self._views.events(name, after=0, limit=NEVER)
+        return [(calendar(event.at), event.node or MASTER, event.text) for event in events]
+
+    async def _spec(self, blob: str) -> JobSpec:
+        """A job from the beginning of its pack."""
+        data = b""
+        with translated(f"the blob {blob}"):
+            async with self._storage.blobs.get(blob) as pieces:
+                async for piece in pieces:
+                    data += piece
+                    if len(data) > jobpack.header_end(data):
+                        break
+        return jobpack.parse(data, python=None).spec
+
+    async def _read(self, blob: str) -> bytes:
+        with translated(f"the blob {blob}"):
+            return await self._storage.blobs.read(blob, limit_bytes=jobpack.PACK_BYTES_MAX)
+
+
+def _digest(body: bytes) -> bytes:
+    return hashlib.sha256(body).digest()
+
+
+def _word(status: JobStatus | None) -> str:
+    return UNKNOWN if status is None else STATES[status.status].value
+
+
+def _is_active(status: JobStatus | None) -> bool:
+    return _word(status) == JobState.ACTIVE.value

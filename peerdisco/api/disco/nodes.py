@@ -1,0 +1,247 @@
+"""Disco's REST of nodes, mostly under `/disco/ctrl/`.
+
+Nodes join and report their slots by themselves. So a new table of nodes can only take some out,
+which then get no tasks and give their data away, and put them back in.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+
+from aiohttp import web
+
+from peerdisco import __version__
+from peerdisco.api.cluster import ClusterApi
+from peerdisco.api.disco.hosted import hosted_tags
+from peerdisco.api.disco.wire import read_value
+from peerdisco.api.jobs import JobsApi
+from peerdisco.api.nodes import NodesApi
+from peerdisco.api.storage import StorageApi
+from peerdisco_dht import NodeState, Storage
+from peerdisco_webui.disco_errors import Refused
+from peerdisco_webui.errors import ApiError
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import json_response
+from peerdisco_webui.job_messages import JobState
+from peerdisco_webui.messages import MemberState, MemberView
+from peerdisco_webui.upkeep_messages import LayoutAction, LayoutRequest
+
+JOBS_MAX = 50
+"""Active jobs whose tasks are looked up for `nodeinfo`."""
+DRAINING = "draining"
+OUT = "taken out of the table of nodes"
+KIB = 1024
+TABLE_MAX = 10_000
+"""Nodes in a table with ranges."""
+
+_RANGE = re.compile(r"(?P<prefix>.*?)(?P<first>[0-9]{1,9}):(?P<last>[0-9]{1,9})")
+
+Table = tuple[tuple[str, str], ...]
+
+
+class DiscoNodes:
+    """Handlers of nodes below `/disco/`."""
+
+    def __init__(
+        self,
+        files: Storage,
+        cluster: ClusterApi,
+        nodes: NodesApi,
+        storage: StorageApi,
+        jobs: JobsApi,
+    ) -> None:
+        self._files = files
+        self._cluster = cluster
+        self._nodes = nodes
+        self._storage = storage
+        self._jobs = jobs
+        self._reads_tags = asyncio.Lock()
+
+    def routes(self) -> tuple[Route, ...]:
+        """The routes."""
+        control = "/disco/ctrl"
+        return (
+            Route("GET", "/disco/version", self.version, Access.READ),
+            Route("GET", f"{control}/nodeinfo", self.nodes, Access.READ),
+            Route("GET", f"{control}/load_config_table", self.table, Access.READ),
+            Route("POST", f"{control}/save_config_table", self.save_table, Access.ADMIN),
+            Route("GET", f"{control}/get_blacklist", self.paused, Access.READ),
+            Route("POST", f"{control}/blacklist", self.pause, Access.ADMIN),
+            Route("POST", f"{control}/whitelist", self.resume, Access.ADMIN),
+            Route("GET", f"{control}/get_gc_blacklist", self.draining, Access.READ),
+            Route("POST", f"{control}/gc_blacklist", self.drain, Access.ADMIN),
+            Route("POST", f"{control}/gc_whitelist", self.undrain, Access.ADMIN),
+            Route("POST", "/ddfs/ctrl/hosted_tags", self.hosted_tags, Access.WRITE),
+        )
+
+    async def version(self, request: web.Request) -> web.StreamResponse:
+        """The version of this node."""
+        del request
+        return json_response(__version__)
+
+    async def nodes(self, request: web.Request) -> web.StreamResponse:
+        """Each node by its name."""
+        del request
+        await self._cluster.refresh()
+        tasks = await self._tasks()
+        return json_response(
+            {member.name: _info(member, tasks[member.name]) for member in self._members()}
+        )
+
+    async def table(self, request: web.Request) -> web.StreamResponse:
+        """Names of nodes with their slots."""
+        del request
+        return json_response(self._table())
+
+    async def save_table(self, request: web.Request) -> web.StreamResponse:
+        """Take out the nodes that a table lacks, and put back those that it has again."""
+        lines = _expanded(await read_value(request, Table))
+        given, members = dict(lines), {member.name: member for member in self._members()}
+        if len(given) < len(lines):
+            raise Refused(400, "duplicate nodes")
+        if not given:
+            raise Refused(400, "invalid config: at least one node must remain")
+        for name, slots in given.items():
+            if name not in members:
+                raise Refused(
+                    400,
+                    f"invalid config: {name:.100} is not a node of this cluster; `peerdisco token "
+                    "join` prints the command to run there",
+                )
+            if slots != str(members[name].slots):
+                raise Refused(
+                    400,
+                    f"invalid config: {name} runs {members[name].slots} tasks at once; to change "
+                    f"that, restart it with `peerdisco --slots {slots:.20}`",
+                )
+        for name, member in members.items():
+            if self._is_out(member) == (name in given):
+                await self._move(member, LayoutAction.ADD if name in given else LayoutAction.DRAIN)
+        return json_response("table saved!")
+
+    async def _move(self, member: MemberView, action: LayoutAction) -> None:
+        """Put a node into the table or take it out."""
+        if self._files.layout.node(member.id) is not None:
+            await self._storage.change(LayoutRequest(action=action, node=member.id))
+        if action is LayoutAction.ADD:
+            await self._nodes.resume(member.id)
+        elif member.state is not MemberState.DEAD:
+            await self._nodes.pause(member.id, OUT)
+
+    def _is_out(self, member: MemberView) -> bool:
+        """Whether a node gets neither tasks nor data."""
+        stored = self._files.layout.node(member.id)
+        is_storing = stored is not None and stored.state is NodeState.UP
+        return not is_storing and (bool(member.paused) or member.state is MemberState.DEAD)
+
+    async def paused(self, request: web.Request) -> web.StreamResponse:
+        """Names of the nodes that get no new tasks."""
+        del request
+        return json_response([member.name for member in self._members() if member.paused])
+
+    async def pause(self, request: web.Request) -> web.StreamResponse:
+        """Give a node no new tasks."""
+        if (name := await self._known(request)) is not None:
+            await self._nodes.pause(name)
+        return json_response("")
+
+    async def resume(self, request: web.Request) -> web.StreamResponse:
+        """Give a node tasks again."""
+        if (name := await self._known(request)) is not None:
+            await self._nodes.resume(name)
+        return json_response("")
+
+    async def draining(self, request: web.Request) -> web.StreamResponse:
+        """Names of the nodes from which data is moved away."""
+        del request
+        layout = await self._storage.layout()
+        return json_response([node.name for node in layout.nodes if node.state == DRAINING])
+
+    async def drain(self, request: web.Request) -> web.StreamResponse:
+        """Move all data off a node."""
+        return await self._change(request, LayoutAction.DRAIN)
+
+    async def undrain(self, request: web.Request) -> web.StreamResponse:
+        """Store data on a node again."""
+        return await self._change(request, LayoutAction.ADD)
+
+    async def hosted_tags(self, request: web.Request) -> web.StreamResponse:
+        """Names of the tags that have a replica, or one of their data, on a node.
+
+        All tags are read for it, so one request at a time is answered; clients try again.
+        """
+        name = await read_value(request, str)
+        ids = [member.id for member in self._members() if member.name == name]
+        if not ids:
+            raise Refused(404, "Unknown host.")
+        if self._reads_tags.locked():
+            raise Refused(503, "Temporary server error. Try again.")
+        async with self._reads_tags:
+            return json_response(await hosted_tags(self._files, ids[0]))
+
+    async def _change(self, request: web.Request, action: LayoutAction) -> web.StreamResponse:
+        if (name := await self._known(request)) is not None:
+            await self._storage.change(LayoutRequest(action=action, node=name))
+        return json_response("")
+
+    async def _known(self, request: web.Request) -> str | None:
+        """The node in a body; unknown ones are ignored."""
+        name = await read_value(request, str)
+        return name if any(member.name == name for member in self._members()) else None
+
+    def _members(self) -> list[MemberView]:
+        return [one for one in self._cluster.members() if one.state is not MemberState.LEFT]
+
+    def _table(self) -> list[tuple[str, str]]:
+        members = [member for member in self._members() if not self._is_out(member)]
+        return [(member.name, str(member.slots)) for member in members]
+
+    async def _tasks(self) -> dict[str, list[str]]:
+        """The jobs of the tasks that run on each node, by its name."""
+        tasks: dict[str, list[str]] = defaultdict(list)
+        page = await self._jobs.list(prefix="", after="", limit=JOBS_MAX)
+        for job in page.jobs:
+            if job.state is JobState.ACTIVE:
+                with suppress(ApiError):  # it may be gone by now, or out of reach
+                    for attempt in (await self._jobs.status(job.name)).attempts:
+                        tasks[attempt.node].append(job.name)
+        return tasks
+
+
+def _info(member: MemberView, tasks: Sequence[str]) -> dict[str, object]:
+    used = member.total_bytes - member.free_bytes if member.total_bytes > 0 else 0
+    succeeded, passing, failed = member.ended
+    info: dict[str, object] = {
+        "job_ok": succeeded,
+        "data_error": passing,
+        "error": failed,
+        "max_workers": member.slots,
+        "connected": member.state is MemberState.ALIVE,
+        "blacklisted": bool(member.paused),
+        "diskfree": max(0, member.free_bytes) // KIB,
+        "diskused": used // KIB,
+    }
+    return {**info, "tasks": tasks} if tasks else info
+
+
+def _expanded(table: Table) -> list[tuple[str, str]]:
+    """A table in which `node01:30` stands for thirty nodes."""
+    lines: list[tuple[str, str]] = []
+    for name, slots in table:
+        found = _RANGE.fullmatch(name)
+        if found is None:
+            lines.append((name, slots))
+            continue
+        first, last, width = int(found["first"]), int(found["last"]), len(found["last"])
+        if last < first:
+            raise Refused(400, "invalid config")
+        if last - first >= TABLE_MAX - len(lines):
+            raise Refused(400, "invalid config: too many nodes")
+        numbers = range(first, last + 1)
+        lines += [(f"{found['prefix']}{number:0{width}}", slots) for number in numbers]
+    return lines

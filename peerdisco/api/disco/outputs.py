@@ -1,0 +1,252 @@
+"""Outputs of jobs by the URLs that Disco's clients get for them.
+
+What a task writes is a directory: `dir://HOST/disco/HOST/HH/JOB/.disco/STAGE-N-0.results` names an
+index whose lines are `label url size`. What a worker names by a URL has one of its own. All of this
+exists only as answers, which any node gives.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple
+
+import msgspec
+from aiohttp import hdrs, web
+
+from peerdisco import jobpack
+from peerdisco.api.failures import translated
+from peerdisco.coordination import JobStatus, JobUnreachable, NoSuchJob
+from peerdisco.coordination.archive import RESULTS_TAG
+from peerdisco.coordination.jobs import Jobs
+from peerdisco.coordination.outputs import OutputReader
+from peerdisco.coordination.state.kept_outputs import OutputAddress, output_url
+from peerdisco.coordination.state.messages import ResultSource
+from peerdisco.execution.paths import SEGMENTS, job_directory, segment_url, split_segment_url
+from peerdisco.foreign.packs import PackInput
+from peerdisco_dht import Storage
+from peerdisco_webui.disco_errors import Refused
+from peerdisco_webui.disco_urls import BLOB, NO_NAME, VOLUME, blob_url, without_port
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+
+DIGITS_MAX = 9
+RESULT = "result"
+"""In the path of a result that has a URL of its own, instead of an attempt."""
+
+_INDEX = re.compile(r"(?P<stage>.+)-(?P<number>[0-9]{1,9})-[0-9]+\.results")
+_DIRECTORY = re.compile(
+    r"dir://[^/]+/disco/[^/]+/[0-9a-f]{2}/(?P<job>[^/]+)/\.disco/(?P<index>[^/]+)"
+)
+_RESULT = re.compile(
+    r"disco://[^/]+/disco/[^/]+/[0-9a-f]{2}/(?P<job>[^/]+)/result/(?P<number>[0-9]+)"
+)
+
+
+class Made(NamedTuple):
+    """An output of a finished stage.
+
+    Attributes:
+        source: Which task made it, and how.
+        url: For nodes.
+        place: The URL for clients.
+    """
+
+    source: ResultSource
+    url: str
+    place: str
+
+
+class DiscoOutputs:
+    """Handlers of outputs below `/disco/`.
+
+    Args:
+        jobs: The jobs of the cluster.
+        outputs: What finished stages keep.
+        storage: Holds the results.
+        send: Answers with a segment, by its URL.
+    """
+
+    def __init__(
+        self,
+        jobs: Jobs,
+        outputs: OutputReader,
+        storage: Storage,
+        send: Callable[[web.Request, str], Awaitable[web.StreamResponse]],
+    ) -> None:
+        self._jobs = jobs
+        self._outputs = outputs
+        self._storage = storage
+        self._send = send
+
+    def routes(self) -> tuple[Route, ...]:
+        """The routes."""
+        return (
+            Route("GET", "/disco/{host}/{hash}/{job}/.disco/{index}", self.index, Access.READ),
+            Route("GET", "/disco/{node}/{hash}/{job}/{attempt}/{label}", self.output, Access.READ),
+        )
+
+    async def index(self, request: web.Request) -> web.StreamResponse:
+        """The index of a directory of results."""
+        job, name = request.match_info["job"], request.match_info["index"]
+        made = await self._directory(job, name, without_port(request.host))
+        text = "".join(f"{one.source.label} {one.place} {one.source.size}\n" for one in made)
+        return web.Response(text=text, content_type="text/plain")
+
+    async def output(self, request: web.Request) -> web.StreamResponse:
+        """What a task left on a node, or a result."""
+        part = request.match_info
+        if part["attempt"] == RESULT:
+            blob = (await self._result(part["job"], part["label"])).removeprefix(BLOB)
+            place = f"/ddfs/{VOLUME}/blob/{blob}/{blob}{NO_NAME}"
+            return web.Response(status=302, headers={hdrs.LOCATION: place})
+        path = f"{job_directory(SEGMENTS, part['job'])}/{part['attempt']}/{part['label']}"
+        return await self._send(request, segment_url(part["node"], path))
+
+    async def find(self, name: str) -> JobStatus | None:
+        """A job, if there is one of that name."""
+        if jobpack.NAME.fullmatch(name) is None:
+            return None
+        try:
+            return await self._jobs.status(name)
+        except NoSuchJob:
+            return None
+        except JobUnreachable as error:
+            raise Refused(503, str(error)) from None
+
+    async def of_stage(
+        self, request: web.Request, status: JobStatus, stage: str
+    ) -> list[str | list[str]]:
+        """The URLs of what a finished stage left. Raises Refused."""
+        if status.stages and stage == status.stages[-1].name and status.results:
+            return results_of(request, status)
+        made = await self._kept(status, stage, without_port(request.host))
+        return [*_listed(request, status.name, stage, made)]
+
+    async def inputs(self, given: PackInput) -> list[PackInput]:
+        """An input, or what is behind the URL of a job's output."""
+        url = given.urls[0]
+        if (found := _RESULT.fullmatch(url)) is not None:
+            return [PackInput(given.label, (await self._result(found["job"], found["number"]),))]
+        if (found := _DIRECTORY.fullmatch(url)) is not None:
+            made = await self._directory(found["job"], found["index"])
+            # Files that a task wrote under one label have the same URL.
+            labels = {one.url: one.source.label for one in made}
+            return [PackInput(label, (url,)) for url, label in labels.items()]
+        if url.startswith("dir://"):
+            raise Refused(400, f"invalid_job_inputs: {url} is not an output of a job here")
+        return [given]
+
+    async def _result(self, job: str, number: str) -> str:
+        """The blob of a result. Raises Refused."""
+        status = await self.find(job)
+        results = status.results if status else ()
+        if not (number.isdecimal() and len(number) < DIGITS_MAX and int(number) < len(results)):
+            raise Refused(404, "File not found")
+        return results[int(number)][0]
+
+    async def _directory(self, job: str, index: str, host: str = "") -> list[Made]:
+        """What a task wrote. Raises Refused."""
+        status, name = await self.find(job), _INDEX.fullmatch(index)
+        if status is None or name is None:
+            raise Refused(404, "File not found")
+        if name["stage"] == status.stages[-1].name and _is_stored(status):
+            made = _made(status, host)
+        else:
+            made = await self._kept(status, name["stage"], host)
+        return [
+            one._replace(source=await self._measured(one))
+            for one in made
+            if one.source.task == int(name["number"]) and not one.source.by_url
+        ]
+
+    async def _measured(self, made: Made) -> ResultSource:
+        if made.source.size >= 0:
+            return made.source
+        blob = made.url.removeprefix(BLOB)
+        with translated(f"the blob {blob}"):
+            size = await self._storage.blobs.size(blob)
+        return msgspec.structs.replace(made.source, size=size)
+
+    async def _kept(self, status: JobStatus, stage: str, host: str) -> list[Made]:
+        """What a finished stage keeps on the nodes. Raises Refused."""
+        job, number = status.name, _number_of(status, stage)
+        try:
+            found = await self._outputs.outputs(job, number)
+        except LookupError:
+            raise Refused(404, "Stage results are no longer there") from None
+        except JobUnreachable as error:
+            raise Refused(503, str(error)) from None
+        if not found.complete:
+            raise Refused(404, "Stage results not ready")
+        return [
+            Made(
+                ResultSource(one.task, output.label, output.size, output.by_url),
+                output_url(one.node, OutputAddress(job, number, one.task, output.label)),
+                f"disco://{host}/disco/{_place(job, output.url)}",
+            )
+            for one in found.outputs
+            for output in (one.output,)
+        ]
+
+
+def _number_of(status: JobStatus, stage: str) -> int:
+    names = [one.name for one in status.stages]
+    if stage not in names:
+        raise Refused(404, "Unknown stage")
+    return names.index(stage)
+
+
+def results_of(request: web.Request, status: JobStatus) -> list[str | list[str]]:
+    """The results of a job that is ready, or their tag."""
+    if not status.results:
+        return []
+    if status.saved:
+        return [f"tag://{RESULTS_TAG}{status.name}"]
+    made = _made(status, without_port(request.host))
+    return [*_listed(request, status.name, status.stages[-1].name, made)]
+
+
+def _listed(request: web.Request, job: str, stage: str, made: Sequence[Made]) -> list[list[str]]:
+    """A directory for each task, and the URL of each output that has one."""
+    host = without_port(request.host)
+    folder = f"dir://{host}/disco/{host}/{_home(job)}/.disco/{stage}"
+    urls = (
+        one.place if one.source.by_url else f"{folder}-{one.source.task}-0.results" for one in made
+    )
+    return [[url] for url in dict.fromkeys(urls)]
+
+
+def _made(status: JobStatus, host: str) -> list[Made]:
+    """The results of a job; of those of Python functions each counts as a task's."""
+    sources = status.sources or [ResultSource(number) for number in range(len(status.results))]
+    home = f"disco://{host}/disco/{host}/{_home(status.name)}"
+    return [
+        Made(
+            source,
+            url,
+            f"{home}/{RESULT}/{number}"
+            if source.by_url
+            else blob_url(host, url.removeprefix(BLOB), url.removeprefix(BLOB) + NO_NAME),
+        )
+        for number, (source, (url, *_)) in enumerate(zip(sources, status.results, strict=True))
+    ]
+
+
+def _is_stored(status: JobStatus) -> bool:
+    """Whether the results are blobs, not temporary ones on their nodes."""
+    return bool(status.results) and status.results[0][0].startswith(BLOB)
+
+
+def _place(job: str, url: str) -> str:
+    """The path below `/disco/` of a segment."""
+    node, path = split_segment_url(url)
+    _, _, attempt, label = path.split("/")
+    return f"{node}/{_home(job)}/{attempt}/{label}"
+
+
+def _home(job: str) -> str:
+    """The directory that Disco gives a job on each node."""
+    digest = hashlib.md5(job.encode(), usedforsecurity=False).hexdigest()
+    return f"{digest[:2]}/{job}"

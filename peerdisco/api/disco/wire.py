@@ -1,0 +1,28 @@
+"""Bodies of Disco's requests."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TypeVar
+
+import msgspec
+from aiohttp import web
+
+from peerdisco_webui.disco_errors import Refused
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.wire import read_items
+
+T = TypeVar("T")
+
+
+def proxied(route: Route) -> Route:
+    """The same for programs with `DISCO_PROXY` set, which name a node and the method first."""
+    return replace(route, path=f"/proxy/{{proxied}}/{route.method}{route.path}")
+
+
+async def read_value(request: web.Request, kind: type[T]) -> T:
+    """The JSON of a body below `/disco/`. Raises Refused."""
+    try:
+        return msgspec.json.decode(await read_items(request), type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise Refused(400, f"Invalid request body: {error}") from None

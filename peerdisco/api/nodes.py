@@ -1,0 +1,67 @@
+"""REST of single nodes: pause and resume."""
+
+from __future__ import annotations
+
+import msgspec
+from aiohttp import web
+
+from peerdisco.api.cluster import ClusterApi
+from peerdisco.status.pauses import Pauses
+from peerdisco_webui.errors import BadRequest, NotFound, Unavailable
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import json_response, read_json
+from peerdisco_webui.messages import MemberState, MemberView, PauseRequest
+
+BY_HAND = "paused by an operator"
+
+
+class NodesApi:
+    """The nodes of the cluster, which any of them can pause."""
+
+    def __init__(self, cluster: ClusterApi, pauses: Pauses) -> None:
+        self._cluster = cluster
+        self._pauses = pauses
+
+    def routes(self) -> tuple[Route, ...]:
+        """The routes."""
+        node = "/api/v1/nodes/{name}"
+        return (
+            Route("POST", f"{node}/pause", self._pause, Access.ADMIN),
+            Route("POST", f"{node}/resume", self._resume, Access.ADMIN),
+        )
+
+    async def _pause(self, request: web.Request) -> web.Response:
+        wanted = await read_json(request, PauseRequest) if request.can_read_body else PauseRequest()
+        return json_response(await self.pause(request.match_info["name"], wanted.reason))
+
+    async def _resume(self, request: web.Request) -> web.Response:
+        return json_response(await self.resume(request.match_info["name"]))
+
+    async def pause(self, name: str, reason: str = "") -> MemberView:
+        """Give a node no new tasks; those that it runs continue."""
+        return await self._order(name, reason.strip() or BY_HAND)
+
+    async def resume(self, name: str) -> MemberView:
+        """Give a node tasks again."""
+        return await self._order(name, "")
+
+    async def _order(self, name: str, reason: str) -> MemberView:
+        node = self._node(name)
+        if node.state not in (MemberState.ALIVE, MemberState.SUSPECT):
+            raise Unavailable(f"node {node.name} is not responding, and runs no tasks")
+        try:
+            await self._pauses.order(node.id, reason)
+        except OSError as error:
+            raise Unavailable(f"node {node.name}: {error or 'no response'}") from error
+        return msgspec.structs.replace(node, paused=reason)
+
+    def _node(self, name: str) -> MemberView:
+        """A node by its name or id."""
+        found = [node for node in self._cluster.members() if name in (node.id, node.name)]
+        living = [node for node in found if node.state is not MemberState.DEAD]
+        if not found:
+            raise NotFound(f"node {name!r:.100} does not exist")
+        if len(living or found) > 1:
+            raise BadRequest(f"several nodes are named {name!r}: use the id")
+        return (living or found)[0]

@@ -1,0 +1,119 @@
+"""REST of what a job's tasks left beside its results: outputs of stages, and side results.
+
+The URL of an output that a job keeps says which it is, not where: `/api/v1/outputs` finds it. The
+segment that is there now never changes, so a broken download can be gone on with.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from urllib.parse import quote
+
+from aiohttp import hdrs, web
+
+from peerdisco.coordination import JobUnreachable
+from peerdisco.coordination.inputs import BLOB
+from peerdisco.coordination.outputs import OutputReader
+from peerdisco.coordination.state.kept_outputs import OutputAddress, output_url
+from peerdisco.execution.segments import SegmentMissing
+from peerdisco_webui import errors
+from peerdisco_webui.http.conditions import byte_range
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import json_response, slices
+from peerdisco_webui.job_messages import OutputList, OutputView
+
+OFFSET_MAX = 1 << 60
+
+ReadSegment = Callable[[str, int], AsyncGenerator[bytes, None]]
+"""Gets the URL of a segment and an offset; yields its size in 8 bytes, and what follows."""
+
+
+class OutputsApi:
+    """Outputs of the cluster's jobs, on any node."""
+
+    def __init__(self, outputs: OutputReader, read: ReadSegment) -> None:
+        self._outputs = outputs
+        self._read = read
+
+    def routes(self) -> tuple[Route, ...]:
+        """All that can be reached."""
+        return (
+            Route("GET", "/api/v1/jobs/{name}/stages/{stage}", self._list, Access.READ),
+            Route("GET", "/api/v1/outputs", self._find, Access.READ),
+            Route("GET", "/api/v1/segments", self._send, Access.READ),
+        )
+
+    async def _list(self, request: web.Request) -> web.Response:
+        """The URLs of a finished stage's outputs; with `partial` those that are there already."""
+        job, stage = request.match_info["name"], request.match_info["stage"]
+        if not stage.isdecimal() or len(stage) > 9:
+            raise errors.BadRequest("invalid stage: use its number, from 0")
+        try:
+            found = await self._outputs.outputs(job, int(stage))
+        except LookupError as error:
+            raise errors.NotFound(str(error.args[0])) from error
+        except JobUnreachable as error:
+            raise errors.Unavailable(str(error)) from error
+        if not found.complete and request.query.get("partial") != "1":
+            raise errors.NotFound(f"this stage of job {job} is not finished")
+        urls = (
+            one.output.url
+            if one.output.url.startswith(BLOB)  # a result, which lies in DDFS
+            else output_url(one.node, OutputAddress(job, int(stage), one.task, one.output.label))
+            for one in found.outputs
+        )
+        return json_response(OutputList(outputs=tuple(urls)))
+
+    async def _find(self, request: web.Request) -> web.Response:
+        """Where the output with this `url` is now."""
+        url = request.query.get("url", "")
+        try:
+            place = await self._outputs.locate(url)
+            if place is not None and not await self._is_there(place):
+                if not await self._outputs.is_made_again(url, place):
+                    raise errors.NotFound("the output is gone, and its job is dead")
+                place = None
+        except ValueError as error:
+            raise errors.BadRequest(str(error)) from error
+        except LookupError as error:
+            raise errors.NotFound(str(error.args[0])) from error
+        if place is None:
+            raise errors.Unavailable("the output was lost and is being made again; retry later")
+        return json_response(OutputView(path=f"/api/v1/segments?url={quote(place, safe='')}"))
+
+    async def _is_there(self, place: str) -> bool:
+        """Whether the node that should have a segment has it. Raises Unavailable."""
+        try:
+            async with aclosing(self._read(place, 0)) as pieces:
+                return bool(await anext(pieces))
+        except SegmentMissing:
+            return False
+        except OSError as error:
+            raise errors.Unavailable(f"cannot read the output: {error}") from error
+
+    async def _send(self, request: web.Request) -> web.StreamResponse:
+        return await self.send(request, request.query.get("url", ""))
+
+    async def send(self, request: web.Request, url: str) -> web.StreamResponse:
+        """The bytes of a segment, or the rest from where a `Range` begins."""
+        wanted = request.headers.get(hdrs.RANGE, "")
+        start = (byte_range(wanted, OFFSET_MAX) or (0, 0))[0]
+        response = web.StreamResponse(status=206 if wanted else 200)
+        response.content_type = "application/octet-stream"
+        try:
+            async with aclosing(self._read(url, start)) as pieces:
+                response.content_length = int.from_bytes(await anext(pieces), "big") - start
+                await response.prepare(request)
+                async for piece in pieces:
+                    for part in slices(piece):
+                        await response.write(part)
+        except ValueError as error:
+            raise errors.BadRequest(str(error)) from error
+        except OSError as error:
+            if not response.prepared:
+                raise errors.Unavailable(f"cannot read the output: {error}") from error
+            if request.transport is not None:
+                request.transport.abort()  # an end would look complete
+        return response

@@ -1,0 +1,130 @@
+"""REST: run a job again, with the same functions, parameters and inputs, as a new job."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import msgspec
+from aiohttp import web
+
+from peerdisco import jobpack
+from peerdisco.api.failures import translated
+from peerdisco.api.jobs import translated_jobs
+from peerdisco.api.submissions import PREFIX_CHARACTERS_MAX
+from peerdisco.coordination import Coordination
+from peerdisco.coordination.archive import INPUT_TAG
+from peerdisco.coordination.inputs import BLOB, Unresolvable, named_inputs, names_tag, resolve
+from peerdisco.coordination.state.kept_outputs import SCHEME, output_address
+from peerdisco.messages import JobSpec
+from peerdisco_dht import Storage, StorageError
+from peerdisco_webui import errors
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import json_response
+from peerdisco_webui.job_messages import Submitted
+
+
+class RerunApi:
+    """Submits jobs again.
+
+    Args:
+        files: Has their packs and inputs.
+        coordination: Finds the jobs, and what others keep for them.
+        unique_name: Makes the name of a new job from a prefix.
+    """
+
+    def __init__(
+        self,
+        files: Storage,
+        coordination: Coordination,
+        unique_name: Callable[[str], str],
+    ) -> None:
+        self._files = files
+        self._jobs, self._outputs = coordination.jobs, coordination.outputs
+        self._unique_name = unique_name
+
+    def routes(self) -> tuple[Route, ...]:
+        """The routes."""
+        return (Route("POST", "/api/v1/jobs/{name}/rerun", self._rerun, Access.WRITE),)
+
+    async def _rerun(self, request: web.Request) -> web.Response:
+        """Submit the job again as a new one; with a new `name` a repetition is the same job."""
+        new = request.query.get("name", "")
+        if new and jobpack.NAME.fullmatch(new) is None:
+            raise errors.BadRequest(f"invalid job name {new[:40]!r}")
+        return json_response(await self.rerun(request.match_info["name"], new), status=201)
+
+    async def rerun(self, name: str, new: str = "") -> Submitted:
+        """Submit a job again. Raises NotFound when its functions or inputs are gone."""
+        with translated_jobs():
+            data = await self._pack_of(name)
+        pack = jobpack.parse(data, python=None)
+        new = new or self._unique_name(name.partition("@")[0][:PREFIX_CHARACTERS_MAX])
+        kept = [urls for urls in pack.spec.inputs if any(url.startswith(BLOB) for url in urls)]
+        tag = INPUT_TAG + new if kept else ""
+        # The same request makes the same pack, so the time of this one is not in it.
+        spec = msgspec.structs.replace(pack.spec, name=new, submitted_at=0.0, temporary_tag=tag)
+        if not await self._exists(new):
+            await self._check_inputs(name, spec)
+            if kept:
+                await self._keep(name, kept, tag, new)
+        try:
+            with translated_jobs():
+                await self._jobs.submit(jobpack.repacked(data, pack, spec))
+        except errors.BadRequest:
+            if tag and not await self._exists(new):
+                with translated():
+                    await self._files.tags.delete(tag, now=True)
+            raise
+        return Submitted(name=new)
+
+    async def _exists(self, name: str) -> bool:
+        try:
+            with translated_jobs():
+                await self._jobs.status(name)
+        except errors.NotFound:
+            return False
+        return True
+
+    async def _keep(self, name: str, inputs: Sequence[Sequence[str]], tag: str, owner: str) -> None:
+        """Let inputs outlive the first job, and go with the new one."""
+        try:
+            with translated(f"the inputs of {name}"):
+                await self._files.tags.replace(tag, inputs, owner=owner)
+        except errors.NotFound as error:
+            raise _gone(name, error.detail) from error
+
+    async def _pack_of(self, name: str) -> bytes:
+        status = await self._jobs.status(name)
+        blob = status.pack or (await self._jobs.archived(name)).pack
+        if not blob:
+            raise _gone(name, "its functions were never stored")
+        try:
+            with translated(f"the functions of {name}"):
+                return await self._files.blobs.read(blob, limit_bytes=jobpack.PACK_BYTES_MAX)
+        except errors.NotFound as error:
+            raise _gone(name, "its functions no longer exist") from error
+
+    async def _check_inputs(self, name: str, spec: JobSpec) -> None:
+        """Raise NotFound if a tag or a job that is read is gone; blobs are checked by tagging."""
+        tagged = [one for one in named_inputs(spec) if names_tag(one.urls)]
+        try:
+            await resolve(tagged, self._files.tags, (StorageError,))
+        except Unresolvable as error:
+            raise _gone(name, str(error)) from error
+        except StorageError as error:
+            raise errors.Unavailable(f"cannot read the inputs of {name}: {error}") from error
+        await self._check_outputs(name, [urls[0] for urls in spec.inputs if urls])
+
+    async def _check_outputs(self, name: str, urls: Sequence[str]) -> None:
+        addresses = map(output_address, (url for url in urls if url.startswith(SCHEME)))
+        for job, stage in dict.fromkeys(address[:2] for address in addresses):
+            try:
+                with translated_jobs():
+                    await self._outputs.outputs(job, stage, [0])
+            except LookupError as error:
+                raise _gone(name, str(error.args[0])) from error
+
+
+def _gone(name: str, why: str) -> errors.NotFound:
+    return errors.NotFound(f"cannot run {name} again: {why}")

@@ -1,0 +1,182 @@
+"""REST: the tasks of a job, and a timeline of their attempts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from aiohttp import web
+
+from peerdisco.api.jobs import translated_jobs
+from peerdisco.coordination.details.messages import (
+    SlowTask,
+    Span,
+    Survey,
+    TaskDetail,
+    TaskFilter,
+    TasksRequest,
+)
+from peerdisco.coordination.details.reader import DetailReader
+from peerdisco.coordination.state.messages import TaskAttempt
+from peerdisco_webui import errors
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import json_response, query_int
+from peerdisco_webui.tasks.messages import (
+    AttemptRecord,
+    AttemptState,
+    CoordinatorChange,
+    JobTimeline,
+    SlowTaskView,
+    SpanView,
+    StageTimes,
+    TaskList,
+    TaskState,
+    TaskView,
+)
+
+LIMIT_MAX = 1000
+NUMBER_MAX = 10**9
+
+
+class TasksApi:
+    """The tasks of all jobs.
+
+    Args:
+        details: Knows them.
+        name_of: Returns the display name of a node id.
+    """
+
+    def __init__(self, details: DetailReader, name_of: Callable[[str], str]) -> None:
+        self._details = details
+        self._name_of = name_of
+
+    def routes(self) -> tuple[Route, ...]:
+        """The routes."""
+        job = "/api/v1/jobs/{name}"
+        return (
+            Route("GET", f"{job}/stages/{{stage}}/tasks", self._list, Access.READ),
+            Route("GET", f"{job}/timeline", self._show, Access.READ),
+        )
+
+    async def _list(self, request: web.Request) -> web.Response:
+        """Tasks of a stage; `only`, `first` and `limit` select."""
+        stage = request.match_info["stage"]
+        if not stage.isdecimal() or len(stage) > 9:
+            raise errors.BadRequest("invalid stage: use its number, from 0")
+        page = await self.tasks(
+            request.match_info["name"],
+            int(stage),
+            only=request.query.get("only", "all"),
+            first=query_int(request, "first", 0, most=NUMBER_MAX),
+            limit=query_int(request, "limit", 100, least=1, most=LIMIT_MAX),
+        )
+        return json_response(page)
+
+    async def _show(self, request: web.Request) -> web.Response:
+        return json_response(await self.timeline(request.match_info["name"]))
+
+    async def tasks(self, name: str, stage: int, *, only: str, first: int, limit: int) -> TaskList:
+        """Those tasks of a stage that `only` selects, from number `first` of them on."""
+        if only not in list(TaskFilter):
+            raise errors.BadRequest(f"invalid only {only[:40]!r}: use {', '.join(TaskFilter)}")
+        request = TasksRequest(name, stage, TaskFilter(only), first, limit)
+        with translated_jobs():
+            page = await self._details.tasks(request)
+        following = first + len(page.tasks)
+        return TaskList(
+            tasks=tuple(map(self._task, page.tasks)),
+            total=page.total,
+            next=following if page.tasks and following < page.total else -1,
+        )
+
+    async def timeline(self, name: str) -> JobTimeline:
+        """All attempts of a job at a glance."""
+        with translated_jobs():
+            survey = await self._details.survey(name)
+        return JobTimeline(
+            at=survey.at,
+            stages=tuple(
+                StageTimes(
+                    name=stage.name,
+                    started_at=stage.opened_at,
+                    tasks=stage.tasks,
+                    median_s=stage.median_s,
+                    median_bytes=stage.median_bytes,
+                )
+                for stage in survey.stages
+            ),
+            spans=tuple(self._span(survey, span) for span in survey.spans),
+            coordinators=tuple(
+                CoordinatorChange(at=at, node=self._name_of(node))
+                for at, node in survey.coordinators
+            ),
+            slow=tuple(self._slow(survey, one) for one in survey.slow),
+        )
+
+    def _name(self, node: str) -> str:
+        return self._name_of(node) if node else ""
+
+    def _task(self, task: TaskDetail) -> TaskView:
+        attempts = tuple(map(self._attempt, task.attempts))
+        good = [one for one in attempts if one.state is AttemptState.DONE]
+        running = [one for one in attempts if one.state is AttemptState.RUNNING]
+        counts = (running or good)[-1:]  # one that succeeded may have to run again
+        node = f" on {self._name(task.input_node)}" if task.input_node else ""
+        return TaskView(
+            task=task.number,
+            state=TaskState(task.state),
+            input=task.input + node,
+            inputs=task.inputs,
+            bytes_in=task.bytes_in,
+            records_in=task.records_in,
+            records_out=task.records_out,
+            cpu_s=task.cpu_s,
+            node=counts[0].node if counts else "",
+            started_at=counts[0].started_at if counts else 0.0,
+            finished_at=counts[0].finished_at if counts else 0.0,
+            attempts=task.tries,
+            history=attempts,
+            results=task.results,
+            outputs=task.outputs,
+            bytes_out=task.bytes_out,
+        )
+
+    def _attempt(self, attempt: TaskAttempt) -> AttemptRecord:
+        return AttemptRecord(
+            attempt=attempt.number,
+            node=self._name(attempt.node),
+            started_at=attempt.since,
+            finished_at=attempt.until,
+            state=AttemptState(attempt.state),
+            reason=attempt.reason,
+            backup=attempt.backup,
+        )
+
+    def _span(self, survey: Survey, span: Span) -> SpanView:
+        return SpanView(
+            node=self._name(span.node),
+            started_at=span.since,
+            finished_at=span.until,
+            stage=survey.stages[span.stage].name,
+            task=span.task,
+            state=AttemptState(span.state),
+            attempts=span.attempts,
+            failed=span.bad,
+            reason=span.reason,
+            backup=span.backup,
+            retry=span.retry,
+        )
+
+    def _slow(self, survey: Survey, task: SlowTask) -> SlowTaskView:
+        stage = survey.stages[task.stage]
+        return SlowTaskView(
+            stage=stage.name,
+            task=task.task,
+            node=self._name(task.node),
+            duration_s=task.took_s,
+            median_s=stage.median_s,
+            running=task.runs,
+            bytes_in=task.bytes_in,
+            median_bytes=stage.median_bytes,
+            backup=self._name(task.backup),
+        )

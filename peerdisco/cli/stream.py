@@ -1,0 +1,94 @@
+"""`peerdisco job stream`: jobs of shell commands."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from peerdisco.cli.output import client_command
+
+if TYPE_CHECKING:
+    from peerdisco.cli.output import Output
+    from peerdisco.client.cluster import Cluster
+
+
+@click.command()
+@click.argument("inputs", nargs=-1, required=True, metavar="INPUT...")
+@click.option(
+    "--map", "mapping", metavar="COMMAND", help="Command that reads the lines of the input."
+)
+@click.option(
+    "--reduce",
+    "reducing",
+    metavar="COMMAND",
+    help="Command that reads the output of the map, sorted by key.",
+)
+@click.option(
+    "--ok-exit",
+    metavar="CODES",
+    default="0",
+    show_default=True,
+    help="Exit codes that mean success, such as 0,1 for grep.",
+)
+@click.option(
+    "--file",
+    "files",
+    multiple=True,
+    type=click.Path(exists=True, dir_okay=False),
+    help="File to send along, into the directory of the commands; repeatable.",
+)
+@click.option("-n", "--name", default="stream", help="Prefix of the job's name.")
+@click.option(
+    "--partitions",
+    type=click.IntRange(1),
+    default=1,
+    show_default=True,
+    help="Number of reduce tasks.",
+)
+@click.option("--detach", is_flag=True, help="Print the job's name instead of its results.")
+@client_command
+def stream(
+    inputs: tuple[str, ...],
+    mapping: str | None,
+    reducing: str | None,
+    ok_exit: str,
+    files: tuple[str, ...],
+    name: str,
+    partitions: int,
+    detach: bool,
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Run shell commands over lines, and print what they write.
+
+    The part of a line before the first tab is its key. Lines with equal keys reach the same reduce
+    task, one after the other.
+
+    peerdisco job stream --map 'grep -o "[a-z]*"' --reduce 'uniq -c' --ok-exit 0,1 logs
+    """
+    from pathlib import Path
+
+    from peerdisco.client.job import Job
+    from peerdisco.functions.commands import Command
+
+    if not (mapping or reducing):
+        raise click.UsageError("nothing to run: add --map COMMAND, --reduce COMMAND or both")
+    codes = _codes(ok_exit)
+    commands: dict[str, Any] = {
+        key: Command(line, codes) for key, line in (("map", mapping), ("reduce", reducing)) if line
+    }
+    job = Job(name, cluster).run(
+        input=list(inputs),
+        partitions=partitions,
+        required_files={Path(file).name: Path(file).read_bytes() for file in files},
+        **commands,
+    )
+    output.results(job, detach=detach)
+
+
+def _codes(text: str) -> tuple[int, ...]:
+    try:
+        return tuple(map(int, text.split(",")))
+    except ValueError:
+        raise click.UsageError(f"invalid --ok-exit {text!r}: use numbers, as in 0,1") from None

@@ -1,0 +1,122 @@
+"""`peerdisco worker check`: whether a worker in any language speaks the protocol."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from peerdisco.cli.output import client_command
+
+if TYPE_CHECKING:
+    from peerdisco.cli.output import Output
+    from peerdisco.client.cluster import Cluster
+
+
+@click.group()
+def worker() -> None:
+    """Run and test workers in other languages."""
+
+
+@worker.command(context_settings={"ignore_unknown_options": True})
+@click.argument("program", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
+@click.option("--stage", default="map", show_default=True, help="The stage in the task message.")
+@click.option("--grouping", default="split", show_default=True, help="The grouping of that stage.")
+@click.option(
+    "--input",
+    "text",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="A file that it can read [a line of text].",
+)
+@click.option("--concurrent", is_flag=True, help="Also test inputs that come while it runs.")
+@click.option(
+    "--timeout",
+    type=click.FloatRange(1),
+    default=30,
+    show_default=True,
+    help="Time limit of each test, in seconds.",
+)
+@click.option("--verbose", is_flag=True, help="Show every conversation, not only failed ones.")
+def check(
+    program: Path,
+    arguments: tuple[str, ...],
+    stage: str,
+    grouping: str,
+    text: Path | None,
+    concurrent: bool,
+    timeout: float,
+    verbose: bool,
+) -> None:
+    """Run a program as a node would, and check its frames.
+
+    It gets tasks with readable, unreadable and missing inputs. No node is needed.
+    """
+    from peerdisco.worker.process.conformance import CASES, CONCURRENT, TEXT, check
+
+    failures = 0
+    command = shlex.join([str(program.resolve()), *arguments])
+    task = {
+        "taskid": 0,
+        "stage": stage,
+        "grouping": grouping,
+        "group": [0, "localhost"],
+        "jobname": "check@0:0:0",
+        "host": "localhost",
+    }
+    cases = (*CASES, CONCURRENT) if concurrent else CASES
+    for verdict in check(command, cases, task, text.read_bytes() if text else TEXT, timeout):
+        failures += bool(verdict.problem)
+        click.echo(f"{'FAILED' if verdict.problem else 'ok    '} {verdict.case.name}")
+        if verdict.problem or verbose:
+            for line in verdict.transcript:
+                click.echo(f"         {line}")
+        if verdict.problem:
+            click.echo(f"       {verdict.problem}")
+    if failures:
+        raise SystemExit(1)
+
+
+@worker.command()
+@click.argument("program", type=click.Path(exists=True, dir_okay=False))
+@click.argument("inputs", nargs=-1, required=True, metavar="INPUT...")
+@click.option(
+    "--stage",
+    "stages",
+    multiple=True,
+    metavar="NAME=GROUPING",
+    default=("map=split", "reduce=group_label"),
+    show_default=True,
+    help="A stage of the job; repeatable.",
+)
+@click.option(
+    "--file",
+    "files",
+    multiple=True,
+    type=click.Path(exists=True, dir_okay=False),
+    help="File to send along, into the program's directory; repeatable.",
+)
+@click.option("-n", "--name", default="worker", help="Prefix of the job's name.")
+@click.option("--detach", is_flag=True, help="Print the job's name instead of its results.")
+@client_command
+def run(
+    program: str,
+    inputs: tuple[str, ...],
+    stages: tuple[str, ...],
+    files: tuple[str, ...],
+    name: str,
+    detach: bool,
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Run a job with a program for its tasks.
+
+    The lines of its results are printed. INPUT is a file on this machine, a tag or a URL.
+    """
+    from peerdisco.client.job import Job
+
+    pipeline = {stage: grouping for stage, _, grouping in (each.partition("=") for each in stages)}
+    job = Job(name, cluster).run_worker(program, input=list(inputs), stages=pipeline, files=files)
+    output.results(job, detach=detach)

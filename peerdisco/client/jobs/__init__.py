@@ -1,0 +1,1 @@
+"""What a `Job` is besides its functions and inputs: its arguments, its end and its records."""

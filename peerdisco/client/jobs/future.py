@@ -1,0 +1,263 @@
+"""What makes a `Job` a future: its end can be waited for, awaited, and told to others.
+
+A few threads watch all jobs that are waited for in this way. They end when there is none left.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Generator, Iterable, Iterator
+from concurrent import futures
+from dataclasses import dataclass
+from queue import Empty, SimpleQueue
+from typing import Any, Self, TypeVar
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import JobError, NoCluster, PeerdiscoError, TimedOut, Unavailable
+from peerdisco.client.jobs.failure import original
+from peerdisco.client.jobs.records import Records
+from peerdisco.client.jobs.waiting import Waitable
+from peerdisco.client.progress import Show
+from peerdisco.client.results import Reader, ResultUrls, result_iterator
+from peerdisco.client.transport.forking import renew_in_children
+from peerdisco_webui.job_messages import JobState, JobView
+
+logger = logging.getLogger(__name__)
+
+THREADS_MAX = 32
+"""Of more jobs than these, each is asked after in turn."""
+QUESTION_S = 10.0
+"""So long a node may keep a question open while all jobs have a thread."""
+PAUSE_S = 0.25
+"""Between two looks at a job that changes all the time, and after a failed one."""
+JOB_URL_NODE = 3
+"""In the URL of an output that its job keeps, the node is this part: `job://<node>/...`."""
+
+VERSION_NEVER = 1 << 53
+"""Larger than any version: asks for the end of a job only."""
+
+J = TypeVar("J", bound="Future")
+
+
+class Future(Waitable):
+    """The end of a job, by the names that `concurrent.futures.Future` has."""
+
+    name: str
+
+    @property
+    def cluster(self) -> Cluster:
+        """See Job."""
+        raise NotImplementedError
+
+    def wait(self, show: Show = None, timeout: float | None = None) -> ResultUrls:
+        """See Job."""
+        raise NotImplementedError
+
+    def result(self, timeout: float | None = None, *, show: Show = None) -> Records:
+        """Wait for the end; the records of the results.
+
+        Args:
+            timeout: Seconds to wait at most; None for ever.
+            show: Whether to show progress; see `wait`.
+
+        Raises:
+            Exception: The one that a function of the job raised, with its own type where this
+                program knows it. Its `__cause__` is the JobError that `wait` raises.
+            JobError: The job died of something else.
+            TimedOut: The job still runs.
+        """
+        try:
+            urls = self.wait(show=show, timeout=timeout)
+        except JobError as error:
+            if (own := original(error)) is None:
+                raise
+            raise own from error
+        return Records.at(urls, self.cluster)
+
+    def exception(self, timeout: float | None = None) -> Exception | None:
+        """Wait for the end; what `result` raises, or None. Raises TimedOut."""
+        try:
+            self.wait(timeout=timeout)
+        except JobError as error:
+            return original(error) or error
+        return None
+
+    def done(self) -> bool:
+        """Whether the job has ended, in whatever way."""
+        return self.cluster.job(self.name).state.is_final
+
+    def running(self) -> bool:
+        """Whether the job has not ended."""
+        return not self.done()
+
+    def cancel(self) -> bool:
+        """Stop the job; whether it ended by that, and not before."""
+        self.cluster.kill(self.name)
+        return self.cancelled()
+
+    def cancelled(self) -> bool:
+        """Whether the job was stopped before its end."""
+        job = self.cluster.job(self.name)
+        return job.state is JobState.DEAD and job.error is None
+
+    def add_done_callback(self, function: Callable[[Self], object]) -> None:
+        """Call `function(job)` when the job has ended, in a thread of its own."""
+        _watchers.watch(self, lambda: function(self))
+
+    def stream(self) -> Records:
+        """The records of each partition as soon as it is ready, while others are still computed.
+
+        If the job dies, this raises like `result`, after the records that were ready.
+        """
+        return Records(self.cluster, self._ready_parts)
+
+    def __await__(self) -> Generator[Any, None, Records]:
+        """Wait as `result` does. Ending the wait, as a timeout does, does not end the job."""
+        return self._awaited().__await__()
+
+    async def _awaited(self) -> Records:
+        import asyncio  # slow to import, and already loaded where this is called
+
+        ended: futures.Future[Records] = futures.Future()
+
+        def tell(_: Future) -> None:
+            if ended.set_running_or_notify_cancel():
+                try:
+                    ended.set_result(self.result())
+                except Exception as error:
+                    ended.set_exception(error)
+
+        self.add_done_callback(tell)
+        return await asyncio.wrap_future(ended)
+
+    def _ready_parts(self, reader: Reader | None) -> Iterator[Iterator[Any]]:
+        seen, version = Counter[str](), 0
+        while True:
+            try:
+                job = self.cluster.job(self.name, since=version, wait_s=QUESTION_S)
+            except (NoCluster, Unavailable):
+                if not version:
+                    raise
+                time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
+                continue
+            urls = self._ready_urls(job)
+            # Partitions with equal records are one blob, which counts as often as it is named.
+            fresh = Counter(map(_lasting, urls)) - seen
+            for url in urls:
+                if fresh[_lasting(url)] > 0:
+                    fresh[_lasting(url)] -= 1
+                    seen[_lasting(url)] += 1
+                    yield result_iterator(ResultUrls([[url]], self.cluster), reader=reader)
+            if job.state.is_final:
+                self.result()
+                return
+            version = job.version
+            time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
+
+    def _ready_urls(self, job: JobView) -> list[str]:
+        if job.state.is_final:
+            return [replicas[0] for replicas in job.results]
+        if not job.stages or not job.stages[-1].done:
+            return []
+        return list(self.cluster.ready_outputs(self.name, len(job.stages) - 1))
+
+
+def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]:
+    """Yield each job when it has ended, whether it succeeded or not.
+
+    Raises TimedOut when some still run after `timeout` seconds.
+    """
+    ended: SimpleQueue[J] = SimpleQueue()
+    waiting = list(jobs)
+    for job in waiting:
+        job.add_done_callback(ended.put)
+    deadline = None if timeout is None else time.monotonic() + timeout
+    for number in range(len(waiting)):
+        try:
+            left = None if deadline is None else max(0.0, deadline - time.monotonic())
+            yield ended.get(timeout=left)
+        except Empty:
+            running = len(waiting) - number
+            raise TimedOut(
+                f"{running} of {len(waiting)} jobs are still running after {timeout} s"
+            ) from None
+
+
+def _lasting(url: str) -> str:
+    """What names an output wherever it is: one that is lost is made again on another node."""
+    return url.split("/", JOB_URL_NODE)[-1] if url.startswith("job://") else url
+
+
+@dataclass(slots=True)
+class _Watched:
+    """A job, and what to call when it ends."""
+
+    job: Future
+    tell: Callable[[], object]
+    is_known: bool = False
+
+    def ask(self, wait_s: float) -> bool:
+        """Whether there is nothing to wait for: then a request for the result is answered at once.
+
+        A cluster that has answered before may come back.
+        """
+        try:
+            view = self.job.cluster.job(self.job.name, since=VERSION_NEVER, wait_s=wait_s)
+        except (NoCluster, Unavailable):
+            time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
+            return not self.is_known
+        except PeerdiscoError:
+            return True
+        self.is_known = True
+        return view.state.is_final
+
+
+class _Watchers:
+    """Threads that ask after jobs until these have ended."""
+
+    def __init__(self) -> None:
+        self.renew()
+        renew_in_children(self)
+
+    def renew(self) -> None:
+        """Watch nothing: the threads are the parent's."""
+        self._lock = threading.Lock()
+        self._waiting: deque[_Watched] = deque()
+        self._jobs = self._threads = 0
+
+    def watch(self, job: Future, tell: Callable[[], object]) -> None:
+        """Call `tell` when the job has ended, or when nothing can be known of it."""
+        with self._lock:
+            self._waiting.append(_Watched(job, tell))
+            self._jobs += 1
+            if self._threads >= min(self._jobs, THREADS_MAX):
+                return
+            self._threads += 1
+        threading.Thread(target=self._run, name="peerdisco-watch", daemon=True).start()
+
+    def _run(self) -> None:
+        while True:
+            with self._lock:
+                if not self._waiting:
+                    self._threads -= 1
+                    return
+                watched = self._waiting.popleft()
+                wait_s = QUESTION_S / math.ceil(self._jobs / THREADS_MAX)
+            is_over = watched.ask(wait_s)
+            with self._lock:
+                if is_over:
+                    self._jobs -= 1
+                else:
+                    self._waiting.append(watched)
+            if is_over:
+                try:
+                    watched.tell()
+                except Exception:
+                    logger.exception("event=callback_failed job=%s", watched.job.name)
+
+
+_watchers = _Watchers()

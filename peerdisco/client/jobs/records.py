@@ -1,0 +1,163 @@
+"""`Records`: what a job yields, to iterate over, to have as a table, or to save."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from itertools import chain, islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from peerdisco.client.results import Reader, ResultUrls, result_iterator
+
+if TYPE_CHECKING:
+    import pandas as pd
+    import pyarrow as pa
+
+    from peerdisco.client.cluster import Cluster
+
+FETCHED_RECORDS = 1024
+"""An asynchronous program gets so many from a thread at a time."""
+COLUMNS = ("key", "value")
+
+Parts = Callable[[Reader | None], Iterator[Iterator[Any]]]
+"""Begins to read the records, one partition after another; see `result_iterator`."""
+
+
+class Records:
+    """The (key, value) pairs of a job, read from the cluster each time they are iterated over.
+
+    `async for` works too. They are read without trust; `result_iterator` can do otherwise.
+
+    In a table each pair is a row with the columns `key` and `value`. With other `columns`, what is
+    in keys and values that are tuples or lists gets columns of its own: of `("ada", (3, "Oslo"))`
+    there are three.
+
+    Where functions have yielded `Columns`, a table is those, with the names that they have, or with
+    other `columns` from the first to the last; no row becomes an object.
+    """
+
+    def __init__(self, cluster: Cluster, parts: Parts) -> None:
+        self.cluster = cluster
+        self._parts = parts
+
+    @classmethod
+    def at(cls, urls: ResultUrls, cluster: Cluster) -> Records:
+        """Those that these URLs name."""
+        return cls(cluster, lambda reader: iter([result_iterator(urls, reader=reader)]))
+
+    def __iter__(self) -> Iterator[Any]:
+        return chain.from_iterable(self._parts(None))
+
+    async def __aiter__(self) -> AsyncIterator[Any]:
+        import asyncio  # slow to import, and already loaded where this is called
+
+        parts = self._parts(None)
+        while (part := await asyncio.to_thread(next, parts, None)) is not None:
+            while some := await asyncio.to_thread(_take, part):
+                for record in some:
+                    yield record
+
+    def to_pandas(self, columns: Sequence[str] = COLUMNS) -> pd.DataFrame:
+        """All records as a DataFrame; pandas must be installed."""
+        import pandas as pd
+
+        if (table := self.table(columns)) is not None:
+            return table.to_pandas()
+        return pd.DataFrame(list(self.rows(columns)), columns=list(columns))
+
+    def to_arrow(self, columns: Sequence[str] = COLUMNS) -> pa.Table:
+        """All records as a table; pyarrow must be installed (`pip install 'peerdisco[arrow]'`)."""
+        import pyarrow as pa
+
+        if (table := self.table(columns)) is not None:
+            return table
+        values = list(zip(*self.rows(columns), strict=True)) or [()] * len(columns)
+        return pa.table(dict(zip(columns, map(list, values), strict=True)))
+
+    def save(
+        self,
+        target: str | Path,
+        format: str | None = None,  # noqa: A002 - the word of the field
+        columns: Sequence[str] = COLUMNS,
+    ) -> None:
+        """Write the records to a file, in place of what is there.
+
+        Args:
+            target: A path, a tag (`tag://name`) or any URL that fsspec can write, such as `s3://`.
+            format: `text` (fields with a tab between them), `csv`, `jsonl` (JSON lines) or
+                `parquet`; when left out, as the name of the target ends. All but Parquet are
+                compressed if it ends with `.gz`.
+            columns: Their names, as for a table.
+
+        Raises BadInput for another format, and for records that do not fit the columns.
+        """
+        from peerdisco.client.jobs.saving import save
+
+        if (table := self.table(columns)) is not None:
+            save(_TableRecords(self.cluster, table), target, format, table.column_names)
+        else:
+            save(self, target, format, columns)
+
+    def table(self, columns: Sequence[str] = COLUMNS) -> pa.Table | None:
+        """What functions have yielded as `Columns`, as one table; None if they yielded pairs.
+
+        Raises BadInput if some did and others did not, and for another number of columns.
+        """
+        from peerdisco.client.errors import BadInput
+        from peerdisco.dataflow.columns import result_tables
+
+        stored = chain.from_iterable(self._parts(result_tables))
+        if (first := next(stored, None)) is None:
+            return None
+        tables = [first, *stored]
+        if None in tables:
+            raise BadInput("some tasks have yielded Columns and others pairs: iterate over them")
+        from peerdisco.dataflow.columns.tables import joined
+
+        table = joined(one.table for one in tables)
+        if columns == COLUMNS:
+            return table
+        if len(columns) != table.num_columns:
+            raise BadInput(
+                f"the result has {table.num_columns} columns: {', '.join(table.column_names)}; got "
+                f"{len(columns)} names: {', '.join(columns)}"
+            )
+        return table.rename_columns(list(columns))
+
+    def rows(self, columns: Sequence[str] = COLUMNS) -> Iterator[tuple[Any, ...]]:
+        """The records as rows of a table with these columns. Raises BadInput."""
+        from peerdisco.client.errors import BadInput
+
+        for record in self:
+            row = record if len(columns) == len(record) else tuple(chain(*map(_fields, record)))
+            if len(row) != len(columns):
+                raise BadInput(
+                    f"the record {record!r:.100} has {len(row)} fields, but there are "
+                    f"{len(columns)} columns: {', '.join(columns)}"
+                )
+            yield row
+
+
+class _TableRecords(Records):
+    """Records that have been read as one table."""
+
+    def __init__(self, cluster: Cluster, table: pa.Table) -> None:
+        super().__init__(cluster, lambda _: iter(()))
+        self._table = table
+
+    def table(self, columns: Sequence[str] = COLUMNS) -> pa.Table:
+        del columns
+        return self._table
+
+    def rows(self, columns: Sequence[str] = COLUMNS) -> Iterator[tuple[Any, ...]]:
+        del columns
+        for batch in self._table.to_batches(max_chunksize=FETCHED_RECORDS):
+            yield from zip(*(column.to_pylist() for column in batch.columns), strict=True)
+
+
+def _fields(part: Any) -> Sequence[Any]:
+    return part if isinstance(part, tuple | list) else (part,)
+
+
+def _take(records: Iterator[Any]) -> list[Any]:
+    return list(islice(records, FETCHED_RECORDS))

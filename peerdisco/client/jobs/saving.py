@@ -1,0 +1,158 @@
+"""Writes records to files of the usual formats, and these to wherever they shall be.
+
+A file is written beside its target or in a temporary directory, and takes its place when it is
+complete.
+"""
+
+from __future__ import annotations
+
+import csv
+import gzip
+import io
+import json
+import os
+import re
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TextIO, cast
+from urllib.parse import unquote, urlsplit
+
+from peerdisco.client.errors import BadInput
+from peerdisco.client.names import has_scheme
+from peerdisco.client.storing.chunks import whole
+from peerdisco.client.storing.sources import sources_of
+from peerdisco.client.storing.upload import upload
+from peerdisco.client.tagging.blobnames import entry_of
+from peerdisco.client.tagging.tagnames import istag, parse_tag
+
+if TYPE_CHECKING:
+    from peerdisco.client.cluster import Cluster
+    from peerdisco.client.jobs.records import Records
+
+GZIP_LEVEL = 6
+ENDINGS = {
+    "txt": "text",
+    "text": "text",
+    "csv": "csv",
+    "jsonl": "jsonl",
+    "ndjson": "jsonl",
+    "parquet": "parquet",
+}
+"""Of file names; in names of tags an @ stands for the dot."""
+
+
+def save(records: Records, target: str | Path, form: str | None, columns: Sequence[str]) -> None:
+    """See `Records.save`."""
+    name = os.fspath(target)
+    if name.startswith("file://"):
+        name = unquote(urlsplit(name).path)
+    ending, is_packed = _ending(name)
+    form = form or ENDINGS.get(ending, "")
+    if form not in WRITERS:
+        fault = f"unknown format {form!r}" if form else "its name does not end with a known format"
+        raise BadInput(
+            f"cannot save to {name}: {fault}; pass format='text', 'csv', 'jsonl' or 'parquet', or "
+            "end the name with .txt, .csv, .jsonl or .parquet"
+        )
+    with _delivered(records.cluster, name, form) as path:
+        if form == "parquet":
+            WRITERS[form](records, str(path), columns)
+            return
+        with gzip.open(path, "wb", GZIP_LEVEL) if is_packed else path.open("wb") as file:
+            text = io.TextIOWrapper(cast("Any", file), "utf-8", "surrogateescape", newline="")
+            WRITERS[form](records, text, columns)
+            text.flush()
+            text.detach()
+
+
+def _ending(name: str) -> tuple[str, bool]:
+    """How a name ends, and whether what has it is compressed."""
+    parts = re.split(r"[.@]", name.rpartition("/")[2].lower())
+    is_packed = parts[-1] == "gz"
+    return parts[-2 if is_packed and len(parts) > 1 else -1], is_packed
+
+
+@contextmanager
+def _delivered(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
+    """A file to write, which gets to its target if nothing fails."""
+    if not has_scheme(name):
+        target = Path(name).resolve()  # what a link names is replaced, not the link
+        if target.exists() and not target.is_file():  # a pipe, or the terminal
+            yield target
+            return
+        if not target.parent.is_dir():
+            raise FileNotFoundError(f"cannot save to {name}: no directory {target.parent}")
+        with tempfile.TemporaryDirectory(prefix=".peerdisco-", dir=target.parent) as folder:
+            yield Path(folder) / "new"
+            (Path(folder) / "new").replace(target)
+        return
+    with tempfile.TemporaryDirectory(prefix="peerdisco-") as folder:
+        stem = re.split(r"[.@]", name.rpartition("/")[2])[0]
+        path = Path(folder) / f"{re.sub('[^A-Za-z0-9_-]+', '_', stem)}.{form}"
+        yield path
+        if istag(name):
+            _store(cluster, name, path)
+            return
+        try:
+            from fsspec.core import url_to_fs
+        except ImportError as error:
+            raise BadInput(f"{name} needs fsspec: pip install 'peerdisco[fsspec]'") from error
+        files, place = url_to_fs(name)
+        files.put_file(str(path), place)
+
+
+def _store(cluster: Cluster, tag: str, path: Path) -> None:
+    """Make a file the only content of a tag; a text in chunks, each a task of a later job."""
+    from peerdisco.client.ddfs import DDFS  # this and the others load what compresses
+    from peerdisco.client.storing.chunk_contents import Chunking
+    from peerdisco.client.storing.chunking import store
+
+    cluster, ref = cluster.real, parse_tag(tag)
+    if path.suffix == ".parquet":
+        [blob] = upload(cluster, [whole(path)], tag=ref.name)
+        urls = [entry_of(blob, path.name)]
+    else:
+        [chunks] = store(cluster, sources_of([path]), Chunking(), tag=ref.name)
+        urls = [entry_of(chunk.blob, path.name, chunk.part) for chunk in chunks]
+    DDFS(cluster).put(tag, urls)
+
+
+def _text(records: Records, file: TextIO, columns: Sequence[str]) -> None:
+    file.writelines("\t".join(map(_as_text, row)) + "\n" for row in records.rows(columns))
+
+
+def _csv(records: Records, file: TextIO, columns: Sequence[str]) -> None:
+    table = csv.writer(file, lineterminator="\n")
+    table.writerow(columns)
+    table.writerows(map(_as_text, row) for row in records.rows(columns))
+
+
+def _json_lines(records: Records, file: TextIO, columns: Sequence[str]) -> None:
+    for row in records.rows(columns):
+        fields = dict(zip(columns, row, strict=True))
+        file.write(json.dumps(fields, ensure_ascii=False, default=_as_json) + "\n")
+
+
+def _parquet(records: Records, path: str, columns: Sequence[str]) -> None:
+    from pyarrow import parquet
+
+    parquet.write_table(records.to_arrow(columns), path)
+
+
+def _as_text(value: object) -> str:
+    return value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)
+
+
+def _as_json(value: Any) -> Any:
+    """What JSON has for a value that it does not know: a number of numpy's, or a text."""
+    return value.item() if hasattr(value, "item") else _as_text(value)
+
+
+WRITERS: dict[str, Callable[[Records, Any, Sequence[str]], None]] = {
+    "text": _text,
+    "csv": _csv,
+    "jsonl": _json_lines,
+    "parquet": _parquet,
+}

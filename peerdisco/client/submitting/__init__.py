@@ -1,0 +1,1 @@
+"""From what a program asks for to the job pack that the cluster gets."""

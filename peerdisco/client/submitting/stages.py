@@ -1,0 +1,112 @@
+"""`Stage`: one step of a pipeline, and what a job pack says of all of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from inspect import isgeneratorfunction
+from typing import Any
+
+from peerdisco import messages
+from peerdisco.client.errors import BadJob
+from peerdisco.client.submitting.settings import checked_streams
+from peerdisco.messages import Grouping
+
+FUNCTIONS = ("init", "process", "done", "input_hook")
+SWITCHES = ("combine", "sort")
+STREAMS = {"input_chain": "input_stream", "output_chain": "output_stream"}
+"""What the workers call the chains of streams."""
+
+
+@dataclass(eq=False)
+class Stage:
+    """One step of a job's pipeline: the functions that each of its tasks runs.
+
+    Attributes:
+        name: For people; no two stages of a job have the same.
+        init: `init(interface, params)` returns the task's state, which the others get.
+        process: `process(interface, state, label, records)`, called for each input. Like all of
+            them, it writes with `interface.output(label).add(key, value)`.
+        done: `done(interface, state)`, called at the end.
+        input_hook: `input_hook(state, labels)` returns the labels of inputs in the order in which
+            `process` shall get them; those that it leaves out are not read.
+        input_chain: Streams that make records of an input; `peerdisco.functions` has some.
+        output_chain: Streams that write the records.
+        combine: Whether `process` is called once for each label, with the records of all its
+            inputs.
+        sort: Whether the records of a call come sorted by key.
+    """
+
+    name: str = ""
+    init: Callable[[Any, Any], Any] | None = None
+    process: Callable[[Any, Any, int, Any], None] | None = None
+    done: Callable[[Any, Any], None] | None = None
+    input_hook: Callable[[Any, Sequence[int]], Iterable[int]] | None = None
+    input_chain: Sequence[Callable[..., Any]] = ()
+    output_chain: Sequence[Callable[..., Any]] = ()
+    combine: bool = False
+    sort: bool = False
+
+
+Pipeline = Sequence[tuple[str, Stage] | tuple[str, Stage, bool]]
+"""For each stage how the outputs of the one before are grouped into its tasks, the stage, and
+whether it is concurrent: its tasks begin while the stage before goes on."""
+
+StageFunctions = dict[str, dict[str, Any]]
+"""The functions and settings of each stage by name."""
+
+
+def described_stages(
+    pipeline: Pipeline,
+) -> tuple[tuple[messages.Stage, ...], dict[str, dict[str, Any]]]:
+    """The stages as the coordinator knows them, and their functions by name. Raises BadJob."""
+    if isinstance(pipeline, str) or not isinstance(pipeline, Iterable):
+        raise BadJob(f"pipeline must be a list of (grouping, Stage) pairs; got {pipeline!r:.100}")
+    stages: list[messages.Stage] = []
+    functions: StageFunctions = {}
+    for number, entry in enumerate(pipeline, 1):
+        is_entry = isinstance(entry, Sequence) and len(entry) in (2, 3)
+        if not is_entry or not isinstance(entry[1], Stage):
+            raise BadJob(
+                f"entry {number} of the pipeline must be a pair (grouping, Stage); "
+                f"got {entry!r:.100}"
+            )
+        grouping, stage, *concurrent = entry
+        name = stage.name or f"stage{number}"
+        if not isinstance(name, str) or not name.isprintable():
+            raise BadJob(f"invalid name of stage {number}: {name!r:.100}")
+        if name in functions:
+            raise BadJob(f"two stages are named {name!r}: give each stage a name of its own")
+        described = messages.Stage(name, _grouping(name, grouping), any(concurrent))
+        if described.concurrent and not stages:
+            raise BadJob(f"stage {name!r} cannot be concurrent: no stage runs before the first")
+        stages.append(described)
+        functions[name] = _functions(name, stage)
+    if not stages:
+        raise BadJob("the pipeline has no stage")
+    return tuple(stages), functions
+
+
+def _grouping(stage: str, name: Any) -> Grouping:
+    try:
+        return Grouping(name)
+    except ValueError:
+        known = ", ".join(Grouping)
+        raise BadJob(f"unknown grouping {name!r} of stage {stage!r}: use one of {known}") from None
+
+
+def _functions(name: str, stage: Stage) -> dict[str, Any]:
+    given = {key: getattr(stage, key) for key in (*FUNCTIONS, *SWITCHES)}
+    for key in FUNCTIONS:
+        if given[key] is not None and not callable(given[key]):
+            raise BadJob(f"{key} of stage {name!r} must be a function; got {given[key]!r:.100}")
+        if key != "input_hook" and isgeneratorfunction(given[key]):
+            raise BadJob(
+                f"{key} of stage {name!r} yields records, which would be lost: write them with "
+                "interface.output(label).add(key, value)"
+            )
+    if stage.process is None:
+        raise BadJob(f"stage {name!r} has no process function")
+    for key, sent in STREAMS.items():
+        given[sent] = checked_streams(f"{key} of stage {name!r}", getattr(stage, key))
+    return {key: value for key, value in given.items() if value}

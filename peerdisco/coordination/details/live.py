@@ -1,0 +1,81 @@
+"""`LiveDetails`: the tasks of an active job, from its state on a voter of its group."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Generator
+from typing import TypeVar
+
+from peerdisco.codec import encode
+from peerdisco.coordination.details.messages import Survey, TaskArchive, TaskPage, TasksRequest
+from peerdisco.coordination.details.survey import TASKS_MAX, survey
+from peerdisco.coordination.details.tasks import task_detail, task_page
+from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.task_blocks import BLOCK_TASKS
+
+T = TypeVar("T")
+
+TASKS_PER_S = 5_000
+"""A survey is cached for a second for so many tasks, since making it takes time."""
+ARCHIVED_BYTES_MAX = 48 << 20
+"""Limit for the archived details of tasks; readers refuse more than `RECORD_BYTES_MAX` in all."""
+
+
+class LiveDetails:
+    """Caches the last survey, however many requests there are."""
+
+    def __init__(self) -> None:
+        self._survey = Survey(0.0)
+        self._until = float("-inf")
+        self._turn = asyncio.Lock()
+
+    async def survey(self, state: JobState, now: float) -> Survey:
+        """A survey of all attempts. `now` is wall time."""
+        loop = asyncio.get_running_loop()
+        async with self._turn:
+            if loop.time() >= self._until:
+                self._survey = await _in_steps(survey(state, now))
+                tasks = sum(len(stage.tasks) for stage in state.stages)
+                self._until = loop.time() + tasks / TASKS_PER_S
+            return self._survey
+
+    async def page(self, state: JobState, now: float, request: TasksRequest) -> TaskPage:
+        """A page of tasks of one stage; empty when it has not begun."""
+        found = await self.survey(state, now)
+        stage = request.stage
+        if not 0 <= stage < len(state.stages):
+            return TaskPage((), 0)
+        running = sorted({one.task for one in state.attempts.values() if one.stage == stage})
+        tasks = len(state.stages[stage].tasks)
+        return task_page(
+            request, found, running, tasks, lambda number: task_detail(state, stage, number)
+        )
+
+
+async def archived_tasks(state: JobState) -> bytes:
+    """A `TaskArchive` of an ended job; if the tasks take too much space, it has only the survey."""
+    found = await _in_steps(survey(state, state.ended_at))
+    blocks, bytes_left = [], ARCHIVED_BYTES_MAX
+    for number, stage in enumerate(state.stages):
+        encoded = []
+        if sum(len(one.tasks) for one in state.stages) <= TASKS_MAX:
+            for start in range(0, len(stage.tasks), BLOCK_TASKS):
+                block = range(start, min(start + BLOCK_TASKS, len(stage.tasks)))
+                encoded.append(encode(tuple(task_detail(state, number, task) for task in block)))
+                bytes_left -= len(encoded[-1])
+                if bytes_left < 0:
+                    return encode(TaskArchive(found, ()))
+                await asyncio.sleep(0)
+        blocks.append(tuple(encoded))
+    return encode(TaskArchive(found, tuple(blocks)))
+
+
+async def _in_steps(steps: Generator[None, None, T]) -> T:
+    """The result of a long computation in steps, between which other tasks run."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        await asyncio.sleep(0)

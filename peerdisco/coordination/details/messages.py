@@ -1,0 +1,194 @@
+"""Details of a job's tasks, on the wire between nodes and in the archive.
+
+A status has only counts of tasks. The details have calls of their own.
+"""
+
+from __future__ import annotations
+
+import enum
+
+from peerdisco.codec import Message
+from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
+
+
+class TaskState(enum.StrEnum):
+    """The state of a task, by the names of Disco's counts."""
+
+    PENDING = "pending"
+    WAITING = "waiting"
+    RUNNING = "running"
+    DONE = "done"
+
+
+class TaskFilter(enum.StrEnum):
+    """Which tasks of a stage to show: in their order, or the slowest first."""
+
+    ALL = "all"
+    RUNNING = "running"
+    FAILED = "failed"
+    SLOWEST = "slowest"
+
+
+class TasksRequest(Message, frozen=True, array_like=True):
+    """Asks for a page of tasks.
+
+    Attributes:
+        job: Name of the job.
+        stage: Number of the stage.
+        only: Which tasks to show.
+        first: How many of these come before the page.
+        limit: The length of the page.
+    """
+
+    job: str
+    stage: int
+    only: TaskFilter
+    first: int
+    limit: int
+
+
+class TaskDetail(Message, frozen=True, array_like=True):
+    """The details of one task.
+
+    Attributes:
+        number: Within its stage.
+        state: Its state.
+        input: A description of its inputs.
+        input_node: The node whose outputs it reads, if they are grouped by node.
+        inputs: How many it reads.
+        bytes_in: Their size; 0 until it is done.
+        records_in: Records read.
+        records_out: Records written.
+        cpu_s: CPU seconds.
+        tries: How many attempts it has had.
+        attempts: The last of them, those that run last.
+        results: URLs of its results in DDFS (the first ones).
+        outputs: How many outputs it has.
+        bytes_out: Their size.
+    """
+
+    number: int
+    state: TaskState
+    input: str
+    input_node: str = ""
+    inputs: int = 0
+    bytes_in: int = 0
+    records_in: int = 0
+    records_out: int = 0
+    cpu_s: float = 0.0
+    tries: int = 0
+    attempts: tuple[TaskAttempt, ...] = ()
+    results: tuple[str, ...] = ()
+    outputs: int = 0
+    bytes_out: int = 0
+
+
+class TaskPage(Message, frozen=True, array_like=True):
+    """A page of tasks, and how many there are."""
+
+    tasks: tuple[TaskDetail, ...]
+    total: int
+
+
+class StageSurvey(Message, frozen=True, array_like=True):
+    """A summary of a stage's tasks.
+
+    Attributes:
+        name: Of the stage.
+        opened_at: Wall time.
+        tasks: How many it has.
+        median_s: The median duration of its tasks; 0 when none is done.
+        median_bytes: The median size of their inputs.
+        slowest: Numbers of the tasks that took longest (the first hundred).
+        failed: Numbers of tasks of which an attempt failed or was lost (the first 10,000).
+    """
+
+    name: str
+    opened_at: float
+    tasks: int
+    median_s: float = 0.0
+    median_bytes: int = 0
+    slowest: tuple[int, ...] = ()
+    failed: tuple[int, ...] = ()
+
+
+class Span(Message, frozen=True, array_like=True, gc=False):
+    """Attempts that a node ran one after the other, mostly a single one.
+
+    Attributes:
+        node: Their node.
+        since: Wall time of the first one's beginning.
+        until: Wall time of the last one's end; 0 while it runs.
+        stage: Number of the first one's stage.
+        task: Number of its task.
+        state: How they ended; of several, the worst.
+        attempts: How many they are.
+        bad: How many of them failed or were lost.
+        reason: The reason of the first failure.
+        backup: Whether the first is a second copy of a slow attempt.
+        retry: Whether it follows one that failed or was lost.
+    """
+
+    node: str
+    since: float
+    until: float
+    stage: int
+    task: int
+    state: AttemptState
+    attempts: int = 1
+    bad: int = 0
+    reason: str = ""
+    backup: bool = False
+    retry: bool = False
+
+
+class SlowTask(Message, frozen=True, array_like=True, gc=False):
+    """A task that takes, or took, much longer than most of its stage.
+
+    Attributes:
+        stage: Number of the stage.
+        task: Number of the task.
+        node: Its node.
+        took_s: Its duration.
+        runs: Whether it still runs.
+        bytes_in: How much it read; 0 when unknown.
+        backup: Node that runs a second copy of it.
+    """
+
+    stage: int
+    task: int
+    node: str
+    took_s: float
+    runs: bool = False
+    bytes_in: int = 0
+    backup: str = ""
+
+
+class Survey(Message, frozen=True, array_like=True):
+    """A survey of a job's attempts.
+
+    Attributes:
+        at: Wall time at which it was made.
+        stages: Those that have begun.
+        spans: The attempts of each node; short ones are merged when there are many.
+        coordinators: Wall time and node for each change of the coordinator.
+        slow: The slowest tasks, compared with their stages.
+    """
+
+    at: float
+    stages: tuple[StageSurvey, ...] = ()
+    spans: tuple[Span, ...] = ()
+    coordinators: tuple[tuple[float, str], ...] = ()
+    slow: tuple[SlowTask, ...] = ()
+
+
+class TaskArchive(Message, frozen=True, array_like=True):
+    """The details of an ended job.
+
+    Attributes:
+        survey: Of all its attempts.
+        blocks: For each stage its tasks, encoded in blocks of `BLOCK_TASKS`.
+    """
+
+    survey: Survey
+    blocks: tuple[tuple[bytes, ...], ...]

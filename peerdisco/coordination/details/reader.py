@@ -1,0 +1,90 @@
+"""`DetailReader`: the tasks of any job, from its coordinator or from the archive."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+
+from peerdisco.codec import decode, encode
+from peerdisco.coordination.archive import RECORD_BYTES_MAX
+from peerdisco.coordination.details.messages import (
+    Survey,
+    TaskArchive,
+    TaskDetail,
+    TaskPage,
+    TasksRequest,
+)
+from peerdisco.coordination.details.tasks import task_page
+from peerdisco.coordination.jobs import Jobs
+from peerdisco.coordination.leader_client import LeaderClient
+from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.state.errors import JobOver, JobUnreachable
+from peerdisco.coordination.state.messages import JobRequest
+from peerdisco.coordination.state.task_blocks import BLOCK_TASKS
+
+CACHED_MAX = 4
+"""Archived jobs whose details stay in memory; those of a large one take 20 MB."""
+
+
+class DetailReader:
+    """Reads the details of a job's tasks.
+
+    Methods raise NoSuchJob for unknown names and JobUnreachable when no voter responds.
+    """
+
+    def __init__(self, ports: Ports, config: CoordinationConfig, jobs: Jobs) -> None:
+        self._ports = ports
+        self._config = config
+        self._jobs = jobs
+        self._leader_client = LeaderClient(ports, config)
+        self._cache: OrderedDict[str, TaskArchive] = OrderedDict()
+
+    async def survey(self, job: str) -> Survey:
+        """A survey of all attempts of a job."""
+        try:
+            return decode(await self._ask(job, "job/survey", encode(JobRequest(job))), Survey)
+        except JobOver:
+            return (await self._archived(job)).survey
+
+    async def tasks(self, request: TasksRequest) -> TaskPage:
+        """A page of the tasks of a stage."""
+        try:
+            return decode(await self._ask(request.job, "job/tasks", encode(request)), TaskPage)
+        except JobOver:
+            archive = await self._archived(request.job)
+        if not 0 <= request.stage < len(archive.blocks) or not archive.blocks[request.stage]:
+            return TaskPage((), 0)
+        blocks = archive.blocks[request.stage]
+        decoded: dict[int, tuple[TaskDetail, ...]] = {}
+
+        def read(number: int) -> TaskDetail:
+            block, place = divmod(number, BLOCK_TASKS)
+            if block not in decoded:
+                decoded[block] = decode(blocks[block], tuple[TaskDetail, ...])
+            return decoded[block][place]
+
+        tasks = archive.survey.stages[request.stage].tasks
+        return task_page(request, archive.survey, (), tasks, read)
+
+    async def _archived(self, job: str) -> TaskArchive:
+        """The archived details of an ended job; empty if an earlier release archived it."""
+        if job in self._cache:
+            self._cache.move_to_end(job)
+            return self._cache[job]
+        record = await self._jobs.archived(job)
+        data = record.tasks
+        try:
+            if record.tasks_blob:
+                limit = RECORD_BYTES_MAX
+                data = await self._ports.blobs.read(record.tasks_blob, limit_bytes=limit)
+            archive = decode(data, TaskArchive) if data else TaskArchive(Survey(0.0), ())
+        except self._ports.failures.storage as error:
+            raise JobUnreachable(f"cannot read the tasks of job {job!r}: {error}") from None
+        self._cache[job] = archive
+        if len(self._cache) > CACHED_MAX:
+            self._cache.popitem(last=False)
+        return archive
+
+    async def _ask(self, job: str, method: str, request: bytes) -> bytes:
+        timeout_s = self._config.status_timeout_s
+        return await self._leader_client.ask(job, method, request, timeout_s=timeout_s)

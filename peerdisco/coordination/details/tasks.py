@@ -1,0 +1,105 @@
+"""The details of single tasks, from a job's state. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from peerdisco.coordination.details.messages import (
+    Survey,
+    TaskDetail,
+    TaskFilter,
+    TaskPage,
+    TasksRequest,
+    TaskState,
+)
+from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
+from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.tasks import BY_NODE, READING_ALL, SEGMENT, Attempt, Task
+from peerdisco.messages import Grouping
+
+RESULTS_SHOWN_MAX = 10
+"""URLs of results of one task."""
+
+
+def task_page(
+    request: TasksRequest,
+    survey: Survey,
+    running: Sequence[int],
+    tasks: int,
+    read: Callable[[int], TaskDetail],
+) -> TaskPage:
+    """The requested page.
+
+    Args:
+        request: Of the client.
+        survey: Of the job.
+        running: Numbers of the tasks of the stage that run.
+        tasks: How many tasks the stage has.
+        read: Describes one of them.
+    """
+    numbers: Sequence[int] = range(tasks)
+    if request.only is TaskFilter.RUNNING:
+        numbers = running
+    elif request.stage < len(survey.stages) and request.only is not TaskFilter.ALL:
+        stage = survey.stages[request.stage]
+        numbers = stage.failed if request.only is TaskFilter.FAILED else stage.slowest
+    shown = numbers[request.first : request.first + request.limit]
+    return TaskPage(tuple(map(read, shown)), len(numbers))
+
+
+def task_detail(state: JobState, stage: int, number: int) -> TaskDetail:
+    """The current details of a task."""
+    task = state.stages[stage].tasks[number]
+    words, node, inputs = _input(state, stage, task)
+    running = (running_attempt(one, state.attempts[one]) for one in task.running)
+    results = [output.url for output in task.outputs if not output.url.startswith(SEGMENT)]
+    return TaskDetail(
+        number=number,
+        state=_state(state, stage, number, task),
+        input=words,
+        input_node=node,
+        inputs=inputs,
+        bytes_in=task.bytes_in,
+        records_in=task.records_in,
+        records_out=task.records_out,
+        cpu_s=task.cpu_s,
+        tries=task.attempts,
+        attempts=(*task.past, *running),
+        results=tuple(results[:RESULTS_SHOWN_MAX]),
+        outputs=len(task.outputs),
+        bytes_out=sum(output.size for output in task.outputs),
+    )
+
+
+def _state(state: JobState, stage: int, number: int, task: Task) -> TaskState:
+    if task.done:
+        return TaskState.DONE
+    if task.running:
+        return TaskState.RUNNING
+    is_ready = not state.ended and state.may_begin((stage, number))
+    return TaskState.WAITING if is_ready else TaskState.PENDING
+
+
+def running_attempt(number: int, attempt: Attempt) -> TaskAttempt:
+    """An attempt that has not ended."""
+    node, since, backup = attempt.node, attempt.at, attempt.backup
+    return TaskAttempt(number, node, since, 0.0, AttemptState.RUNNING, backup=backup)
+
+
+def _input(state: JobState, stage: int, task: Task) -> tuple[str, str, int]:
+    """A task's inputs: a description, their node if they are grouped by node, and their number."""
+    assert state.spec is not None
+    sources = len(task.sources)
+    if stage == 0:
+        if not sources or state.inputs is None:
+            return "", "", 0
+        first = state.inputs[task.sources[0][0]]
+        return first.origin or next(iter(first.urls), ""), "", sources
+    before, grouping = state.spec.stages[stage - 1].name, state.spec.stages[stage].grouping
+    if grouping is Grouping.SPLIT:
+        return f"{before} {task.sources[0][0]}" if sources else "", "", sources
+    if grouping in READING_ALL:
+        sources = len(state.stages[stage - 1].tasks)
+    has_label = grouping in (Grouping.GROUP_LABEL, Grouping.GROUP_NODE_LABEL)
+    part = f"partition {task.label} of" if has_label else "all of"
+    return f"{part} {before}", task.node if grouping in BY_NODE else "", sources

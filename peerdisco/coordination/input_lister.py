@@ -1,0 +1,101 @@
+"""`InputLister`: finds out what a job reads, and lists it in the job's log some at a time.
+
+A job of a million inputs runs its first tasks while the others are still being listed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from itertools import islice
+
+from peerdisco.coordination.inputs import (
+    Unresolvable,
+    in_one_entry,
+    named_inputs,
+    places,
+    resolve,
+)
+from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.state.core import CoordinatorCore
+from peerdisco.coordination.state.input_list import PIECE_INPUTS
+from peerdisco.coordination.state.wire_versions import LISTING_WIRE
+from peerdisco.messages import ErrorKind, Input, JobSpec, TaskError
+
+logger = logging.getLogger(__name__)
+
+PIECES_AT_A_TIME = 20
+"""Pieces of a job's inputs that may wait for their commit while others are encoded."""
+
+
+class InputLister:
+    """Lists the inputs of one job. `locate` names the nodes that hold an input."""
+
+    def __init__(
+        self,
+        job: str,
+        ports: Ports,
+        config: CoordinationConfig,
+        wire: int,
+        locate: Callable[[Input], Sequence[str]],
+    ) -> None:
+        self._job = job
+        self._ports = ports
+        self._config = config
+        self._wire = wire
+        self._locate = locate
+
+    async def list_all(
+        self, core: CoordinatorCore, spec: JobSpec, commit: Callable[[], Awaitable[None]]
+    ) -> TaskError | None:
+        """List all inputs, as soon as the job's tags can be read; or say why the job must end."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._config.resolve_timeout_s
+        pause = self._config.pause_min_s
+        while True:
+            try:
+                inputs = await resolve(
+                    named_inputs(spec), self._ports.tags, self._ports.failures.storage
+                )
+                if self._wire < LISTING_WIRE:
+                    inputs = iter(in_one_entry(list(inputs)))
+                break
+            except Unresolvable as unresolvable:
+                return unresolvable.error
+            except self._ports.failures.storage as error:
+                if loop.time() >= deadline:
+                    return TaskError(ErrorKind.INPUT, f"reading tags failed: {error}")
+                logger.info("event=tags_unavailable job=%s error=%s", self._job, error)
+                await asyncio.sleep(pause)
+                pause = min(2 * pause, self._config.pause_max_s)
+        if self._wire < LISTING_WIRE:
+            self.list_some(core, list(inputs), is_last=True)
+            await commit()
+        else:
+            await self._list_pieces(core, inputs, commit)
+        return None
+
+    async def _list_pieces(
+        self, core: CoordinatorCore, inputs: Iterator[Input], commit: Callable[[], Awaitable[None]]
+    ) -> None:
+        some, pieces = list(islice(inputs, PIECE_INPUTS)), 0
+        while some or not pieces:
+            following = list(islice(inputs, PIECE_INPUTS))
+            self.list_some(core, some, is_last=not following)
+            if pieces % PIECES_AT_A_TIME == 0 or not following:
+                await commit()
+            else:
+                await asyncio.sleep(0)
+            some, pieces = following, pieces + 1
+
+    def list_some(self, core: CoordinatorCore, inputs: Sequence[Input], *, is_last: bool) -> None:
+        """Hand some inputs to the core, whose next turn commits them."""
+        wall = self._ports.wall_time()
+        if self._wire < LISTING_WIRE:
+            core.resolved(inputs, places(inputs, self._locate), wall)
+            return
+        readable = [one for one in inputs if one.urls]
+        nodes = places(readable, self._locate) if core.groups_by_node else ()
+        core.listed(readable, nodes, wall, is_last=is_last)

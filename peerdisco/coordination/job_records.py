@@ -1,0 +1,171 @@
+"""The job records: one register per submission, which says where to find the job.
+
+A record is created once, if absent, so that two nodes that receive the same submission agree on one
+group. It lists new voters before the group changes to them, and ends as DONE, so that a voter that
+was away reads here that its group is dissolved.
+
+The record also fixes the job's wire version. A node that does not support it must neither reopen
+the group's log after a restart nor form the group: while the job is active, such a node cannot
+decode the record.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from peerdisco.codec import BadMessage, Message, decode, encode
+from peerdisco.coordination.ports import Registers
+from peerdisco.coordination.state.messages import JobRecord, RecordState
+from peerdisco.messages import WIRE
+
+PREFIX = "job/"
+"""Of register keys and of group names."""
+CREATED = 1
+"""The version of a register that was created and never changed."""
+CHANGES_MAX = 10
+"""Lost races before a change fails; there is one writer at a time, so a second is rare."""
+CREATED_REMEMBERED_MAX = 1000
+"""Records whose first value is cached: the first change of such a record need not read it."""
+
+
+class _Guarded(Message, frozen=True, array_like=True):
+    """An active job record above wire version 1, which the first release cannot decode."""
+
+    wire: int
+    record: JobRecord
+
+
+class JobRecords:
+    """Reads and changes job records. Failures are those of the registers, and OSError."""
+
+    def __init__(self, registers: Registers, wire: int = WIRE) -> None:
+        self._registers = registers
+        self._wire = wire
+        self._created: OrderedDict[str, JobRecord] = OrderedDict()
+
+    async def create(self, job: str, record: JobRecord) -> JobRecord:
+        """Create a record if the job has none; returns the record that the job has now."""
+        standing = self._decoded(await self._registers.create(PREFIX + job, _encoded(record)))
+        if standing == record:
+            self._created[job] = record
+            if len(self._created) > CREATED_REMEMBERED_MAX:
+                self._created.popitem(last=False)
+        return standing
+
+    async def read(self, job: str) -> JobRecord | None:
+        """The record of a job, or None."""
+        register = await self._registers.read(PREFIX + job)
+        return None if register is None else self._decoded(register.value)
+
+    async def founders(self, job: str) -> tuple[str, ...]:
+        """The group's first voters, or () once a change of voters has begun.
+
+        A voter that joins late needs them, since the log holds only changes.
+        """
+        register = await self._registers.read(PREFIX + job)
+        if register is None or register.version != CREATED:
+            return ()
+        return self._decoded(register.value).voters
+
+    async def admit(self, job: str, voters: tuple[str, ...]) -> tuple[str, ...]:
+        """Add nodes that are about to vote; returns all voters, or () when the job is over."""
+        named: tuple[str, ...] = ()
+
+        def admitted(record: JobRecord) -> JobRecord | None:
+            nonlocal named
+            if record.state is not RecordState.ACTIVE:
+                return None
+            named = tuple(dict.fromkeys((*voters, *record.voters)))
+            return msgspec.structs.replace(record, voters=named)
+
+        return named if await self._change(job, admitted) else ()
+
+    async def release(self, job: str, nodes: Sequence[str]) -> bool:
+        """Remove nodes that do not vote any more; False when the job is over.
+
+        All others stay: another leader may have added some since.
+        """
+
+        def released(record: JobRecord) -> JobRecord | None:
+            if record.state is not RecordState.ACTIVE:
+                return None
+            voters = tuple(node for node in record.voters if node not in nodes)
+            left = [node for node in record.voters if node in nodes]
+            left_out = tuple(dict.fromkeys((*record.left_out, *left)))
+            return msgspec.structs.replace(record, voters=voters, left_out=left_out)
+
+        return await self._change(job, released)
+
+    async def finish(self, job: str, state: RecordState) -> bool:
+        """Record that the group is over; False when the job has no record or is purged."""
+
+        def finished(record: JobRecord) -> JobRecord | None:
+            if record.state is RecordState.PURGED:
+                return None
+            return msgspec.structs.replace(record, state=state)
+
+        return await self._change(job, finished)
+
+    async def _change(self, job: str, change: Callable[[JobRecord], JobRecord | None]) -> bool:
+        first = self._created.pop(job, None)
+        new = None if first is None else change(first)
+        # Fails unless the register is unchanged since its creation.
+        if new is not None and await self._registers.compare_and_set(
+            PREFIX + job, CREATED, _encoded(new)
+        ):
+            return True
+        for _ in range(CHANGES_MAX):
+            register = await self._registers.read(PREFIX + job)
+            if register is None:
+                return False
+            old = self._decoded(register.value)
+            new = change(old)
+            if new is None:
+                return False
+            if new == old or await self._registers.compare_and_set(
+                PREFIX + job, register.version, _encoded(new)
+            ):
+                return True
+        raise TimeoutError(f"cannot update the record of job {job!r}: too many concurrent changes")
+
+    def _decoded(self, value: bytes) -> JobRecord:
+        record = decode_record(value)
+        if record.state is RecordState.ACTIVE and record.wire > self._wire:
+            raise OSError(
+                f"the job needs wire version {record.wire}; this node supports up to {self._wire}"
+            )
+        return record
+
+
+def owner_of(key: str, value: bytes) -> str | None:
+    """The job that a register keeps as an owner of blobs: one whose record is active.
+
+    A record that cannot be decoded counts as active: garbage collection must not guess.
+    """
+    if not key.startswith(PREFIX):
+        return None
+    try:
+        active = decode_record(value).state is RecordState.ACTIVE
+    except OSError:
+        active = True
+    return key.removeprefix(PREFIX) if active else None
+
+
+def _encoded(record: JobRecord) -> bytes:
+    if record.wire == 1 or record.state is not RecordState.ACTIVE:
+        return encode(record)
+    return encode(_Guarded(record.wire, record))
+
+
+def decode_record(value: bytes) -> JobRecord:
+    """Decode the value of a register. Raises OSError when it is not a job record."""
+    with suppress(BadMessage):
+        return decode(value, _Guarded).record
+    try:
+        return decode(value, JobRecord)
+    except BadMessage as error:
+        raise OSError(f"cannot decode the record of a job: {error}") from None

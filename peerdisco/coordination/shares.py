@@ -1,0 +1,164 @@
+"""`Shares`: which job may ask for a node's free slots, by the node's policy.
+
+Hundreds of jobs may want slots of one node, and something changes with every task that ends. So the
+free slots and the order of the jobs are updated job by job, and no change walks through all jobs.
+
+A slot takes several short attempts at a time. When these turn out to be long, they wait here for
+minutes, and other jobs must not wait for all of them: then each slot counts twice, and the jobs
+take turns (`slot_queue.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from dataclasses import dataclass, field
+from heapq import heapify, heappop, heappush
+
+from peerdisco.coordination.state.config import Policy
+
+Rank = tuple[float, int, float, str]
+"""The job's order by the policy, its attempts here, its submission time and its name."""
+STALE_RANKS_MAX = 64
+"""Outdated ranks in the queue, beyond one for each waiting job."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Claim:
+    """A job's use of a node's slots, and its demand.
+
+    Attributes:
+        name: Of the job.
+        submitted: Wall time of its submission.
+        priority: Of the job.
+        running: Tasks of its attempts on this node.
+        asking: Attempts that the heartbeat in transit has asked for.
+        width: So many attempts fit into a slot, one after the other.
+        has_work: Whether its coordinator may have tasks for another slot.
+        lost: Whether the last heartbeat found no coordinator.
+        is_paused: Whether it waits for a moment after a failure.
+        counted: The slots that `Shares` counts for it.
+        rank: Its place among the jobs that wait for slots; None when it does not.
+    """
+
+    name: str
+    submitted: float
+    priority: int = 0
+    running: dict[int, asyncio.Future[None]] = field(default_factory=dict)
+    asking: int = 0
+    width: int = 1
+    has_work: bool = True
+    lost: bool = False
+    is_paused: bool = False
+    counted: int = 0
+    rank: Rank | None = None
+
+    @property
+    def may_ask(self) -> bool:
+        """Whether it may have slots; else other jobs could have them."""
+        return not (self.lost or self.is_paused)
+
+    @property
+    def slots(self) -> int:
+        """The slots that it has or has asked for; one that is half empty counts as free."""
+        return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
+
+
+class Shares:
+    """The slots of a node and the jobs that want some. Call `update` whenever a claim changes."""
+
+    def __init__(self, slots: int, policy: Policy) -> None:
+        self._slots = slots
+        self._taken = 0
+        self._crowding = 0
+        """How many jobs have more attempts here than fit into all slots."""
+        self._policy = policy
+        self._waiting: dict[str, Claim] = {}
+        self._equals: Counter[float] = Counter()
+        """How many jobs wait at each place by the policy."""
+        self._queue: list[Rank] = []
+        """Ranks of the jobs that wait, as a heap; some are out of date."""
+
+    def update(self, claim: Claim) -> None:
+        """Account for a new or changed claim."""
+        self._count(claim, claim.slots)
+        self._place(claim, claim.has_work and claim.may_ask and not claim.asking)
+
+    def remove(self, claim: Claim) -> None:
+        """Remove a job and its claims."""
+        self._count(claim, 0)
+        self._place(claim, is_waiting=False)
+
+    def free_for(self, claim: Claim) -> int:
+        """How many further slots a job may have now, so that all that want some get some."""
+        self.update(claim)
+        free = self._free
+        if free <= 0 or claim.counted >= self._slots or not claim.may_ask:
+            return 0
+        first = self._first()
+        mine = self._rank(claim)
+        if first is not None and self._rank(first)[0] < mine[0]:
+            return 0
+        is_first = first is None or mine <= self._rank(first)
+        waiting = self._equals[mine[0]] + (claim.rank is None)
+        return -(-free // waiting) if is_first else free // waiting
+
+    def has_others(self, claim: Claim) -> bool:
+        """Whether other jobs wait for a slot."""
+        return len(self._waiting) > (claim.name in self._waiting)
+
+    def next(self) -> list[Claim]:
+        """The jobs that may ask for slots now: one at a time while there are more jobs than slots.
+
+        The next one follows when it has sent its request.
+        """
+        first = self._first()
+        if self._free <= 0 or first is None:
+            return []
+        place = self._rank(first)[0]
+        if self._free < self._equals[place]:
+            return [first]
+        return [claim for claim in self._waiting.values() if self._rank(claim)[0] == place]
+
+    @property
+    def _free(self) -> int:
+        return self._slots * (2 if self._crowding else 1) - self._taken
+
+    def _count(self, claim: Claim, slots: int) -> None:
+        self._crowding += (slots > self._slots) - (claim.counted > self._slots)
+        self._taken += min(slots, self._slots) - min(claim.counted, self._slots)
+        claim.counted = slots
+
+    def _place(self, claim: Claim, is_waiting: bool) -> None:
+        rank = self._rank(claim) if is_waiting else None
+        if rank == claim.rank:
+            return
+        if claim.rank is not None:
+            self._equals[claim.rank[0]] -= 1
+            if not self._equals[claim.rank[0]]:
+                del self._equals[claim.rank[0]]
+        claim.rank = rank
+        if rank is None:
+            del self._waiting[claim.name]
+            return
+        self._equals[rank[0]] += 1
+        self._waiting[claim.name] = claim
+        heappush(self._queue, rank)
+        if len(self._queue) > 2 * len(self._waiting) + STALE_RANKS_MAX:
+            self._queue = [one.rank for one in self._waiting.values() if one.rank is not None]
+            heapify(self._queue)
+
+    def _first(self) -> Claim | None:
+        """The waiting job with the smallest rank."""
+        while self._queue:
+            rank = self._queue[0]
+            claim = self._waiting.get(rank[-1])
+            if claim is not None and claim.rank == rank:
+                return claim
+            heappop(self._queue)
+        return None
+
+    def _rank(self, claim: Claim) -> Rank:
+        """Jobs in the order of the policy: the smallest is next."""
+        place = self._policy.place(claim.priority, claim.submitted)
+        return (place, len(claim.running), claim.submitted, claim.name)

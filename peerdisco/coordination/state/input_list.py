@@ -1,0 +1,67 @@
+"""`InputList`: a job's inputs, in encoded pieces as in the log.
+
+Voters store the pieces without decoding them, and the coordinator decodes one when it needs an
+input of it. So a million inputs take no more than their bytes in log, state and snapshots.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import OrderedDict
+from collections.abc import Iterator, Sequence
+from typing import overload
+
+from peerdisco.codec import decode
+from peerdisco.messages import Input
+
+PIECE_INPUTS = 1000
+"""Inputs in one piece at most: encoding or decoding it takes a few milliseconds."""
+DECODED_MAX = 32
+"""Pieces that stay decoded."""
+
+
+class InputList(Sequence[Input]):
+    """Inputs by number. `pieces` holds them encoded, with the number of inputs in each."""
+
+    def __init__(self, pieces: Sequence[tuple[bytes, int]] = ()) -> None:
+        self.pieces: list[tuple[bytes, int]] = []
+        self._starts: list[int] = []
+        self._count = 0
+        self._decoded: OrderedDict[int, tuple[Input, ...]] = OrderedDict()
+        for piece in pieces:
+            self.add(*piece)
+
+    def add(self, data: bytes, count: int) -> None:
+        """Append a piece with so many inputs."""
+        self.pieces.append((data, count))
+        self._starts.append(self._count)
+        self._count += count
+
+    def __copy__(self) -> InputList:
+        return InputList(self.pieces)
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[Input]:
+        for data, _ in self.pieces:
+            yield from decode(data, tuple[Input, ...])
+
+    @overload
+    def __getitem__(self, index: int) -> Input: ...
+
+    @overload
+    def __getitem__(self, index: slice) -> Sequence[Input]: ...
+
+    def __getitem__(self, index: int | slice) -> Input | Sequence[Input]:
+        if isinstance(index, slice):
+            return [self[number] for number in range(*index.indices(self._count))]
+        if not 0 <= index < self._count:
+            raise IndexError(index)
+        piece = bisect_right(self._starts, index) - 1
+        inputs = self._decoded.get(piece)
+        if inputs is None:
+            inputs = self._decoded[piece] = decode(self.pieces[piece][0], tuple[Input, ...])
+            if len(self._decoded) > DECODED_MAX:
+                self._decoded.popitem(last=False)
+        return inputs[index - self._starts[piece]]

@@ -1,0 +1,205 @@
+"""The events in a job's replicated log.
+
+The leader decides what happens and stamps it with its time; `JobState.apply` only turns events into
+state, so that another version comes to the same state. Events that are committed together form a
+`Batch`, which is one log entry.
+
+A node cannot continue a job whose log has an event that it does not know. So a new kind of event
+needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
+`InputsListed` and `NodesPaused`: 2).
+
+Next: `state.py`, which applies them.
+"""
+
+from __future__ import annotations
+
+import enum
+
+from peerdisco.codec import Message
+from peerdisco.messages import Input, JobSpec, Outcome, TaskError
+
+
+class JobPhase(enum.StrEnum):
+    """The phase of a job, in Disco's terms; all but ACTIVE are final."""
+
+    ACTIVE = "active"
+    READY = "ready"
+    DEAD = "dead"
+    KILLED = "killed"
+
+
+class CoordinatorElected(Message, frozen=True, array_like=True, tag="elected"):
+    """A node began to lead the job's group in this term."""
+
+    node: str
+    term: int
+    at: float
+
+
+class JobSubmitted(Message, frozen=True, array_like=True, tag="submitted"):
+    """The job was accepted.
+
+    Attributes:
+        spec: The job's specification.
+        pack: The blob that holds its functions.
+        at: Wall time at the leader.
+        wire: The wire version that the job uses until its end.
+    """
+
+    spec: JobSpec
+    pack: str
+    at: float
+    wire: int = 1
+
+
+class InputsResolved(Message, frozen=True, array_like=True, tag="inputs"):
+    """The job's inputs with all tags expanded.
+
+    Attributes:
+        inputs: One per task of a `split` first stage.
+        nodes: For each input the node that it belongs to when a stage groups by node; empty when it
+            has none.
+        at: Wall time at the leader.
+    """
+
+    inputs: tuple[Input, ...]
+    nodes: tuple[str, ...]
+    at: float
+
+
+class InputsListed(Message, frozen=True, array_like=True, tag="listed"):
+    """Some of the job's inputs with all tags expanded, in place of `InputsResolved` since wire 2.
+
+    Attributes:
+        data: The inputs, encoded (`input_list.py`).
+        count: Number of these inputs.
+        nodes: As in `InputsResolved`, if the first stage groups by node.
+        is_first: The list begins, again if an earlier coordinator did not complete it.
+        is_last: The list is complete.
+        at: Wall time at the leader.
+    """
+
+    data: bytes
+    count: int
+    nodes: tuple[str, ...]
+    is_first: bool
+    is_last: bool
+    at: float
+
+
+class StageOpened(Message, frozen=True, array_like=True, tag="opened"):
+    """The stage before is complete, so this one's tasks follow from its outputs (`grouping`)."""
+
+    stage: int
+    at: float
+
+
+class Assigned(Message, frozen=True, array_like=True, tag="assigned"):
+    """A node was given an attempt. `backup` marks a second copy of a slow attempt."""
+
+    stage: int
+    task: int
+    attempt: int
+    node: str
+    at: float
+    backup: bool = False
+
+
+class AttemptEnded(Message, frozen=True, array_like=True, tag="ended"):
+    """The node that ran an attempt reported its outcome.
+
+    Attributes:
+        attempt: Number of the attempt.
+        outcome: The outcome.
+        at: Wall time of the report at the leader.
+        since: When it began to run, by the leader's clock; 0 when its node has not reported that.
+        until: When it ended, likewise.
+    """
+
+    attempt: int
+    outcome: Outcome
+    at: float
+    since: float = 0.0
+    until: float = 0.0
+
+
+class AttemptLost(Message, frozen=True, array_like=True, tag="lost"):
+    """An attempt that its node does not know any more, or whose node is lost."""
+
+    attempt: int
+    why: str
+    at: float
+
+
+class Printed(Message, frozen=True, array_like=True):
+    """Lines that an attempt printed.
+
+    Attributes:
+        attempt: Number of the attempt.
+        first: How many lines it had printed before; those that were not reported are omitted.
+        lines: In order.
+    """
+
+    attempt: int
+    first: int
+    lines: tuple[str, ...]
+
+
+class LinesPrinted(Message, frozen=True, array_like=True, tag="printed"):
+    """What attempts of a node that still run, or ran until now, have printed."""
+
+    printed: tuple[Printed, ...]
+    at: float
+
+
+class OutputsLost(Message, frozen=True, array_like=True, tag="outputs_lost"):
+    """Outputs of these tasks of one stage cannot be read any more."""
+
+    stage: int
+    tasks: tuple[int, ...]
+    at: float
+
+
+class NodeLost(Message, frozen=True, array_like=True, tag="node_lost"):
+    """A node is dead: its attempts and the segments on it are lost."""
+
+    node: str
+    at: float
+
+
+class NodesPaused(Message, frozen=True, array_like=True, tag="nodes_paused"):
+    """All nodes that can run the job are paused, so it waits until one is resumed."""
+
+    at: float
+
+
+class JobEnded(Message, frozen=True, array_like=True, tag="job_ended"):
+    """The job's last event."""
+
+    phase: JobPhase
+    results: tuple[tuple[str, ...], ...]
+    error: TaskError | None
+    at: float
+
+
+LogEvent = (
+    CoordinatorElected
+    | JobSubmitted
+    | InputsResolved
+    | InputsListed
+    | StageOpened
+    | Assigned
+    | AttemptEnded
+    | AttemptLost
+    | LinesPrinted
+    | OutputsLost
+    | NodeLost
+    | NodesPaused
+    | JobEnded
+)
+
+
+class Batch(Message, frozen=True, array_like=True):
+    """One log entry: events that are committed together, in order."""
+
+    events: tuple[LogEvent, ...]

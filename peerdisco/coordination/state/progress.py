@@ -1,0 +1,426 @@
+"""`Progress`: the state of a job, and the queries on it.
+
+`JobState` in `state.py` adds all that changes it. Here are also drafts and snapshots. Snapshots
+omit what can be derived.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from copy import copy
+from typing import Self
+
+import msgspec
+
+from peerdisco.codec import decode, encode
+from peerdisco.coordination.state.giving_up import out_of_memory
+from peerdisco.coordination.state.grouping import Part
+from peerdisco.coordination.state.history import History
+from peerdisco.coordination.state.input_list import InputList
+from peerdisco.coordination.state.kept_outputs import (
+    KeptOutput,
+    KeptOutputs,
+    OutputAddress,
+    output_url,
+)
+from peerdisco.coordination.state.log_events import JobPhase, Printed
+from peerdisco.coordination.state.messages import InputsRequest, TaskAttempt
+from peerdisco.coordination.state.task_blocks import TaskBlocks
+from peerdisco.coordination.state.tasks import (
+    PAST_MAX,
+    READING_ALL,
+    Attempt,
+    Idle,
+    Snapshot,
+    Stage,
+    Task,
+    TaskKey,
+    Totals,
+    holds_segments,
+    output_as_inputs,
+    sources_of,
+)
+from peerdisco.coordination.state.wire_versions import RETRYING_WIRE
+from peerdisco.messages import Grouping, Input, JobSpec, MoreInputs, TaskError
+
+COPIED = [name for name in Snapshot.__struct_fields__ if name not in ("listed", "blocks")]
+
+
+class Progress(History):
+    """The stages of a job with their tasks and attempts, and the history that users read.
+
+    Attributes:
+        spec: The job's specification; None until JobSubmitted.
+        inputs: The job's inputs; None while none are known.
+        lacks_inputs: Whether more of them follow.
+        stages: The stages opened so far.
+        attempts: All attempts that run, by number.
+        lost_attempts: Attempts that count as lost, but may still report a success.
+        attempts_given: The highest attempt number assigned.
+        phase: ACTIVE until JobEnded.
+        fatal_error: Why the job cannot succeed any more; the leader then commits JobEnded.
+        idle: For each stage its tasks that are neither done nor running.
+        attempts_on: The numbers of the attempts that run on each node.
+        segments_on: Nodes that may hold segments of the job.
+        with_side_results: Tasks that have side results.
+        blocks: The encoded tasks.
+        version: Number of events applied while the job was active.
+        wire: The job's wire version.
+        failed_inputs: How many inputs the results lack, since their tasks failed for good.
+        input_error: Why the last one failed.
+        ready_at: When a job with temporary results had them for the first time.
+        coordinators: The last of them, each with the wall time from which it led.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.spec: JobSpec | None = None
+        self.pack = ""
+        self.submitted_at = 0.0
+        self.inputs: Sequence[Input] | None = None
+        self.lacks_inputs = False
+        self.input_nodes: tuple[str, ...] = ()
+        self.stages: list[Stage] = []
+        self.attempts: dict[int, Attempt] = {}
+        self.lost_attempts: dict[int, Attempt] = {}
+        self.attempts_given = 0
+        self.phase = JobPhase.ACTIVE
+        self.results: tuple[tuple[str, ...], ...] = ()
+        self.error: TaskError | None = None
+        self.fatal_error: TaskError | None = None
+        self.ended_at = 0.0
+        self.coordinator = ""
+        self.version = 0
+        self.wire = 1
+        self.ready_at = 0.0
+        self.coordinators: list[tuple[float, str]] = []
+        self.failed_inputs = 0
+        self.input_error: TaskError | None = None
+        self.idle: list[Idle] = []
+        self.attempts_on: dict[str, dict[int, None]] = {}
+        self.segments_on: dict[str, None] = {}
+        self.with_side_results: dict[TaskKey, None] = {}
+        self.blocks = TaskBlocks()
+        self._totals: dict[int, Totals] = {}
+        """Of the stages for which they were requested."""
+        self._grouped: dict[int, dict[tuple[int, str], int]] = {}
+        """For concurrent stages: the tasks by the label and node of their groups."""
+
+    @property
+    def ended(self) -> bool:
+        """Whether the last event was applied."""
+        return self.phase is not JobPhase.ACTIVE
+
+    @property
+    def next_stage(self) -> int | None:
+        """The stage that may be opened now, if there is one."""
+        if self.spec is None or self.inputs is None or len(self.stages) == len(self.spec.stages):
+            return None
+        number = len(self.stages)
+        if number == 0:
+            return None if self.lacks_inputs and not self.grows else 0
+        may_open = self.spec.stages[number].concurrent or self.stages[number - 1].complete
+        return number if may_open else None
+
+    @property
+    def complete(self) -> bool:
+        """Whether every task of every stage is done."""
+        if self.spec is None or self.inputs is None or len(self.stages) < len(self.spec.stages):
+            return False
+        return self.stages[-1].complete if self.stages else not self.lacks_inputs
+
+    @property
+    def grows(self) -> bool:
+        """Whether the first stage begins before all inputs are listed, as each is a task."""
+        return self._grouping(0) is Grouping.SPLIT and isinstance(self.inputs, InputList)
+
+    @property
+    def is_kept(self) -> bool:
+        """Whether the job has ended, but is not archived yet because its outputs can be read."""
+        return self.keeps_results or self.keeps_stages
+
+    @property
+    def keeps_results(self) -> bool:
+        """Whether the job is ready, and its temporary results can be read.
+
+        It stays ready while lost ones are recomputed.
+        """
+        return bool(self.ready_at) and not self.ended
+
+    @property
+    def is_at_limit(self) -> bool:
+        """Whether as many tasks run as the job may have at the same time."""
+        limit = self.spec.options.max_cores if self.spec is not None else 0
+        return 0 < limit <= len(self.attempts)
+
+    def may_lack(self, attempt: Attempt) -> bool:
+        """Whether the job may succeed without this task's input."""
+        if attempt.stage or self.spec is None or self.wire < RETRYING_WIRE:
+            return False
+        return self._grouping(0) is Grouping.SPLIT and bool(self.spec.options.max_failed_inputs)
+
+    def task(self, key: TaskKey) -> Task:
+        """The task with this stage and number."""
+        return self.stages[key[0]].tasks[key[1]]
+
+    def has_all_inputs(self, stage: int) -> bool:
+        """Whether all inputs of a stage's tasks are available."""
+        return stage == 0 or self.stages[stage - 1].complete
+
+    def ready(self, key: TaskKey) -> bool:
+        """Whether all inputs of a task are available."""
+        stage, number = key
+        if self.has_all_inputs(stage):
+            return True
+        if self._grouping(stage) in READING_ALL or self.gains_inputs(stage):
+            return False
+        producers = self.stages[stage - 1].tasks
+        return all(producers[producer].done for producer, _ in self.task((stage, number)).sources)
+
+    def gains_inputs(self, stage: int) -> bool:
+        """Whether tasks of a stage may get further inputs from tasks that still run."""
+        is_growing = self._is_concurrent(stage) and self.stages[stage].is_growing
+        return is_growing and self._grouping(stage) is not Grouping.SPLIT
+
+    def may_begin(self, key: TaskKey) -> bool:
+        """Whether an idle task may run now."""
+        stage, number = key
+        return self.ready(key) or (
+            number in self.idle[stage].untried and self.may_begin_early(stage)
+        )
+
+    def may_begin_early(self, stage: int) -> bool:
+        """Whether tasks of a stage that never ran may begin before all their inputs are there.
+
+        Their attempts wait for the tasks before them, so none of these may still need a slot.
+        """
+        return (
+            self.gains_inputs(stage)
+            and not self.stages[stage - 1].is_growing
+            and not any(map(len, self.idle[:stage]))
+            and bool(self.idle[stage].untried)
+        )
+
+    def inputs_of(self, key: TaskKey) -> tuple[Input, ...]:
+        """The current inputs of a ready task."""
+        assert self.ready(key), "a task that receives only part of its inputs would lose records"
+        if key[0] == 0:
+            assert self.inputs is not None
+            return tuple(self.inputs[number] for number, _ in self.task(key).sources)
+        return self._outputs_for(key, range(len(self.stages[key[0] - 1].tasks)))
+
+    def first_inputs(self, key: TaskKey) -> MoreInputs:
+        """The inputs with which an attempt begins, and the producers of those that follow."""
+        if self.ready(key):
+            return MoreInputs(self.inputs_of(key))
+        return self._made_by(key, range(len(self.stages[key[0] - 1].tasks)))
+
+    def unmade(self, request: InputsRequest) -> int:
+        """How many tasks of the stage before a task's are not done."""
+        if not self._known(request.stage - 1, 0):
+            return 0
+        before = self.stages[request.stage - 1]
+        return len(before.tasks) - before.done
+
+    def more_inputs(self, request: InputsRequest) -> MoreInputs:
+        """The inputs that an attempt has lacked until now.
+
+        Each producer leaves `missing` once, with all of its outputs. So an attempt counts none
+        twice, whatever is lost and recomputed meanwhile.
+        """
+        key, missing = (request.stage, request.task), request.missing
+        if not self._known(*key) or not all(self._known(key[0] - 1, one) for one in missing):
+            return MoreInputs((), missing, gives_way=True)
+        return self._made_by(key, missing)
+
+    def _made_by(self, key: TaskKey, numbers: Sequence[int]) -> MoreInputs:
+        producers = self.stages[key[0] - 1].tasks
+        done = dict.fromkeys(number for number in numbers if producers[number].done)
+        left = tuple(number for number in numbers if number not in done)
+        return MoreInputs(self._outputs_for(key, done), left)
+
+    def _outputs_for(self, key: TaskKey, numbers: Collection[int]) -> tuple[Input, ...]:
+        stage, task = key[0], self.task(key)
+        producers = self.stages[stage - 1].tasks
+        return tuple(
+            item
+            for producer, label in sources_of(task, self._grouping(stage), producers, numbers)
+            for item in output_as_inputs(producers[producer], producer, label)
+        )
+
+    def final_results(self) -> tuple[tuple[str, ...], ...]:
+        """The results of a complete job."""
+        assert self.complete
+        if not self.stages:
+            return tuple(item.urls for item in self.inputs or ())
+        if self.spec is not None and self.spec.temporary:
+            return tuple((url,) for url in self.output_urls(len(self.stages) - 1))
+        return tuple((output.url,) for task in self.stages[-1].tasks for output in task.outputs)
+
+    @property
+    def keeps_stages(self) -> bool:
+        """Whether the job is dead, and its finished stages can be reused for a while."""
+        is_dead = self.phase is JobPhase.DEAD and self.spec is not None and self.spec.keep_s > 0
+        return is_dead and any(stage.complete and stage.tasks for stage in self.stages)
+
+    def kept_outputs(self, stage: int, tasks: Sequence[int]) -> KeptOutputs:
+        """The readable outputs of tasks of a stage, or of all its tasks."""
+        known = self.stages[stage].tasks if 0 <= stage < len(self.stages) else []
+        wanted = [number for number in tasks if 0 <= number < len(known)] or range(len(known))
+        readable = [number for number in wanted if known[number].done and known[number].available]
+        found = (
+            KeptOutput(number, known[number].holder, output)
+            for number in readable
+            for output in known[number].outputs
+        )
+        return KeptOutputs(tuple(found), bool(known) and len(readable) == len(wanted))
+
+    def output_urls(self, stage: int) -> list[str]:
+        """The URLs of the outputs that a stage keeps."""
+        assert self.spec is not None
+        return [
+            output_url(task.holder, OutputAddress(self.spec.name, stage, number, output.label))
+            for number, task in enumerate(self.stages[stage].tasks)
+            for output in task.outputs
+        ]
+
+    def _group_tasks(self, stage: int) -> dict[tuple[int, str], int]:
+        """The numbers of a stage's tasks by the label and node of their groups."""
+        if stage not in self._grouped:
+            tasks = self.stages[stage].tasks
+            self._grouped[stage] = {(task.label, task.node): n for n, task in enumerate(tasks)}
+        return self._grouped[stage]
+
+    def totals(self, stage: int) -> Totals:
+        """What the done tasks of a stage have processed."""
+        if stage not in self._totals:
+            totals = self._totals[stage] = Totals()
+            for task in self.stages[stage].tasks:
+                if task.done:
+                    totals.add(task)
+        return self._totals[stage]
+
+    def holders(self) -> list[str]:
+        """Nodes that run attempts or may hold segments, each once."""
+        return list({**self.attempts_on, **self.segments_on})
+
+    def is_news(self, printed: Printed) -> bool:
+        """Whether some of these lines are new, and their attempt is known."""
+        attempt = self.attempts.get(printed.attempt) or self.lost_attempts.get(printed.attempt)
+        return attempt is not None and printed.first + len(printed.lines) > attempt.printed
+
+    def out_of_memory(self, attempt: Attempt, error: TaskError, nodes: int) -> TaskError | None:
+        """The error that ends the job if a task ran out of memory on enough nodes; else None."""
+        key = attempt.stage, attempt.task
+        if self.task(key).done:
+            return None
+        allowed = (self.spec.options.memory_bytes if self.spec is not None else None) or 0
+        reason = out_of_memory(self._name(*key), self.task(key), error, nodes, allowed)
+        return None if reason is None else self._at(attempt, reason)
+
+    def by_urgency(self) -> list[int]:
+        """The opened stages in the order in which their tasks are assigned.
+
+        Concurrent ones come first, so that they overlap with the stages before them.
+        """
+        stages = range(len(self.stages))
+        concurrent = [number for number in reversed(stages) if self._is_concurrent(number)]
+        return [*concurrent, *(number for number in stages if number not in concurrent)]
+
+    def _parts(self) -> list[Part]:
+        """The parts that the next stage groups: outputs of the last stage, or the job's inputs."""
+        if not self.stages:
+            inputs = self.inputs or ()
+            nodes = self.input_nodes or [""] * len(inputs)  # listed only for groupings by node
+            placed = enumerate(zip(inputs, nodes, strict=True))
+            return [Part(number, item.label, node) for number, (item, node) in placed if item.urls]
+        return [
+            Part(producer, label, task.holder)
+            for producer, task in enumerate(self.stages[-1].tasks)
+            for label in task.labels
+        ]
+
+    def _past(self, attempt: Attempt, ended: TaskAttempt) -> tuple[TaskAttempt, ...]:
+        """The ended attempts of its task, with this one; a lost one may succeed after all."""
+        past = self.task((attempt.stage, attempt.task)).past
+        others = (one for one in past if one.number != ended.number)
+        return past if self.is_muted else (*others, ended)[-PAST_MAX:]
+
+    def _is_concurrent(self, number: int) -> bool:
+        assert self.spec is not None
+        return number > 0 and self.spec.stages[number].concurrent
+
+    def _known(self, stage: int, task: int) -> bool:
+        return 0 <= stage < len(self.stages) and 0 <= task < len(self.stages[stage].tasks)
+
+    def _grouping(self, stage: int) -> Grouping:
+        assert self.spec is not None
+        return self.spec.stages[stage].grouping
+
+    def _stage_name(self, stage: int) -> str:
+        assert self.spec is not None
+        return self.spec.stages[stage].name
+
+    def _name(self, stage: int, task: int) -> str:
+        return f"{self._stage_name(stage)}:{task}"
+
+    def _at(self, attempt: Attempt, error: TaskError) -> TaskError:
+        """The error, with the stage and task that it belongs to."""
+        stage = self._stage_name(attempt.stage)
+        return msgspec.structs.replace(error, stage=stage, task=attempt.task)
+
+    # Copies.
+
+    def draft(self) -> Self:
+        """An independent copy."""
+        draft = type(self)()
+        draft.is_muted = True
+        for name in COPIED:
+            setattr(draft, name, copy(getattr(self, name)))
+        draft.stages = [
+            msgspec.structs.replace(stage, tasks=list(stage.tasks)) for stage in self.stages
+        ]
+        draft.idle = [Idle(idle.untried, idle.again) for idle in self.idle]
+        draft.attempts_on = {node: dict(here) for node, here in self.attempts_on.items()}
+        draft.segments_on = dict(self.segments_on)
+        draft.with_side_results = dict(self.with_side_results)
+        draft.blocks = copy(self.blocks)
+        return draft
+
+    def snapshot(self) -> bytes:
+        """The whole state; equal states give equal bytes."""
+        values = {name: getattr(self, name) for name in COPIED}
+        if isinstance(self.inputs, InputList):
+            blocks = [
+                self.blocks.encode(number, stage.tasks, of_inputs=number == 0 and self.grows)
+                for number, stage in enumerate(self.stages)
+            ]
+            stages = [msgspec.structs.replace(stage, tasks=[]) for stage in self.stages]
+            listed = self.inputs.pieces
+            values |= {"inputs": None, "listed": listed, "stages": stages, "blocks": blocks}
+        return encode(Snapshot(**values))
+
+    @classmethod
+    def restored(cls, data: bytes) -> Self:
+        """The state of a snapshot. Raises BadMessage."""
+        image = decode(data, Snapshot)
+        state = cls()
+        for name in COPIED:
+            setattr(state, name, getattr(image, name))
+        if image.listed is not None:
+            state.inputs = InputList(image.listed)
+            for number, blocks in enumerate(image.blocks or ()):
+                tasks = state.blocks.decode(number, blocks, len(state.inputs))
+                state.stages[number].tasks = list(tasks)
+        for number, attempt in state.attempts.items():
+            state.attempts_on.setdefault(attempt.node, {})[number] = None
+        for number, stage in enumerate(state.stages):
+            having = ((number, n) for n, task in enumerate(stage.tasks) if task.side_results)
+            state.with_side_results.update(dict.fromkeys(having))
+            idle = {n: one for n, one in enumerate(stage.tasks) if not one.done and not one.running}
+            untried = [number for number, task in idle.items() if task.is_untried]
+            again = [number for number, task in idle.items() if not task.is_untried]
+            state.idle.append(Idle(untried, again))
+            held = (task.holder for task in stage.tasks if task.available and holds_segments(task))
+            state.segments_on.update(dict.fromkeys(held))
+        return state

@@ -1,0 +1,77 @@
+"""`TaskBlocks`: the encoded tasks of a job, a hundred at a time.
+
+A snapshot of 100,000 tasks would block the event loop for seconds if it encoded all of them. So a
+block is encoded when its last task has finished, and a snapshot encodes only those that are in use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from peerdisco.codec import decode, encode
+from peerdisco.coordination.state.tasks import Task, input_task
+
+BLOCK_TASKS = 100
+
+
+class TaskBlocks:
+    """Which blocks have changed, by stage and number, and those that are encoded."""
+
+    def __init__(self) -> None:
+        self._blocks: dict[tuple[int, int], bytes | None] = {}
+
+    def __copy__(self) -> TaskBlocks:
+        copied = TaskBlocks()
+        copied._blocks = dict(self._blocks)
+        return copied
+
+    def clear(self) -> None:
+        """Drop all blocks, as the job starts again."""
+        self._blocks.clear()
+
+    def changed(self, stage: int, task: int) -> None:
+        """A task changed, so its block must be encoded again."""
+        self._blocks[stage, task // BLOCK_TASKS] = None
+
+    def grows(self, stage: int, task: int) -> None:
+        """Tasks from this one on are new; the first ones may belong to a block that is there."""
+        if (stage, task // BLOCK_TASKS) in self._blocks:
+            self.changed(stage, task)
+
+    def finished(self, stage: int, task: int, tasks: Sequence[Task]) -> None:
+        """A task is done: encode its block if it was the last one there."""
+        block = task // BLOCK_TASKS
+        start = block * BLOCK_TASKS
+        if all(tasks[number].done for number in range(start, min(start + BLOCK_TASKS, len(tasks)))):
+            self._blocks[stage, block] = _encoded(tasks, start)
+
+    def encode(self, stage: int, tasks: Sequence[Task], *, of_inputs: bool) -> list[bytes]:
+        """All blocks of a stage.
+
+        With `of_inputs` its tasks follow from the inputs: a block that never changed is empty.
+        """
+        blocks = []
+        for start in range(0, len(tasks), BLOCK_TASKS):
+            key = stage, start // BLOCK_TASKS
+            if of_inputs and key not in self._blocks:
+                blocks.append(b"")
+                continue
+            block = self._blocks.get(key)
+            if block is None:
+                block = self._blocks[key] = _encoded(tasks, start)
+            blocks.append(block)
+        return blocks
+
+    def decode(self, stage: int, blocks: Sequence[bytes], inputs: int) -> Iterator[Task]:
+        """The tasks of a stage; `inputs` is how many the job has. Raises BadMessage."""
+        for number, block in enumerate(blocks):
+            if block:
+                self._blocks[stage, number] = block
+                yield from decode(block, tuple[Task, ...])
+            else:
+                start = number * BLOCK_TASKS
+                yield from map(input_task, range(start, min(start + BLOCK_TASKS, inputs)))
+
+
+def _encoded(tasks: Sequence[Task], start: int) -> bytes:
+    return encode(tuple(tasks[start : start + BLOCK_TASKS]))

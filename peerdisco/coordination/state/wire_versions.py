@@ -1,0 +1,48 @@
+"""Which wire version a job uses, and which nodes support it. Pure.
+
+While a cluster is upgraded node by node, it runs releases that partition keys, log and report in
+different ways. A job keeps one wire version until its end: the highest that all nodes support when
+it is submitted. So all nodes can take part, and once the last node is upgraded, new jobs use the
+new version. Only nodes that support a job's version hold its log or run its tasks.
+
+- 1: the first release.
+- 2: equal keys go to the same partition, whatever their zone and type; lines are reported while a
+  task runs; a job's inputs are listed in pieces, and there may be millions.
+
+A node that has not announced its versions yet is excluded from jobs above version 1. The first
+release announces none, and knows no version 2. So above version 1 a group is formed by another
+call, and an active job's record has another encoding (`job_records.py`): the first release ignores
+what it cannot decode.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+PRINTING_WIRE = 2
+"""From this version on, nodes report lines of tasks that still run."""
+
+RETRYING_WIRE = 2
+"""From this version on, workers report which failures of the user's code are transient."""
+
+LISTING_WIRE = 2
+"""From this version on, a job's inputs are committed in pieces."""
+
+Wires = Mapping[str, tuple[int, int]]
+"""The lowest and the highest version of each node that has announced them."""
+
+
+def common_wire(wires: Wires) -> int:
+    """The highest version that all nodes support."""
+    return min((highest for _, highest in wires.values()), default=1)
+
+
+def supporting_nodes(nodes: Iterable[str], wires: Wires, wire: int) -> list[str]:
+    """Those of the nodes that are known to support a version."""
+    ranges = ((node, wires.get(node, (1, 1))) for node in nodes)
+    return [node for node, (lowest, highest) in ranges if lowest <= wire <= highest]
+
+
+def form_method(wire: int) -> str:
+    """The call that asks a node to join the group of a job."""
+    return "job/form" if wire == 1 else "job/join"

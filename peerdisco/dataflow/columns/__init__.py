@@ -1,0 +1,112 @@
+"""Whole tables in place of pairs: what functions yield is in `columns.py`.
+
+Arrow does the work. Nothing here loads it until there is a table. Next: `collect.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+from peerdisco.dataflow.collect import Collector
+from peerdisco.dataflow.errors import BadRecord
+from peerdisco.dataflow.format import TABLES_MAGIC, Batch, Frame
+from peerdisco.dataflow.segments import Segment
+
+if TYPE_CHECKING:
+    from peerdisco.dataflow.columns.columns import Columns
+
+MISSING = (
+    "tables need pyarrow and numpy, here and on the nodes that run the job: "
+    "pip install 'peerdisco[arrow]'"
+)
+ARROW = ("__arrow_c_stream__", "__arrow_c_array__")
+"""What tables have, in any library."""
+
+
+class ManyRecords:
+    """What stands for many records at once: Columns."""
+
+    __slots__ = ()
+
+    def __len__(self) -> int:
+        raise NotImplementedError
+
+
+class EitherCollector:
+    """Takes pairs or tables: the first record of a task decides.
+
+    Args:
+        pairs: Takes pairs.
+        tables: Makes what takes tables; it may raise BadRecord.
+    """
+
+    def __init__(self, pairs: Collector, tables: Callable[[], Collector]) -> None:
+        self._pairs = pairs
+        self._tables = tables
+        self._chosen: Collector | None = None
+
+    def add(self, pairs: Sequence[Any]) -> int:
+        """See Collector."""
+        if self._chosen is None:
+            first = pairs[0]
+            if any(hasattr(type(first), name) for name in ARROW):
+                raise BadRecord(
+                    f"a {type(first).__qualname__} is not a record: "
+                    "yield peerdisco.Columns(table, keys=[...])"
+                )
+            self._chosen = self._tables() if isinstance(first, ManyRecords) else self._pairs
+        return self._chosen.add(pairs)
+
+    def finish(self) -> list[Segment]:
+        """See Collector."""
+        return (self._chosen or self._pairs).finish()
+
+
+def record_count(records: Sequence[Any]) -> int:
+    """How many records these are, of which a table has many."""
+    return sum(map(len, records)) if isinstance(records[0], ManyRecords) else len(records)
+
+
+def rows_of(frame: Frame, *, trusted: bool) -> Iterator[Batch]:
+    """The rows of a stored table as pairs."""
+    with arrow_needed():
+        from peerdisco.dataflow.columns.stored import decoded
+        from peerdisco.dataflow.columns.tables import rows
+    columns = decoded(frame, trusted=trusted)
+    return rows(columns.table, columns.keys)
+
+
+def tables_in(file: BinaryIO, *, trusted: bool, head: bytes = b"") -> Iterator[Columns]:
+    """The tables of a record stream, of which `head` was read already.
+
+    Pairs become tables with the columns `key` and `value`.
+    """
+    with arrow_needed():
+        from peerdisco.dataflow.columns.stored import read_tables
+    return read_tables(file, trusted=trusted, head=head)
+
+
+def result_tables(file: BinaryIO, size: int, url: str) -> Iterator[Columns | None]:
+    """A reader of results: their tables, or only None in place of pairs."""
+    del size, url
+    head = file.read(len(TABLES_MAGIC))
+    return tables_in(file, trusted=False, head=head) if head == TABLES_MAGIC else iter([None])
+
+
+def table_of(batch: Batch) -> Columns:
+    """Pairs as a table with the columns `key` and `value`. Raises BadRecord."""
+    with arrow_needed():
+        from peerdisco.dataflow.columns.columns import Columns
+        from peerdisco.dataflow.columns.tables import pairs_table
+    return Columns(pairs_table(batch), "key")
+
+
+@contextmanager
+def arrow_needed() -> Iterator[None]:
+    """Name the extra to install where Arrow is not."""
+    try:
+        yield
+    except ImportError as error:
+        raise ImportError(MISSING) from error

@@ -1,0 +1,156 @@
+"""The map side for tables: each is cut by the partitions of its rows, and stored as it is.
+
+Next: `hashing.py`, which says where a row goes, and `stored.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from peerdisco.dataflow.collect import CHUNK_BYTES
+from peerdisco.dataflow.columns.columns import Columns
+from peerdisco.dataflow.columns.hashing import np, partitions_of
+from peerdisco.dataflow.columns.stored import encoded
+from peerdisco.dataflow.columns.tables import pa
+from peerdisco.dataflow.errors import BadRecord, shown
+from peerdisco.dataflow.format import TABLES_MAGIC, Framed
+from peerdisco.dataflow.segments import Segment, SegmentWriter
+
+PART_BYTES = 1 << 17
+"""Tables are gathered until each partition gets about so much of them..."""
+GATHERED_BYTES_MAX = 64 << 20
+"""...but not more than this."""
+TABLE_BYTES = 1 << 12
+"""What a table takes beside its rows."""
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """Where rows go.
+
+    Attributes:
+        partitions: Rows are spread over so many by their keys...
+        label: ...or, if that is less than 2, have this label.
+        salt: Another one spreads the rows of a partition anew.
+    """
+
+    partitions: int = 0
+    label: int = 0
+    salt: int = 0
+
+    def labels(self) -> Sequence[int]:
+        """All labels there are."""
+        return range(self.partitions) if self.partitions > 1 else (self.label,)
+
+
+class TableCollector:
+    """The collector of tasks that yield Columns.
+
+    Every label gets each table, if only its columns: so a reduce without rows knows them, too.
+    """
+
+    def __init__(self, segments: SegmentWriter, memory_bytes_max: int, target: Target) -> None:
+        self._segments = segments
+        segments.magic = TABLES_MAGIC
+        self._memory_bytes_max = memory_bytes_max
+        self._target = target
+        self._gathered_max = min(
+            GATHERED_BYTES_MAX, max(CHUNK_BYTES, PART_BYTES * target.partitions)
+        )
+        self._gathered: list[Columns] = []
+        self._gathered_bytes = 0
+        self._frames: dict[int, list[Framed]] = {}
+        self._frames_bytes = 0
+        self._empty: dict[str, Columns] = {}
+        self._written: dict[tuple[int, str], None] = {}
+
+    def add(self, pairs: Sequence[Any]) -> int:
+        """Take tables, one at a time. See Collector."""
+        for one in pairs:
+            if not isinstance(one, Columns):
+                raise BadRecord(
+                    f"a task yields either Columns or pairs; got {shown(one)} after Columns"
+                )
+            if self._target.partitions > 1 and not one.keys:
+                raise BadRecord(
+                    f"{one!r} needs the names of its key columns, as its rows go to "
+                    f"{self._target.partitions} partitions: Columns(table, keys=[...])"
+                )
+            self._gather(one)
+        return CHUNK_BYTES
+
+    def finish(self) -> list[Segment]:
+        """Write what is left and merge."""
+        self._cut()
+        for name, empty in self._empty.items():
+            for label in self._target.labels():
+                if (label, name) not in self._written:
+                    self._keep(label, empty)
+        return self._segments.finish(self._frames)
+
+    def _gather(self, one: Columns) -> None:
+        if self._gathered and not _fits(self._gathered[0], one):
+            self._cut()
+        table = one.table
+        self._empty.setdefault(one.name, _with(one, table.schema.empty_table()))
+        # A large table is taken in pieces.
+        step = max(1, table.num_rows * self._gathered_max // max(1, table.nbytes))
+        for start in range(0, table.num_rows, step):
+            piece = table.slice(start, step)
+            self._gathered_bytes += max(TABLE_BYTES, piece.nbytes)
+            is_full = self._gathered_bytes >= self._gathered_max
+            self._gathered.append(_with(one, piece if is_full else _compact(piece)))
+            if is_full:
+                self._cut()
+
+    def _cut(self) -> None:
+        """Share out what has been gathered."""
+        if not self._gathered:
+            return
+        first = self._gathered[0]
+        table = pa.concat_tables([one.table for one in self._gathered]).combine_chunks()
+        self._gathered, self._gathered_bytes = [], 0
+        for label, part in self._parts(first.keys, table):
+            self._keep(label, _with(first, part))
+
+    def _parts(self, keys: Sequence[str], table: Any) -> Iterator[tuple[int, Any]]:
+        """The rows of each label, in their order."""
+        count = self._target.partitions
+        if count < 2:
+            yield self._target.label, table
+            return
+        labels = partitions_of(table, keys, count, self._target.salt)
+        sizes = np.bincount(labels, minlength=count).tolist()
+        table, start = table.take(np.argsort(labels, kind="stable")), 0
+        for label, size in enumerate(sizes):
+            if size:
+                yield label, table.slice(start, size)
+                start += size
+
+    def _keep(self, label: int, part: Columns) -> None:
+        frame = encoded(part)
+        self._written[label, part.name] = None
+        self._frames.setdefault(label, []).append(frame)
+        self._frames_bytes += len(frame.data)
+        if self._frames_bytes > self._memory_bytes_max:
+            self._segments.spill(self._frames)
+            self._frames, self._frames_bytes = {}, 0
+
+
+def _compact(table: Any) -> Any:
+    """The same rows without what else is in their memory: a few may hold a large table."""
+    if table.get_total_buffer_size() <= TABLE_BYTES + 2 * table.nbytes:
+        return table
+    return table.take(np.arange(table.num_rows))
+
+
+def _with(columns: Columns, table: Any) -> Columns:
+    return Columns(table, columns.keys, columns.name)
+
+
+def _fits(one: Columns, other: Columns) -> bool:
+    return (one.name, one.keys) == (other.name, other.keys) and one.table.schema.equals(
+        other.table.schema
+    )

@@ -1,0 +1,52 @@
+"""`Columns`: a table that a function yields in place of (key, value) pairs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from peerdisco.dataflow.columns import ManyRecords, arrow_needed
+
+with suppress(ImportError):
+    # A job's functions are loaded once for many tasks, and with them what they need.
+    from peerdisco.dataflow.columns import hashing, tables  # noqa: F401
+
+
+class Columns(ManyRecords):
+    """Many rows at once, which `map` and `reduce` may yield in place of (key, value) pairs.
+
+    Args:
+        table: A table, record batch or DataFrame of pyarrow, pandas, polars or any other library
+            that exports Arrow data. Named indexes of pandas become columns.
+        keys: The names of the columns, or the one column, by which rows are grouped: rows with
+            equal values there meet in one reduce task. Needed where there are several.
+        name: Tells tables apart if a reduce reads several, such as the two sides of a join.
+
+    Where rows are read one by one, each is a (key, value) pair: the values of the key columns (else
+    of the first column), and those of the others. One value is itself, several are a tuple.
+
+    Attributes:
+        table: The `pyarrow.Table`.
+    """
+
+    __slots__ = ("keys", "name", "table")
+
+    def __init__(self, table: Any, keys: str | Sequence[str] = (), name: str = "") -> None:
+        with arrow_needed():
+            from peerdisco.dataflow.columns.tables import as_table
+        self.table = as_table(table)
+        self.keys = (keys,) if isinstance(keys, str) else tuple(keys)
+        self.name = name
+        names = self.table.column_names
+        for key in self.keys:
+            if key not in names:
+                raise ValueError(f"no column {key!r}: the table has {', '.join(names)}")
+
+    def __len__(self) -> int:
+        return int(self.table.num_rows)
+
+    def __repr__(self) -> str:
+        named = f"{self.name!r}, " if self.name else ""
+        columns = ", ".join(self.table.column_names)
+        return f"<Columns {named}{len(self)} rows: {columns}>"

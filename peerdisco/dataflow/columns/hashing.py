@@ -1,0 +1,133 @@
+"""Which partition a row belongs to: the same on every node, in every release of any library.
+
+Each key column gives a row a word of 64 bits. Equal values have equal words whatever their types:
+
+| values                             | word                                                       |
+|------------------------------------|------------------------------------------------------------|
+| numbers, booleans, decimals        | the bits of the nearest float64, with 0.0 for -0.0         |
+| dates, times, moments, durations   | likewise of their microseconds, rounded down (UTC, 1970)   |
+| text (UTF-8), bytes                | their length, then `step(word ^ next)` for each eight      |
+|                                    | bytes, the last padded with zeros, little-endian           |
+| null, nan                          | `MISSING`                                                  |
+
+From 0, or another salt, a row's hash becomes `mix(hash ^ word)` with each column. `mix` is the
+finalizer of MurmurHash3, and `step` the first of its two rounds. The partition is
+`(hash >> 32) * partitions >> 32`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from importlib import import_module
+from typing import Any
+
+from peerdisco.dataflow.errors import BadRecord
+
+pa: Any = import_module("pyarrow")
+np: Any = import_module("numpy")
+
+MISSING = 0x7FF8_0000_0000_0000
+FACTORS = (0xFF51_AFD7_ED55_8CCD, 0xC4CE_B9FE_1A85_EC53)
+SHIFT = 33
+
+_WORD = 8
+_MASKS = np.array([(1 << 8 * count) - 1 for count in range(_WORD + 1)], np.uint64)
+"""Leave the first so many bytes of a word."""
+
+
+ROWS = 1 << 14
+"""Hashed at a time: their words fit into the processor's cache."""
+
+
+def partitions_of(table: Any, keys: Sequence[str], partitions: int, salt: int = 0) -> Any:
+    """The partition of each row, as an array. Raises BadRecord for keys that have no hash."""
+    found = np.empty(table.num_rows, np.min_scalar_type(partitions - 1))
+    for start in range(0, table.num_rows, ROWS):
+        hashes = _hashes(table.slice(start, ROWS), keys, salt)
+        hashes >>= np.uint64(32)
+        hashes *= np.uint64(partitions)
+        hashes >>= np.uint64(32)
+        found[start : start + ROWS] = hashes
+    return found
+
+
+def _hashes(table: Any, keys: Sequence[str], salt: int) -> Any:
+    hashes = np.full(table.num_rows, salt, np.uint64)
+    for key in keys:
+        column = table[key].combine_chunks()
+        try:
+            hashes ^= _words(column)
+        except (pa.ArrowNotImplementedError, pa.ArrowInvalid) as error:
+            raise BadRecord(
+                f"rows cannot be grouped by the column {key!r} of type {column.type}: use columns "
+                "of numbers, text, bytes or times"
+            ) from error
+        for factor in FACTORS:
+            _step(hashes, factor)
+        hashes ^= hashes >> np.uint64(SHIFT)
+    return hashes
+
+
+def _step(words: Any, factor: int = FACTORS[0]) -> None:
+    """Mix the bits of each word, in place."""
+    words ^= words >> np.uint64(SHIFT)
+    words *= np.uint64(factor)
+
+
+def _words(column: Any) -> Any:
+    kind = column.type
+    if isinstance(column, pa.ExtensionArray):
+        return _words(column.storage)
+    if pa.types.is_null(kind):
+        return np.full(len(column), MISSING, np.uint64)
+    if pa.types.is_decimal(kind):
+        return _number_words(column.cast(pa.string()))  # the direct way rounds by the scale
+    if pa.types.is_temporal(kind):
+        return _number_words(_microseconds(column))
+    if pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_boolean(kind):
+        return _number_words(column)
+    return _byte_words(column.cast(pa.large_binary()))
+
+
+def _number_words(column: Any) -> Any:
+    numbers = column.cast(pa.float64(), safe=False).fill_null(np.nan).to_numpy() + 0.0
+    words = numbers.view(np.uint64)
+    words[numbers != numbers] = MISSING  # there are many kinds of nan
+    return words
+
+
+def _microseconds(column: Any) -> Any:
+    kind = column.type
+    if pa.types.is_time(kind):
+        same = pa.time64("us")
+    elif pa.types.is_duration(kind):
+        same = pa.duration("us")
+    else:
+        same = pa.timestamp("us", getattr(kind, "tz", None))
+    return column.cast(same, safe=False).cast(pa.int64())
+
+
+def _byte_words(column: Any) -> Any:
+    if not len(column):
+        return np.empty(0, np.uint64)
+    _, offsets, data = column.buffers()
+    places = np.frombuffer(offsets, np.int64)[column.offset :][: len(column) + 1]
+    first, last = int(places[0]), int(places[-1])
+    padded = np.zeros(last - first + _WORD, np.uint8)
+    if last > first:
+        padded[:-_WORD] = np.frombuffer(data, np.uint8)[first:last]
+    # At each byte begins a word.
+    words_at = np.ndarray(len(padded) - _WORD + 1, "<u8", padded, strides=(1,))
+    left = np.diff(places)
+    words = left.astype(np.uint64)
+    rows = np.flatnonzero(left)
+    at, left = places[rows] - first, left[rows]
+    while len(rows):
+        mixed = words[rows] ^ (words_at[at] & _MASKS[np.minimum(left, _WORD)])
+        _step(mixed)
+        words[rows] = mixed
+        more = left > _WORD
+        rows, at, left = rows[more], at[more] + _WORD, left[more] - _WORD
+    if column.null_count:
+        words[column.is_null().to_numpy(zero_copy_only=False)] = MISSING
+    return words

@@ -1,0 +1,66 @@
+"""Tables in a record stream: each frame of the kind TABLE is an Arrow stream of its own.
+
+So segments are joined by copying bytes, as those of pairs are, and a reader needs no other frame.
+The names of the table and of its key columns are in the metadata of its schema.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from importlib import import_module
+from typing import Any, BinaryIO
+
+from peerdisco.dataflow.columns import table_of
+from peerdisco.dataflow.columns.columns import Columns
+from peerdisco.dataflow.columns.tables import pa
+from peerdisco.dataflow.errors import CorruptRecords
+from peerdisco.dataflow.format import (
+    TABLE,
+    Frame,
+    Framed,
+    batch_decoder,
+    framed,
+    read_frames,
+)
+
+ipc: Any = import_module("pyarrow.ipc")
+
+NAMES = b"peerdisco"
+_WRITING = ipc.IpcWriteOptions(compression="lz4", use_threads=False)
+_READING = ipc.IpcReadOptions(use_threads=False)
+
+
+def encoded(columns: Columns) -> Framed:
+    """A table as a frame. Raises BadRecord for one that is too large."""
+    names = json.dumps([columns.name, columns.keys])
+    table = columns.table.replace_schema_metadata({NAMES: names})
+    buffer = pa.BufferOutputStream()
+    with ipc.new_stream(buffer, table.schema, options=_WRITING) as stream:
+        stream.write_table(table)
+    return framed(TABLE, buffer.getvalue(), table.num_rows)
+
+
+def decoded(frame: Frame, *, trusted: bool) -> Columns:
+    """The table in a frame. Without trust, Arrow's claims about its memory are checked."""
+    try:
+        table = ipc.open_stream(frame.stored, options=_READING).read_all()
+        if not trusted:
+            table.validate(full=True)
+        name, keys = json.loads(table.schema.metadata[NAMES])
+        columns = Columns(table, keys, name)
+    except (pa.ArrowException, ValueError, TypeError, KeyError) as error:
+        raise CorruptRecords(f"the record stream is damaged: {error}") from error
+    if table.num_rows != frame.records:
+        raise CorruptRecords("the record stream is damaged: a table has a wrong number of rows")
+    return columns
+
+
+def read_tables(file: BinaryIO, *, trusted: bool, head: bytes = b"") -> Iterator[Columns]:
+    """See `tables_in`."""
+    decode = batch_decoder(trusted=trusted)
+    for frame in read_frames(file, head):
+        if frame.kind == TABLE:
+            yield decoded(frame, trusted=trusted)
+        else:
+            yield table_of(decode(frame))

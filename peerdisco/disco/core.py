@@ -1,0 +1,265 @@
+"""`Disco`, a client of the cluster, and `result_iterator`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+import msgspec
+
+from peerdisco import __version__, client
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.resolve import connect
+from peerdisco.disco import util
+from peerdisco.disco.comm import ask, tell
+from peerdisco.disco.ddfs import DDFS
+from peerdisco.disco.error import CommError, DataError, DiscoError
+from peerdisco.disco.job import Continue, Job, JobChain, JobError, JobPack, SimpleJob, peer_of
+from peerdisco.disco.settings import DiscoSettings
+from peerdisco.disco.settings import master as master_of
+from peerdisco.disco.worker import Params
+from peerdisco.disco.worker.classic import func
+from peerdisco.disco.worker.task_io import chain_reader, entries
+from peerdisco.worker.streams import chained
+
+Jobs = Job | str | Iterable[Any]
+
+PAUSE_MS = 100.0
+"""Between two looks at several jobs."""
+
+
+class Disco:
+    """A cluster, in which any node serves as the master.
+
+    Args:
+        master: The URL of a node; the default cluster when left out.
+        settings: Those of the environment when left out.
+        proxy: Without effect, since any node serves everything.
+    """
+
+    def __init__(
+        self, master: Any = None, settings: DiscoSettings | None = None, proxy: Any = None
+    ) -> None:
+        del proxy
+        self.settings = DiscoSettings() if settings is None else settings
+        self.peer = peer_of(master, self.settings)
+
+    @property
+    def cluster(self) -> Cluster:
+        """The client that everything goes through."""
+        self.peer = connect(self.peer)
+        return self.peer
+
+    @property
+    def master(self) -> str:
+        """What another client needs to reach the cluster."""
+        return master_of(self.peer)
+
+    @property
+    def ddfs(self) -> DDFS:
+        """The files of the cluster."""
+        return DDFS(self.cluster)
+
+    def new_job(self, name: str, **jobargs: Any) -> Job:
+        """Submit a job."""
+        return self._job(name).run(**jobargs)
+
+    def submit(self, jobpack: bytes) -> str:
+        """Submit a job pack of Disco's; the name of the job."""
+        session = self.cluster.session
+        status, told = session.call("POST", "/disco/job/new", tuple[str, str], body=jobpack)
+        if status != "ok":
+            raise DiscoError(f"Failed to submit jobpack: {told}")
+        return told
+
+    def request(self, url: str, data: bytes | None = None, offset: int = 0) -> bytes:
+        """What a node answers under a path of Disco's REST; `data` is sent to it."""
+        session = self.cluster.session
+        if data is not None:
+            return bytes(session.call("POST", url, msgspec.Raw, body=data))
+        with session.stream("GET", url, headers={"Range": f"bytes={offset}-"}) as answer:
+            return answer.read()
+
+    def joblist(self) -> list[list[Any]]:
+        """[time of submission, status, name] of each job, newest first."""
+        return ask(self.cluster, "joblist")  # type: ignore[no-any-return]  # as is all JSON
+
+    def nodeinfo(self) -> dict[str, dict[str, Any]]:
+        """What each node is and does, by its name."""
+        return ask(self.cluster, "nodeinfo")  # type: ignore[no-any-return]
+
+    def get_config(self) -> list[list[str]]:
+        """The nodes and how many tasks each runs at once."""
+        return ask(self.cluster, "load_config_table")  # type: ignore[no-any-return]
+
+    def set_config(self, config: Any) -> None:
+        """Take nodes out of the cluster, or back in. Raises CommError for new nodes and slots."""
+        tell(self.cluster, "save_config_table", config)
+
+    config = property(get_config, set_config)
+
+    def blacklist(self, node: str) -> None:
+        """Give a node no new tasks."""
+        self.cluster.pause_node(node)
+
+    def whitelist(self, node: str) -> None:
+        """Give a node tasks again."""
+        self.cluster.resume_node(node)
+
+    def master_version(self) -> str:
+        """The version of the nodes."""
+        return self.cluster.session.call("GET", "/disco/version", str)
+
+    def results(self, jobspec: Jobs, timeout: float = 2000) -> Any:
+        """(status, URLs) of a job, or of several: those that have ended, and the others.
+
+        Waits until one has ended, at most so many milliseconds. Of several, each is a pair of its
+        name and (status, URLs); the list of the others may be passed again.
+        """
+        if isinstance(jobspec, str | Job):
+            return self._job(jobspec).results(timeout)
+        jobs = [one if isinstance(one, str | Job) else one[0] for one in jobspec]
+        while True:
+            found = [(job.name, job.results(0)) for job in map(self._job, jobs)]
+            active = [one for one in found if one[1][0] == "active"]
+            if len(active) < len(found) or not found or timeout <= 0:
+                return [one for one in found if one not in active], active
+            self._job(active[0][0]).results(min(timeout, PAUSE_MS))
+            timeout -= PAUSE_MS
+
+    def wait(self, jobname: str | Job, *arguments: Any, **more: Any) -> list[Any]:
+        """See Job.wait."""
+        return self._job(jobname).wait(*arguments, **more)
+
+    def check_results(self, jobname: str | Job, *arguments: Any, **more: Any) -> list[Any]:
+        """See Job.check_results."""
+        return self._job(jobname).check_results(*arguments, **more)
+
+    def events(self, jobname: str | Job, offset: int = 0) -> Iterator[Any]:
+        """See Job.events."""
+        return self._job(jobname).events(offset)
+
+    def rawevents(self, jobname: str | Job, offset: int = 0) -> str:
+        """The events as text: on each line the time, the node and the message as a JSON list."""
+        events = (event for _, event in self.events(jobname, offset))
+        return "".join(f"{json.dumps(event, separators=(',', ':'))}\n" for event in events)
+
+    def jobinfo(self, jobname: str | Job) -> dict[str, Any]:
+        """See Job.jobinfo."""
+        return self._job(jobname).jobinfo()
+
+    def jobpack(self, jobname: str | Job) -> JobPack:
+        """See Job.jobpack."""
+        return self._job(jobname).jobpack()
+
+    def stageresults(self, jobname: str | Job, stage: str = "map") -> list[Any]:
+        """See Job.stageresults."""
+        return self._job(jobname).stageresults(stage)
+
+    def oob_get(self, jobname: str | Job, key: str) -> bytes | None:
+        """See Job.oob_get."""
+        return self._job(jobname).oob_get(key)
+
+    def oob_list(self, jobname: str | Job) -> list[str]:
+        """See Job.oob_list."""
+        return self._job(jobname).oob_list()
+
+    def profile_stats(self, jobname: str | Job, mode: str = "", stream: Any = None) -> Any:
+        """See Job.profile_stats."""
+        return self._job(jobname).profile_stats(mode, stream)
+
+    def kill(self, jobname: str | Job) -> None:
+        """See Job.kill."""
+        self._job(jobname).kill()
+
+    def clean(self, jobname: str | Job) -> None:
+        """See Job.clean."""
+        self._job(jobname).clean()
+
+    def purge(self, jobname: str | Job) -> None:
+        """See Job.purge."""
+        self._job(jobname).purge()
+
+    def result_iterator(self, *arguments: Any, **more: Any) -> Iterator[Any]:
+        """See the function of that name."""
+        return result_iterator(*arguments, **{**more, "ddfs": self.cluster})
+
+    def _job(self, job: str | Job) -> Job:
+        return job if isinstance(job, Job) else Job(job, self)
+
+    def __repr__(self) -> str:
+        return f"Disco master at {self.master}"
+
+
+def result_iterator(
+    urls: Any,
+    reader: Callable[..., Iterable[Any]] | None = chain_reader,
+    input_stream: Sequence[Callable[..., Any]] = (func.map_input_stream,),
+    notifier: Callable[[Any], None] = func.notifier,
+    params: Any = None,
+    ddfs: Any = None,
+    *,
+    trusted: bool = False,
+) -> Iterator[Any]:
+    """The records of results.
+
+    Args:
+        urls: What `Job.wait` returned, or any inputs.
+        reader: The last input stream; None for lines.
+        input_stream: Turn each file into records, one after the other.
+        notifier: Called with the URLs of each result before it is opened.
+        params: Handed to streams that take four arguments.
+        ddfs: The cluster, if it is not the default one.
+        trusted: See `peerdisco.result_iterator`.
+    """
+
+    def read(file: Any, size: int, url: str) -> Iterator[Any]:
+        try:
+            if reader is chain_reader and tuple(input_stream) in ((), (func.map_input_stream,)):
+                yield from entries(file, trusted=trusted)
+            else:
+                yield from chained((*input_stream, reader), file, size, url, params)
+        except CommError:
+            raise  # all nodes have been asked
+        except DataError as error:
+            raise ValueError(str(error)) from error  # then the next replica is read
+
+    if isinstance(urls, client.Job):
+        urls = urls.wait()
+    files = [
+        file
+        for entry in util.listify(urls)
+        for file in (util.parse_dir(entry) if isinstance(entry, str) else [entry])
+    ]
+    return client.result_iterator(
+        files, reader=read, notifier=notifier, peer=peer_of(ddfs), trusted=trusted
+    )
+
+
+classic_iterator = result_iterator
+
+
+def client_version() -> str:
+    """The version of this library."""
+    return __version__
+
+
+__all__ = [
+    "CommError",
+    "Continue",
+    "DDFS",
+    "DataError",
+    "Disco",
+    "DiscoError",
+    "DiscoSettings",
+    "Job",
+    "JobChain",
+    "JobError",
+    "JobPack",
+    "Params",
+    "SimpleJob",
+    "classic_iterator",
+    "client_version",
+    "result_iterator",
+]

@@ -1,0 +1,209 @@
+"""`DDFS` with Disco's answers: the URL of a blob that has a name begins with that one."""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from peerdisco import client
+from peerdisco.client.results import open_any
+from peerdisco.client.tagging.tagnames import InvalidTag, canonizetag, istag, relativizetag, tagname
+from peerdisco.disco.settings import DiscoSettings
+from peerdisco.disco.task import input_url
+from peerdisco.disco.util import iterify
+from peerdisco.worker.streams import chained
+from peerdisco_webui.disco_urls import tag_url
+
+Entries = list[list[str]]
+
+BAD_REQUEST = 400
+TEXT = "text:"
+"""Goes before entries that are no URLs; tags have none but URLs."""
+URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
+
+
+class DDFS:
+    """The file system of a cluster.
+
+    What is not here is that of `peerdisco.DDFS`, whose methods have the same names and arguments.
+
+    Args:
+        master: The URL of any node, a `Disco`, or None for the default cluster.
+        proxy: Without effect, since any node serves everything.
+        settings: Those of the environment when left out.
+    """
+
+    safe_name = client.DDFS.safe_name
+    blob_name = client.DDFS.blob_name
+    job_blob = client.DDFS.job_blob
+    job_oob = client.DDFS.job_oob
+    job_tag = client.DDFS.job_tag
+    tarblobs = client.DDFS.tarblobs
+
+    def __init__(
+        self, master: Any = None, proxy: Any = None, settings: DiscoSettings | None = None
+    ) -> None:
+        from peerdisco.disco.job import peer_of
+
+        del proxy
+        self._files = client.DDFS(peer_of(master, settings))
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._files, name)
+
+    def get(self, tag: Any, token: str | None = None) -> Any:
+        """The tag, with `urls` and `user-data`."""
+        found = self._files.get(tag, token)
+        return msgspec.structs.replace(found, urls=tuple(map(_outward, found.urls)))
+
+    def urls(self, tag: Any, token: str | None = None) -> Entries:
+        """The entries of a tag, newest first."""
+        return list(map(_outward, self._files.urls(tag, token)))
+
+    def blobs(self, tag: Any, ignore_missing: bool = True, token: str | None = None) -> Entries:
+        """The entries of a tag and of all that it names."""
+        return list(map(_outward, self._files.blobs(tag, ignore_missing, token)))
+
+    def walk(self, tag: Any, ignore_missing: bool = True, token: str | None = None) -> Any:
+        """(tags from the root to this one, the tags it names, its blobs), depth first."""
+        for path, tags, blobs in self._files.walk(tag, ignore_missing, token):
+            yield path, tags, blobs and list(map(_outward, blobs))
+
+    def findtags(self, tags: Any, ignore_missing: bool = True, token: str | None = None) -> Any:
+        """(tag, the tags it names, its blobs) of all tags that can be reached."""
+        for tag, named, blobs in self._files.findtags(tags, ignore_missing, token):
+            yield tag, named, list(map(_outward, blobs))
+
+    def list(self, prefix: str = "") -> list[str]:
+        """Names of tags that begin with a prefix."""
+        return list(self._files.list(prefix))
+
+    def exists(self, tag: Any) -> bool:
+        """Whether there is such a tag; what cannot be a tag's name is none."""
+        try:
+            return self._files.exists(tag)
+        except client.Refused as refusal:
+            if refusal.status != BAD_REQUEST:
+                raise
+            return False
+        except InvalidTag:
+            return False
+
+    def pull(
+        self,
+        tag: Any,
+        blobfilter: Callable[[str], bool] = lambda _: True,
+        token: str | None = None,
+    ) -> Iterator[Any]:
+        """Each blob of a tag as an open file, whose `url` contains its name."""
+        for entry in self.blobs(tag, ignore_missing=False, token=token):
+            if blobfilter(self.blob_name(entry[0])):
+                file: Any = open_any(self._files.cluster, entry)
+                with file:
+                    file.url = entry[0]
+                    yield file
+
+    def push(self, tag: Any, files: Iterable[Any], *arguments: Any, **more: Any) -> Any:
+        """Store files; of two with one name, an `update` stores the first.
+
+        Returns the URLs of the tag as it is now, and those of each file.
+        """
+        sources = list(map(_binary, iterify(files)))
+        if more.get("update"):
+            sources = list({_name(source): source for source in reversed(sources)}.values())[::-1]
+        stored, urls = self._files.push(tag, sources, *arguments, **more)
+        return _urls(stored), list(map(_outward, urls))
+
+    def chunk(
+        self,
+        tag: Any,
+        urls: Iterable[Any],
+        *arguments: Any,
+        reader: Any = None,
+        input_stream: Sequence[Callable[..., Any]] = (),
+        params: Any = None,
+        **more: Any,
+    ) -> Any:
+        """Store inputs as chunks of lines, or of what the streams and the reader yield."""
+        urls = [input_url(url) if isinstance(url, str) else url for url in iterify(urls)]
+        if reader is not None or input_stream:
+            reader = partial(_read, (*input_stream, reader), params)
+        elif all(isinstance(url, str) and url.startswith("raw://") for url in urls):
+            reader = _text
+        more["reader"] = reader
+        stored, chunks = self._files.chunk(tag, urls, *arguments, **more)
+        return _urls(stored), list(map(_outward, chunks))
+
+    def tag(self, tag: Any, urls: Iterable[Any], *arguments: Any, **more: Any) -> Any:
+        """Put entries in front of a tag."""
+        return _urls(self._files.tag(tag, _inward(urls), *arguments, **more))
+
+    def put(self, tag: Any, urls: Iterable[Any], *arguments: Any, **more: Any) -> Any:
+        """Exchange all entries of a tag."""
+        return _urls(self._files.put(tag, _inward(urls), *arguments, **more))
+
+
+def canonizetags(tags: Any) -> list[str]:
+    """`tag://name` of each tag. Raises InvalidTag."""
+    return [canonizetag(tag) for tag in iterify(tags)]
+
+
+def relativizetags(tags: Any, parent: Any) -> list[str]:
+    """`tag://name` of each tag that another one names. Raises InvalidTag."""
+    return [relativizetag(tag, parent) for tag in iterify(tags)]
+
+
+def _urls(tag: Any) -> list[str]:
+    """Where any node has a tag, until its next change."""
+    return [tag_url("localhost", tag)]
+
+
+def _outward(entry: Sequence[str]) -> list[str]:
+    """An entry as Disco's programs read it."""
+    urls = sorted(entry, key=lambda url: not url.startswith("disco://"))
+    return [url.removeprefix(TEXT) for url in urls]
+
+
+def _inward(urls: Iterable[Any]) -> list[list[str]]:
+    return [
+        [url if URL.match(url) else TEXT + url for url in iterify(entry)] for entry in iterify(urls)
+    ]
+
+
+def _binary(source: Any) -> Any:
+    """A file to push; what is open as text is stored as UTF-8."""
+    file, *name = source if isinstance(source, tuple) else (source,)
+    if isinstance(file, io.TextIOBase):
+        file = io.BytesIO(file.read().encode())
+    return (file, *name) if name else file
+
+
+def _name(source: Any) -> Any:
+    return source[1] if isinstance(source, tuple) else str(source).rpartition("/")[2]
+
+
+def _text(file: Any, size: int, url: str) -> list[str]:
+    """What a `raw://` URL says is one record, and no line."""
+    del size, url
+    return [file.read().decode()]
+
+
+def _read(streams: Any, params: Any, file: Any, size: int, url: str) -> Any:
+    return chained(streams, file, size, url, params)
+
+
+__all__ = [
+    "DDFS",
+    "InvalidTag",
+    "canonizetag",
+    "canonizetags",
+    "istag",
+    "relativizetag",
+    "relativizetags",
+    "tagname",
+]

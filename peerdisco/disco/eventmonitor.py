@@ -1,0 +1,42 @@
+"""Prints what happens to a job, and what its functions print, while a program waits for it."""
+
+from __future__ import annotations
+
+import json
+import sys
+from typing import TYPE_CHECKING, Any
+
+from peerdisco.client.progress import Lines
+from peerdisco.terminal import tame_line
+
+if TYPE_CHECKING:
+    from peerdisco.disco.job import Job
+
+
+class EventMonitor:
+    """Shows each event of a job once.
+
+    Arguments:
+        format: False or empty for nothing, `json` for a line of JSON for each event on standard
+            output; anything else for lines on standard error.
+    """
+
+    def __init__(self, job: Job, format: Any = None) -> None:  # noqa: A002 - Disco's name
+        self.is_enabled = bool(format)
+        self._job = job
+        self._is_json = format == "json"
+        self._offset = 0
+        self._lines = Lines()
+
+    def refresh(self) -> None:
+        """Print what is new."""
+        if not self.is_enabled:
+            return
+        for offset, event in self._job.events(self._offset):
+            self._offset = offset
+            if self._is_json:
+                print(json.dumps(event), flush=True)
+            else:
+                sys.stderr.write(" ".join(map(tame_line, event)) + "\n")
+        if not self._is_json:
+            self._lines.update(self._job.status())

@@ -1,0 +1,133 @@
+"""Files in Disco's format, and the archive of those that travel with a job."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+from collections.abc import Iterable, Iterator
+from io import BytesIO
+from pathlib import Path
+from typing import Any, BinaryIO
+from zipfile import ZipFile
+
+from peerdisco.dataflow.texts.disco_format import HUNK_BYTES, DiscoWriter
+from peerdisco.functions.streams import PlainStream
+
+MB = 1 << 20
+HUNK_SIZE = HUNK_BYTES
+CHUNK_SIZE = 64 * MB
+
+
+class DiscoOutputStream_v1:  # noqa: N801 - Disco's name
+    """Writes records in Disco's format; a subclass may have an `add` that calls `append`.
+
+    Other arguments than the stream and `min_hunk_size` have no effect.
+    """
+
+    def __init__(self, stream: BinaryIO, min_hunk_size: int = HUNK_SIZE, **_: Any) -> None:
+        self.stream = stream
+        self._writer = DiscoWriter(stream, min_hunk_size)
+
+    @property
+    def size(self) -> int:
+        """Bytes stored so far."""
+        return self._writer.size
+
+    def add(self, key: Any, value: Any) -> None:
+        """Write a key and a value."""
+        self.append((key, value))
+
+    def append(self, record: Any) -> None:
+        """Write any record."""
+        self._writer.write(record)
+
+    def close(self) -> None:
+        """Write what is left; the stream stays open."""
+        self._writer.close()
+
+
+def DiscoOutputStream(stream: BinaryIO, version: int = -1, **more: Any) -> Any:  # noqa: N802
+    """Writes records in Disco's format, or with version 0 as lines."""
+    return DiscoOutputStream_v1(stream, **more) if version else PlainStream(stream)
+
+
+class DiscoOutput(DiscoOutputStream_v1):
+    """The same for a file of that name."""
+
+    def __init__(self, url: str) -> None:
+        super().__init__(Path(url).open("wb"))  # noqa: SIM115 - `close` closes it
+
+    def close(self) -> None:
+        """Write what is left, and close the file."""
+        super().close()
+        self.stream.close()
+
+
+class Chunker:
+    """Cuts records into files of at least `chunk_size` bytes."""
+
+    def __init__(self, chunk_size: int = CHUNK_SIZE, **_: Any) -> None:
+        self.chunk_size = chunk_size
+
+    def chunks(self, records: Iterable[Any]) -> Iterator[bytes]:
+        """The contents of the files."""
+        out, count = DiscoOutputStream_v1(BytesIO()), 0
+        for record in records:
+            if out.size > self.chunk_size:
+                yield _closed(out)
+                out, count = DiscoOutputStream_v1(BytesIO()), 0
+            out.append(record)
+            count += 1
+        if count:
+            yield _closed(out)
+
+
+def _closed(out: DiscoOutputStream_v1) -> bytes:
+    out.close()
+    out.stream.seek(0)
+    return out.stream.read()
+
+
+class DiscoZipFile(ZipFile):
+    """A zip archive in memory. Tasks find its files in their working directory."""
+
+    def __init__(self) -> None:
+        self._data = BytesIO()
+        super().__init__(self._data, "w")
+
+    def writepath(self, pathname: str, exclude: Iterable[str] = ()) -> None:
+        """Add a file, or all files of a directory, by their full paths without the first slash."""
+        path = Path(pathname)
+        for file in sorted(path.rglob("*")) if path.is_dir() else [path]:
+            if file.is_file() and file.suffix not in exclude:
+                self.write(file)
+
+    def writemodule(self, module: Any, arcname: str | None = None) -> None:
+        """Add the file of a module."""
+        module = importlib.import_module(module) if isinstance(module, str) else module
+        self.write(inspect.getsourcefile(module) or "", arcname)
+
+    def writesource(self, obj: object) -> None:
+        """Without effect: a program's functions and classes travel by themselves."""
+
+    def dumps(self) -> bytes:
+        """The archive, once it is closed."""
+        return self._data.getvalue()
+
+
+def unzipped(archive: bytes) -> dict[str, bytes]:
+    """The files of an archive by their paths."""
+    with ZipFile(BytesIO(archive)) as files:
+        return {name: files.read(name) for name in files.namelist() if not name.endswith("/")}
+
+
+__all__ = [
+    "CHUNK_SIZE",
+    "Chunker",
+    "DiscoOutput",
+    "DiscoOutputStream",
+    "DiscoOutputStream_v1",
+    "DiscoZipFile",
+    "HUNK_SIZE",
+    "unzipped",
+]

@@ -1,0 +1,13 @@
+"""The functions of `worker.classic.func` by their shorter name."""
+
+from __future__ import annotations
+
+from peerdisco.disco.worker.classic.func import *  # noqa: F403 - as in Disco
+from peerdisco.disco.worker.classic.func import __all__ as __all__
+from peerdisco.disco.worker.classic.prototypes import (  # noqa: F401 - `*` must not hide Python's
+    combiner,
+    map,  # noqa: A004
+    partition,
+    reduce,
+    reduce2,
+)

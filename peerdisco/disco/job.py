@@ -1,0 +1,379 @@
+"""`Job` with Disco's constructor, arguments and answers, and chains of jobs."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterable, Iterator, Mapping
+from inspect import signature
+from types import FunctionType, MappingProxyType
+from typing import Any, Self, cast
+
+from peerdisco import client
+from peerdisco.client.errors import NotFound, TimedOut
+from peerdisco.client.jobs.future import VERSION_NEVER
+from peerdisco.client.resolve import Peer
+from peerdisco.client.submitting.packing import FUNCTIONS_OF_STAGES
+from peerdisco.client.telling import warn
+from peerdisco.disco import JOBPACK_VERSION1, JOBPACK_VERSION2, worker
+from peerdisco.disco.comm import ask
+from peerdisco.disco.error import CommError
+from peerdisco.disco.eventmonitor import EventMonitor
+from peerdisco.disco.fileutils import unzipped
+from peerdisco.disco.jobpack import JobPack
+from peerdisco.disco.settings import DiscoSettings
+from peerdisco.disco.util import iterify
+from peerdisco.disco.worker import simple
+from peerdisco.disco.worker.arguments import ELSEWHERE, WITHOUT_EFFECT, adapted, up_to_stage
+from peerdisco.disco.worker.classic import worker as classic
+from peerdisco.disco.worker.stages import as_pipeline, chosen, overridden
+from peerdisco_webui.job_messages import JobState, JobView
+
+PARAMETERS = frozenset(signature(client.Job.run).parameters) - {"self"}
+"""Of `run` that have an effect."""
+TOLD = ("input", "owner", "scheduler", "save_results")
+"""What the worker's `jobdict` says of the job, beside its name."""
+UNKNOWN = "unknown job"
+ODD = re.compile(r"[^A-Za-z0-9_\-]")
+"""What names of jobs had in Disco, and cannot have here."""
+POLL_S = 2.0
+"""Between two looks at the events of a job."""
+TIME = "%Y/%m/%d %H:%M:%S"
+
+
+def peer_of(master: Any, settings: DiscoSettings | None = None) -> Peer:
+    """What peerdisco's clients take for a master: its URL, or a client of it."""
+    if settings is not None:
+        master = master or settings.get("DISCO_MASTER")
+    return cast("Peer", getattr(master, "peer", master) or None)
+
+
+class JobError(client.JobError):
+    """A job died, or did not end in time.
+
+    Attributes:
+        job: The job itself.
+    """
+
+    def __init__(self, job: Any, message: str, error: Any = None) -> None:
+        self._name = getattr(job, "name", str(job))
+        super().__init__(self._name, message, error)
+        self.job = job
+
+    def __str__(self) -> str:
+        """As any failed job is described."""
+        return str(client.JobError(self._name, self.message, self.error))
+
+
+class Continue(Exception):
+    """The job still runs: look again."""
+
+
+class Job(client.Job):
+    """A job.
+
+    Args:
+        name: Of an existing job, or the prefix of a new one; the class's name when left out.
+        master: The URL of any node, or a `Disco`.
+        worker: Has parameters that neither the job nor `run` has.
+        settings: Those of the environment when left out.
+    """
+
+    Worker: type[worker.Worker] = classic.Worker
+    _extra: Mapping[str, Any] = MappingProxyType({})
+    """Arguments of `run` that are no native ones."""
+    _jobargs: Mapping[str, Any] = MappingProxyType({})
+    """All arguments of `run`."""
+
+    def __init_subclass__(cls, **more: Any) -> None:
+        """Functions of the job may stand in the class as they are, without `self`."""
+        super().__init_subclass__(**more)
+        for name in FUNCTIONS_OF_STAGES:
+            function = vars(cls).get(name)
+            if isinstance(function, FunctionType):
+                first = next(iter(signature(function).parameters), "self")
+                if first != "self":
+                    setattr(cls, name, staticmethod(function))
+
+    def __init__(
+        self,
+        name: str | None = None,
+        master: Any = None,
+        worker: worker.Worker | None = None,
+        settings: DiscoSettings | None = None,
+    ) -> None:
+        self.settings = DiscoSettings() if settings is None else settings
+        super().__init__(name, peer_of(master, self.settings))
+        self.worker = self.Worker() if worker is None else worker
+
+    @property
+    def disco(self) -> Any:
+        """The cluster, as a `Disco`."""
+        from peerdisco.disco.core import Disco
+
+        return Disco(self.cluster, self.settings)
+
+    def run(self, **jobargs: Any) -> Self:
+        """Submit the job; what Disco did not know either is ignored with a warning."""
+        worker = self.worker
+        if "nr_reduces" in jobargs:  # as the oldest programs call it
+            jobargs.setdefault("partitions", jobargs.pop("nr_reduces"))
+        if not overridden(worker):  # else it may know them
+            known = PARAMETERS | ELSEWHERE | WITHOUT_EFFECT | {"name"} | worker.keys()
+            for name in sorted(jobargs.keys() - known):
+                warn(f"Job.run has no argument {name!r}, so it is ignored")
+        described = worker.jobdict(self, **jobargs)
+        self.name = ODD.sub("_", described["prefix"].partition("@")[0])
+        self._jobargs = jobargs
+        given = {
+            **{name: one for name, one in chosen(worker).items() if not hasattr(self, name)},
+            **jobargs,
+            **{name: described[name] for name in TOLD},
+            "required_files": unzipped(worker.jobhome(self, **jobargs)),
+        }
+        self._extra = {name: value for name, value in given.items() if name not in PARAMETERS}
+        return super().run(**{name: one for name, one in given.items() if name in PARAMETERS})
+
+    def _submit(self, arguments: dict[str, Any]) -> Self:
+        def extra(name: str) -> Any:
+            return self._extra.get(name, getattr(self, name, None))
+
+        environment = self.worker.jobenvs(self, **self._jobargs)
+        arguments = adapted(arguments, extra, environment)
+        if own := overridden(self.worker):
+            if arguments["pipeline"] is None:
+                arguments = as_pipeline(arguments, self.worker, self, self._jobargs)
+            else:
+                name = f"{type(self.worker).__name__}.{own[0]}"
+                warn(f"{name} is not called: tasks of a pipeline run the functions of its stages")
+        return self.submit(arguments)
+
+    def wait(  # type: ignore[override]  # Disco's order
+        self,
+        poll_interval: float = POLL_S,
+        timeout: float | None = None,
+        clean: bool = False,
+        show: Any = None,
+    ) -> list[Any]:
+        """Wait until the job has ended; the URLs of its results.
+
+        With `show` or DISCO_EVENTS, its events are printed meanwhile, and so what its functions
+        print. Raises JobError, also when the time is over.
+        """
+        monitor = EventMonitor(self, self.settings["DISCO_EVENTS"] if show is None else show)
+        deadline = time.monotonic() + timeout if timeout else float("inf")
+        while True:
+            left = max(0.0, deadline - time.monotonic())
+            try:
+                pause = min(left, poll_interval or POLL_S) if monitor.is_enabled else left
+                super().wait(show=False, timeout=None if pause == float("inf") else pause)
+            except TimedOut:
+                monitor.refresh()
+                if time.monotonic() >= deadline:
+                    raise JobError(self, "Timeout") from None
+                continue
+            except NotFound:
+                raise JobError(self, f"Status {UNKNOWN}") from None
+            except client.JobError as error:
+                monitor.refresh()
+                raise JobError(self, error.message, error.error) from None
+            monitor.refresh()
+            if clean:
+                self.clean()
+            return self.results()[1]
+
+    def results(self, timeout: float = 2000) -> tuple[str, list[Any]]:  # type: ignore[override]
+        """The status and the URLs of the results, after the end or so many milliseconds."""
+        try:
+            job = self.cluster.job(self.name, since=VERSION_NEVER, wait_s=timeout / 1000)
+        except NotFound:
+            return UNKNOWN, []
+        if job.state is JobState.READY:
+            return "ready", self._urls(job)
+        return "dead" if job.state is JobState.DEAD else "active", []
+
+    def check_results(
+        self, start_time: float, timeout: float | None, poll_interval: float
+    ) -> list[Any]:
+        """The URLs of the results, if the job ends within `poll_interval` milliseconds.
+
+        Raises JobError for a job that died or has run for `timeout` seconds since `start_time`,
+        and Continue for one that still runs, or while no node answers.
+        """
+        try:
+            status, urls = self.results(poll_interval)
+        except CommError:
+            status, urls = "active", []
+        if status == "ready":
+            return urls
+        if status != "active":
+            raise JobError(self, f"Status {status}")
+        if timeout and time.time() - start_time > timeout:  # noqa: TID251 - a client, not a node
+            raise JobError(self, "Timeout")
+        raise Continue
+
+    def _urls(self, job: JobView) -> list[Any]:
+        tag = f"disco:results:{self.name}"
+        try:
+            self.cluster.attributes(tag)
+        except NotFound:
+            urls = client.results.ResultUrls(job.results, self.cluster)
+            for replicas in urls:
+                vars(replicas)["job"] = self.name  # for `jobname`, since the URL does not tell
+            return urls
+        return [f"tag://{tag}"]
+
+    def stageresults(self, stage: str = "map") -> list[Any]:  # type: ignore[override]
+        """The URLs of what a finished stage made, for another job.
+
+        A job that is ready has let go of all but its results. So the earlier stages run again, as
+        a job of their own; only the program that has submitted this one can do that.
+        """
+        job = self.status()
+        names = [one.name for one in job.stages]
+        if job.state is not JobState.READY or stage not in names or self._arguments is None:
+            return super().stageresults(stage)
+        if stage == names[-1]:
+            return self._urls(job)
+        first = Job(f"{self.name.partition('@')[0]}_{ODD.sub('_', stage)}", self.cluster)
+        return first.submit(up_to_stage(self._arguments, names.index(stage))).wait()
+
+    def submit(self, arguments: dict[str, Any]) -> Self:
+        """Submit a job with arguments that have been adapted already."""
+        return super()._submit(arguments)
+
+    def events(self, offset: int = 0) -> Iterator[tuple[int, tuple[Any, str, str]]]:
+        """The history from an offset on, as (next offset, (time, node, text))."""
+        for following, (at, node, text) in super().events(offset):
+            yield following, (time.strftime(TIME, time.localtime(at)), node or "master", text)
+
+    def jobinfo(self) -> dict[str, Any]:
+        """What the cluster knows of the job."""
+        return ask(self.cluster, "jobinfo", name=self.name)  # type: ignore[no-any-return]
+
+    def jobpack(self) -> JobPack:
+        """What describes the job; the functions of Python stay where they are."""
+        from peerdisco.jobpack import parse  # it loads cloudpickle
+
+        job = self.jobinfo()
+        with self.cluster.open_blob(self.status().pack) as file:
+            spec = parse(file.read()).spec
+        stages = [[stage.name, stage.grouping.value, stage.concurrent] for stage in spec.stages]
+        prefix = self.name.partition("@")[0]
+        jobdict = {
+            "prefix": prefix,
+            "pipeline": stages,
+            **{key: job[key] for key in ("owner", "worker", "inputs")},
+            "scheduler": {"max_cores": spec.options.max_cores} if spec.options.max_cores else {},
+            "save_results": spec.save_results,
+        }
+        return JobPack(JOBPACK_VERSION2, jobdict, {}, b"", b"")
+
+    def oob_list(self) -> list[str]:
+        """The keys of what tasks have `put`, and of what programs kept with `save_oob`."""
+        files = self.disco.ddfs
+        saved = [files.blob_name(urls[0]) for urls in files.blobs(files.job_oob(self.name))]
+        return list(dict.fromkeys([*saved, *super().oob_list()]))
+
+    def oob_get(self, key: str) -> bytes | None:  # type: ignore[override]
+        """The side result under a key; None when there is none."""
+        files = self.disco.ddfs
+        name, tag = files.safe_name(key), files.job_oob(self.name)
+        if files.blobs(tag):
+            for file in files.pull(tag, lambda blob: blob == name):
+                return bytes(file.read())
+        return super().oob_get(key) if key in super().oob_list() else None
+
+    def profile_stats(self, mode: str = "", stream: Any = None) -> Any:
+        """What the functions spent their time on; `stream` is where it is printed to."""
+        try:
+            stats = super().profile_stats(mode)
+        except NotFound:
+            raise JobError(self, "No profile data") from None
+        if stream is not None:
+            stats.stream = stream  # type: ignore[attr-defined]  # typeshed forgets it
+        return stats
+
+    def kill(self) -> None:
+        """Stop the job, if there is one."""
+        try:
+            super().kill()
+        except NotFound:
+            pass
+
+    def clean(self) -> None:
+        """Stop the job. It stays listed until it is purged."""
+        if self.results(0)[0] == "active":
+            self.kill()
+
+    def purge(self) -> None:
+        """Stop and forget the job and delete its results, if there is one; a saved tag stays."""
+        try:
+            super().purge()
+        except NotFound:
+            pass
+
+    def __getstate__(self) -> dict[str, Any]:
+        """A job travels when its methods are the job's functions; its surroundings stay here."""
+        state = {**super().__getstate__(), "worker": None, "settings": None}
+        return {name: one for name, one in state.items() if name not in ("_extra", "_jobargs")}
+
+
+class SimpleJob(Job):
+    """A job whose methods `map(self, worker, task, **jobargs)` and `reduce` do everything."""
+
+    Worker = simple.Worker
+
+
+class JobChain(dict[Job, Any]):
+    """Jobs with what they read: URLs, other jobs of the chain, or a mix of both."""
+
+    def wait(self, poll_interval: float = 1) -> Self:
+        """Run each job as soon as what it reads is there, and wait for all. Raises JobError."""
+        while sum(self.walk()) < len(self):
+            running = next((job for job in self if job.results(0)[0] == "active"), None)
+            if running is not None:
+                running.results(poll_interval * 1000)
+        return self
+
+    def walk(self) -> Iterator[int]:
+        """Start what can start; yields 1 for each job that is ready."""
+        for job in self:
+            status, _ = job.results(0)
+            if status == UNKNOWN:
+                parts = list(self.inputs(job))
+                inputs = [one for part in parts if part is not None for one in part]
+                if None not in parts:
+                    job.run(input=inputs)
+            elif status == "dead":
+                job.wait()  # it raises
+            elif status == "ready":
+                yield 1
+
+    def inputs(self, job: Job) -> Iterator[Iterable[Any] | None]:
+        """What a job reads, each part as a list; None for a job that is not ready."""
+        for part in iterify(self[job]):
+            if not isinstance(part, client.Job):
+                yield [part]
+                continue
+            status, results = cast("Job", part).results(0)
+            if status == "dead":
+                part.wait()
+            yield results if status == "ready" else None
+
+    def purge(self) -> None:
+        """Purge all."""
+        for job in self:
+            job.purge()
+
+
+__all__ = [
+    "Continue",
+    "JOBPACK_VERSION1",
+    "JOBPACK_VERSION2",
+    "Job",
+    "JobChain",
+    "JobError",
+    "JobPack",
+    "SimpleJob",
+]

@@ -1,0 +1,84 @@
+"""`JobPack`: what described a job to Disco's master, in a file."""
+
+from __future__ import annotations
+
+import json
+import struct
+from collections.abc import Iterable, Iterator
+from itertools import pairwise
+from typing import Any, BinaryIO, Self
+
+from peerdisco.disco.error import DiscoError
+
+HEADER = struct.Struct("!HHIIII")
+HEADER_BYTES = 128
+MAGIC = 0xD5C0
+
+
+class JobPack:
+    """A job for Disco's master.
+
+    Attributes:
+        version: 1 for a map and a reduce, 2 for a pipeline.
+        jobdict: What the master had to know.
+        jobenvs: Environment variables of the worker.
+        jobhome: A zip archive with the worker.
+        jobdata: What the worker alone understands.
+    """
+
+    HEADER_SIZE = HEADER_BYTES
+
+    def __init__(
+        self,
+        version: int,
+        jobdict: dict[str, Any],
+        jobenvs: dict[str, str],
+        jobhome: bytes,
+        jobdata: bytes,
+    ) -> None:
+        self.version = version
+        self.jobdict, self.jobenvs = jobdict, jobenvs
+        self.jobhome, self.jobdata = jobhome, jobdata
+
+    @classmethod
+    def header(cls, offsets: Iterable[int], magic: int = MAGIC, version: int = 1) -> bytes:
+        """What a pack begins with: where each of its four parts begins."""
+        return HEADER.pack(magic, version, *offsets).ljust(HEADER_BYTES, b"\0")
+
+    def contents(self, offset: int = HEADER_BYTES) -> Iterator[tuple[int, bytes]]:
+        """The four parts of the file, each with its offset."""
+        described = (json.dumps(one).encode() for one in (self.jobdict, self.jobenvs))
+        for part in (*described, self.jobhome, self.jobdata):
+            yield offset, part
+            offset += len(part)
+
+    def dumps(self) -> bytes:
+        """The pack as a file."""
+        offsets, parts = zip(*self.contents(), strict=True)
+        return self.header(offsets, version=self.version) + b"".join(parts)
+
+    @classmethod
+    def offsets(cls, jobfile: BinaryIO) -> list[int]:
+        """The offsets of the parts of the pack in a file. Raises DiscoError for any other file."""
+        return _header(jobfile.read())[1]
+
+    @classmethod
+    def load(cls, jobfile: BinaryIO) -> Self:
+        """The pack in a file. Raises DiscoError for any other file."""
+        data = jobfile.read()
+        version, offsets = _header(data)
+        described, envs, home, rest = (
+            data[begin:end] for begin, end in pairwise([*offsets, len(data)])
+        )
+        return cls(version, json.loads(described), json.loads(envs), home, rest)
+
+
+def _header(data: bytes) -> tuple[int, list[int]]:
+    """The version of a pack, and the offsets of its parts."""
+    if len(data) < HEADER_BYTES:
+        raise DiscoError("invalid header")
+    magic, version, *offsets = HEADER.unpack_from(data)
+    places = [*offsets, len(data)]
+    if magic != MAGIC or offsets[0] != HEADER_BYTES or sorted(places) != places:
+        raise DiscoError("invalid header")
+    return version, offsets

@@ -1,0 +1,79 @@
+"""`DiscoSettings`: settings from the environment."""
+
+from __future__ import annotations
+
+import os
+import socket
+from typing import Any
+
+from peerdisco.addresses import format_address
+from peerdisco.client.names import owner
+from peerdisco.client.resolve import configured_peer, connect
+from peerdisco.client.target import DEFAULT_PORT
+
+DEFAULTS = {
+    "DISCO_HOME": os.path.expanduser("~/disco"),
+    "DISCO_ROOT": "{DISCO_HOME}/root",
+    "DISCO_DATA": "{DISCO_ROOT}/data",
+    "DISCO_LOG_DIR": "{DISCO_ROOT}/log",
+    "DISCO_PID_DIR": "{DISCO_ROOT}/run",
+    "DISCO_NAME": "disco_{DISCO_PORT}",
+    "DISCO_MASTER_HOME": "{DISCO_HOME}/master",
+    "DISCO_MASTER_ROOT": "{DISCO_DATA}/_{DISCO_NAME}",
+    "DISCO_MASTER_CONFIG": "{DISCO_ROOT}/{DISCO_NAME}.config",
+    "DISCO_WWW_ROOT": "{DISCO_MASTER_HOME}/www",
+    "DDFS_ROOT": "{DISCO_ROOT}/ddfs",
+    "DDFS_DATA": "{DDFS_ROOT}",
+    "DDFS_PUT_PORT": DEFAULT_PORT,
+    "DDFS_TAG_MIN_REPLICAS": 1,
+    "DDFS_TAG_REPLICAS": 3,
+    "DDFS_BLOB_REPLICAS": 3,
+    "DISCO_PORT": DEFAULT_PORT,
+    "DISCO_EVENTS": "",
+    "DISCO_DEBUG": "off",
+    "DISCO_FLAGS": "",
+    "DISCO_PROFILE": "False",
+    "DISCO_PROXY": "",
+    "DISCO_SETTINGS": "",
+    "DISCO_TEST_DISCODB": "",
+    "DISCO_TEST_PORT": 9444,
+    "DISCO_TEST_PROFILE": "",
+    "DISCO_TEST_PURGE": "purge",
+    "DDFS_READ_TOKEN": None,
+    "DDFS_WRITE_TOKEN": None,
+}
+"""Of Disco's settings; in braces, others. Its directories are names only: nodes use their own."""
+
+
+class DiscoSettings(dict[str, Any]):
+    """Settings that are given here, else those of the environment, else defaults."""
+
+    def __missing__(self, name: str) -> Any:
+        if name == "DISCO_MASTER":
+            return master()
+        if name in os.environ:
+            return os.environ[name]
+        if name == "DISCO_JOB_OWNER":
+            return owner()
+        if name == "DISCO_USER":
+            return owner().partition("@")[0]
+        if name in ("DISCO_MASTER_HOST", "DISCO_TEST_HOST"):
+            return _own_name()
+        default = DEFAULTS[name]
+        return default.format_map(self) if isinstance(default, str) else default
+
+
+def master(peer: Any = None) -> str:
+    """What another client needs to reach the same cluster: any of its nodes serves as a master."""
+    if text := peer if isinstance(peer, str) else configured_peer():
+        return text
+    return f"http://{format_address(connect(peer).session.addresses[0])}"
+
+
+def _own_name() -> str:
+    """This machine's name, if it leads here."""
+    try:
+        socket.gethostbyname(socket.gethostname())
+    except OSError:
+        return "127.0.0.1"
+    return socket.gethostname()

@@ -1,0 +1,122 @@
+"""`Task`: what the functions of a job may ask about the task that runs them."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from peerdisco.functions import Task as RunningTask
+from peerdisco.functions import get
+from peerdisco.functions import put as put_bytes
+
+FILES = "tasks see their working directory: use Task.path(name), or DDFS(Task.master)"
+WRITING = "yield the records, or write with interface.output(label).add(key, value)"
+REPLACED = {
+    "disco_data": FILES,
+    "ddfs_data": FILES,
+    "url": "other machines cannot read the files of a task: use Task.put(key, data) or DDFS",
+    "jobfile": "Task.jobpack describes the job",
+    "jobobjs": "functions get the parameters of their job as params",
+    "output": WRITING,
+    "output_path": WRITING,
+    "outputs": WRITING,
+}
+"""What only Disco's tasks had, and what to use instead."""
+
+
+def put(key: str, value: str | bytes) -> None:
+    """Keep a side result, which `Job.oob_get(key)` returns as bytes."""
+    put_bytes(key, value.encode() if isinstance(value, str) else value)
+
+
+class DiscoTask:
+    """The running task by Disco's names; the others are those of `peerdisco.functions.Task`."""
+
+    get = staticmethod(get)
+    put = staticmethod(put)
+
+    @property
+    def master(self) -> str:
+        """What a client in this task needs to reach the cluster."""
+        from peerdisco.disco.settings import master
+
+        return master()
+
+    @property
+    def disco_port(self) -> int:
+        """The port of the nodes, by the settings."""
+        from peerdisco.disco.settings import DiscoSettings
+
+        return int(DiscoSettings()["DISCO_PORT"])
+
+    put_port = disco_port
+
+    @property
+    def jobpack(self) -> Any:
+        """What describes the job; the cluster is asked each time."""
+        from peerdisco.disco.job import Job
+
+        return Job(self.jobname, self.master).jobpack()
+
+    @property
+    def grouping(self) -> str:
+        """How the inputs of the stage are grouped into tasks; see `jobpack`."""
+        groupings = {name: grouping for name, grouping, _ in self.jobpack.jobdict["pipeline"]}
+        return str(groupings[self.stage])
+
+    @property
+    def group_host(self) -> str:
+        """The node that the task works on."""
+        return str(self.host)
+
+    @property
+    def group(self) -> str:
+        """The label and the node that the task works on."""
+        return f"{RunningTask.group_label}-{RunningTask.host}"
+
+    @property
+    def uid(self) -> str:
+        """A name that no other attempt of the job has."""
+        return f"{RunningTask.stage}:{self.group}-{RunningTask.taskid}-{RunningTask.attempt}"
+
+    @property
+    def taskpath(self) -> str:
+        """The working directory, which is the task's own."""
+        return os.getcwd()
+
+    jobpath = taskpath
+
+    def makedirs(self) -> None:
+        """Without effect: the working directory exists."""
+
+    def output_filename(self, label: int) -> str:
+        """A name for what the task makes with that label."""
+        return f"{self.stage}-{self.group}-{label}"
+
+    def path(self, name: str) -> str:
+        """Where a file of that name stands in the working directory."""
+        return os.path.join(self.taskpath, name)
+
+    def __getattr__(self, name: str) -> Any:
+        if name in REPLACED:
+            raise AttributeError(f"Task.{name} is not supported: {REPLACED[name]}")
+        return getattr(RunningTask, name)
+
+    def __reduce__(self) -> str:
+        """Only its name travels."""
+        return "Task"
+
+
+Task = DiscoTask()
+
+
+def input_url(name: str) -> str:
+    """Where an input of the running task is, whose reader got just its name; else the name."""
+    names, urls = (getattr(RunningTask, one, ()) for one in ("inputs", "urls"))
+    found: str = dict(zip(names, urls, strict=True)).get(name, name)
+    return found
+
+
+def this_master() -> str:
+    """What a client in this task needs to reach the cluster."""
+    return Task.master

@@ -1,0 +1,246 @@
+"""Disco's helper functions. Tasks use them, too, so clients are loaded only where one is needed."""
+
+from __future__ import annotations
+
+import hashlib
+import random
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial as partially
+from importlib import import_module
+from io import BytesIO
+from typing import Any
+
+from peerdisco.disco.error import DataError, DiscoError
+from peerdisco.disco.util.sorting import (
+    decode,
+    disk_sort,
+    dsorted,
+    encode,
+    sort_reader,
+    unix_sort,
+)
+from peerdisco.disco.util.urls import (
+    localize,
+    netloc,
+    schemesplit,
+    urljoin,
+    urlresolve,
+    urlsplit,
+    urltoken,
+)
+from peerdisco.util import argcount, chainify, flatten, ilen, isiterable, iskv, key, kvgroup
+
+
+def identity(value: Any) -> Any:
+    """The value itself."""
+    return value
+
+
+def iterify(value: Any) -> Iterable[Any]:
+    """The value if it is a collection, else a collection of just it."""
+    return value if isiterable(value) else (value,)
+
+
+def listify(value: Any) -> list[Any]:
+    """`iterify` as a list."""
+    return list(iterify(value))
+
+
+def kvify(entry: Any) -> tuple[Any, Any]:
+    """The entry if it is a pair, else a key without a value."""
+    return entry if iskv(entry) else (entry, None)
+
+
+def partition(iterable: Iterable[Any], fn: Callable[[Any], Any]) -> tuple[list[Any], list[Any]]:
+    """The elements for which `fn` is true, and the others."""
+    parts: tuple[list[Any], list[Any]] = [], []
+    for element in iterable:
+        parts[not fn(element)].append(element)
+    return parts
+
+
+def shuffled(value: Any) -> list[Any]:
+    """The elements in random order."""
+    elements = listify(value)
+    random.shuffle(elements)
+    return elements
+
+
+def reify(dotted_name: str, globals: dict[str, Any] | None = None) -> Any:  # noqa: A002 - Disco's
+    """What a name such as `package.module.function` stands for, or a Python literal."""
+    module, _, name = dotted_name.rpartition(".")
+    if module and all(part.isidentifier() for part in dotted_name.split(".")):
+        return getattr(import_module(module), name)
+    return eval(dotted_name, globals or {})  # noqa: S307 - the program's own text
+
+
+def globalize(function: Any, names: dict[str, Any]) -> None:
+    """Give a function global names that it lacks."""
+    while isinstance(function, partially):
+        function = function.func
+    for name, value in names.items() if hasattr(function, "__globals__") else ():
+        function.__globals__.setdefault(name, value)
+
+
+def hexhash(string: str | bytes) -> str:
+    """Two digits for a name."""
+    data = string if isinstance(string, bytes) else string.encode()
+    return hashlib.md5(data, usedforsecurity=False).hexdigest()[:2]
+
+
+def format_size(num: float) -> str:
+    """A number of bytes for people."""
+    for unit in (" bytes", "KB", "MB", "GB"):
+        if num < 1024:
+            return f"{num:3.1f}{unit}"
+        num /= 1024
+    return f"{num:3.1f}TB"
+
+
+def msg(message: object) -> None:
+    """Print a message, which becomes an event of the job."""
+    print(message)
+
+
+def err(message: str) -> None:
+    """End the job."""
+    raise DiscoError(message)
+
+
+def data_err(message: str, url: str) -> None:
+    """Have the task tried again."""
+    raise DataError(message, url)
+
+
+def external(files: Iterable[str]) -> dict[str, bytes]:
+    """A program as `map` or `reduce`: the first file, which may need the others."""
+    from peerdisco.disco.worker.classic.external import package
+
+    return package(files)
+
+
+def inputlist(inputs: Iterable[Any], **_: Any) -> list[Any]:
+    """The URLs of inputs, each with its replicas; tags are expanded."""
+    from peerdisco.client.resolve import connect
+    from peerdisco.client.tagging.tagnames import default_token
+    from peerdisco.client.tagging.walking import expand
+
+    return list(expand(connect(), inputs, token=default_token(write=False)))
+
+
+def inputexpand(input: Any, **_: Any) -> list[Any]:  # noqa: A002 - Disco's name
+    """The URLs that one input stands for."""
+    return inputlist([input])
+
+
+def deref(inputs: Iterable[Any], resolve: bool = False) -> Iterator[list[str]]:
+    """The URLs of the replicas of each input, with `resolve` as HTTP has them."""
+    for replicas in inputlist(inputs):
+        yield [urlresolve(url) if resolve else url for url in replicas]
+
+
+def read_index(dir: str) -> Iterator[tuple[int, str, int]]:  # noqa: A002 - Disco's name
+    """(label, URL, size) of each file that a `dir://` URL names."""
+    from peerdisco.client.resolve import connect
+
+    path = dir.removeprefix("dir://").partition("/")[2]  # any node has all indexes
+    with connect().session.stream("GET", f"/{path}") as answer:
+        lines = answer.read().decode().splitlines()
+    for line in lines:
+        label, url, size = line.split()
+        yield int(label), url, int(size)
+
+
+def parse_dir(dir: str, label: int | None = None) -> list[str]:  # noqa: A002 - Disco's name
+    """The files that a `dir://` URL names, of one label or all; any other URL is a file itself."""
+    if not dir.startswith("dir://"):
+        return [dir]
+    return [url for number, url, _ in sorted(read_index(dir)) if label in (None, number)]
+
+
+def ispartitioned(input: Any) -> bool:  # noqa: A002 - Disco's name
+    """Whether an input is a directory of partitions, or all of several are."""
+    if isiterable(input):
+        return bool(input) and all(map(ispartitioned, input))
+    return str(input).startswith("dir://")
+
+
+def proxy_url(url: str, **_: Any) -> str:
+    """The URL itself: any node serves everything."""
+    return url
+
+
+def jobname(url: Any) -> str:
+    """The job of a result, as `Job.wait` returned it, or in the URL of a saved one."""
+    if job := getattr(url, "job", ""):
+        return str(job)
+    named: str = next(iter(iterify(url)))
+    if named.startswith("tag://disco:results:"):
+        return named.removeprefix("tag://disco:results:")
+    if named.startswith("job://"):
+        return named.split("/")[3]
+    raise DiscoError(f"{named} does not name its job: keep the name that Job.run sets")
+
+
+def save_oob(host: Any, name: str, key: str, value: str | bytes, ddfs_token: Any = None) -> None:
+    """Keep a value among the side results of a job, until the job is purged."""
+    from peerdisco.disco.ddfs import DDFS
+
+    file = BytesIO(value.encode() if isinstance(value, str) else value)
+    DDFS(host).push(DDFS.job_oob(name), [(file, key)], delayed=True, token=ddfs_token)
+
+
+def load_oob(host: Any, name: str, key: str) -> bytes | None:
+    """A side result of a job, which may be another one than the present; None without one."""
+    from peerdisco.disco.job import Job
+
+    return Job(name, host).oob_get(key)
+
+
+__all__ = [
+    "argcount",
+    "chainify",
+    "data_err",
+    "decode",
+    "deref",
+    "disk_sort",
+    "dsorted",
+    "encode",
+    "err",
+    "external",
+    "flatten",
+    "format_size",
+    "globalize",
+    "hexhash",
+    "identity",
+    "ilen",
+    "inputexpand",
+    "inputlist",
+    "isiterable",
+    "iskv",
+    "ispartitioned",
+    "iterify",
+    "jobname",
+    "key",
+    "kvgroup",
+    "kvify",
+    "listify",
+    "load_oob",
+    "localize",
+    "msg",
+    "netloc",
+    "parse_dir",
+    "partition",
+    "proxy_url",
+    "read_index",
+    "reify",
+    "save_oob",
+    "schemesplit",
+    "shuffled",
+    "sort_reader",
+    "unix_sort",
+    "urljoin",
+    "urlresolve",
+    "urlsplit",
+    "urltoken",
+]

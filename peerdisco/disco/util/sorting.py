@@ -1,0 +1,121 @@
+"""Sorts on disk: elements of any kind, and files of records in the format of Disco's `sort`.
+
+Such a record is a key, a byte 255, the pickled value without bytes 0 and 255, and a byte 0.
+"""
+
+from __future__ import annotations
+
+import heapq
+import os
+import pickle
+import re
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from tempfile import TemporaryFile
+from typing import IO, Any, BinaryIO
+
+import cloudpickle
+
+from peerdisco.disco.error import DataError
+from peerdisco.util import key
+
+SORTED_AT_A_TIME = 10**6
+READ_BYTES = 1 << 20
+SEPARATOR, END = b"\xff", b"\0"
+ESCAPED = {b"\x01": b"\x01a", END: b"\x01b", SEPARATOR: b"\x01c"}
+"""The first one must be replaced first: the others contain it."""
+PLAIN = {escaped: plain for plain, escaped in ESCAPED.items()}
+
+
+def dsorted(
+    iterable: Iterable[Any],
+    buffer_size: int = SORTED_AT_A_TIME,
+    tempdir: str = ".",
+    by: Callable[[Any], Any] | None = None,
+) -> Iterator[Any]:
+    """The elements in order, sorted on disk: so many are in memory at a time."""
+    elements = iter(iterable)
+    runs = []
+    while some := sorted(islice(elements, int(buffer_size)), key=by):
+        file = TemporaryFile(dir=tempdir)  # noqa: SIM115 - it is read when this has returned
+        for element in some:
+            file.write(_pickled(element))
+        file.seek(0)
+        runs.append(_unpickled(file))
+    return heapq.merge(*runs, key=by)
+
+
+def disk_sort(
+    worker: Any,
+    input: Iterable[Any],  # noqa: A002 - Disco's name
+    filename: str,
+    sort_buffer_size: Any = None,
+) -> Iterator[Any]:
+    """Pairs in the order of their keys, sorted on disk in the directory of `filename`."""
+    del worker, sort_buffer_size
+    return dsorted(input, tempdir=_directory(filename), by=key)
+
+
+def unix_sort(filename: str, sort_buffer_size: Any = None) -> None:
+    """Sort the records in a file by key."""
+    del sort_buffer_size
+    with open(filename, "rb") as file:
+        records = dsorted(_records(file, READ_BYTES), tempdir=_directory(filename), by=_key)
+    with open(filename, "wb") as file:
+        file.writelines(record + END for record in records)
+
+
+def sort_reader(
+    fd: BinaryIO, fname: str, read_buffer_size: int = READ_BYTES
+) -> Iterator[tuple[bytes, Any]]:
+    """The keys and values in a file of records. Raises DataError for any other file."""
+    for record in _records(fd, read_buffer_size):
+        name, separator, value = record.partition(SEPARATOR)
+        if not separator:
+            raise DataError("Could not parse the sorted file: a record has no value", fname)
+        yield name, pickle.loads(decode(value))  # noqa: S301 - the program has written it
+
+
+def encode(data: bytes) -> bytes:
+    """Bytes without those that end a key or a record."""
+    for plain, escaped in ESCAPED.items():
+        data = data.replace(plain, escaped)
+    return data
+
+
+def decode(data: bytes) -> bytes:
+    """What `encode` was given."""
+    return re.sub(b"\x01[abc]", lambda found: PLAIN[found[0]], data)
+
+
+def _records(file: BinaryIO, buffer_size: int) -> Iterator[bytes]:
+    rest = b""
+    while more := file.read(buffer_size):
+        *whole, rest = (rest + more).split(END)
+        yield from whole
+    if rest:
+        yield rest
+
+
+def _key(record: bytes) -> bytes:
+    return record.partition(SEPARATOR)[0]
+
+
+def _directory(filename: str) -> str:
+    return os.path.dirname(filename) or "."
+
+
+def _pickled(element: Any) -> bytes:
+    try:
+        return pickle.dumps(element, -1)
+    except (pickle.PicklingError, AttributeError):  # its class is another program's
+        return bytes(cloudpickle.dumps(element))
+
+
+def _unpickled(file: IO[bytes]) -> Iterator[Any]:
+    with file:
+        while True:
+            try:
+                yield pickle.load(file)  # noqa: S301 - this process has written it
+            except EOFError:
+                return

@@ -1,0 +1,86 @@
+"""Parts of URLs, as Disco took them apart."""
+
+from __future__ import annotations
+
+import os
+from typing import Any, Self
+
+DISCO_PORT = "8989"
+
+
+class netloc(tuple[str, str]):  # noqa: N801 - Disco's name
+    """A host and a port, either of which may be empty."""
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """From `user:token@host:port`; what is before the host is left out."""
+        host, _, port = text.rpartition("@")[2].partition(":")
+        return cls((host, port))
+
+    @property
+    def host(self) -> str:
+        """The host."""
+        return self[0]
+
+    @property
+    def port(self) -> str:
+        """The port."""
+        return self[1]
+
+    def __bool__(self) -> bool:
+        return bool(self.host)
+
+    def __str__(self) -> str:
+        return f"{self.host}:{self.port}" if self.port else self.host
+
+
+def schemesplit(url: str) -> list[str]:
+    """The scheme, which may be empty, and the rest."""
+    return url.split("://", 1) if "://" in url else ["", url]
+
+
+def urlsplit(
+    url: str, localhost: Any = None, disco_port: Any = None, **data: Any
+) -> tuple[str, netloc, str]:
+    """Scheme, host and path. What lies on `localhost` is a file, with the folders of `data`."""
+    scheme, rest = schemesplit(url)
+    place, _, path = rest.partition("/")
+    if scheme == "tag":
+        return scheme, netloc.parse(place if path else ""), path or place
+    host, port = netloc.parse(place)
+    disco_port = str(disco_port or DISCO_PORT)
+    if scheme == "disco" or port == disco_port:
+        if localhost is True or (localhost and place == localhost):
+            return "file", netloc(("", "")), localize(path, **data)
+        if scheme == "disco":
+            return "http", netloc((host, disco_port)), path
+    return scheme, netloc.parse(place), path
+
+
+def urljoin(parts: tuple[str, Any, str]) -> str:
+    """The URL of what `urlsplit` returned."""
+    scheme, place, path = parts
+    return f"{scheme}://{place}/{path}" if scheme or place else path
+
+
+def localize(path: str, ddfs_data: str = "", disco_data: str = "") -> str:
+    """Where a path of a node's URLs stands on its disk."""
+    prefix, _, name = path.partition("/")
+    return os.path.join(ddfs_data if prefix == "ddfs" else disco_data, name)
+
+
+def urlresolve(url: str, master: str | None = None) -> str:
+    """The URL by which HTTP reaches the same thing."""
+    scheme, place, path = urlsplit(url)
+    if scheme == "tag":
+        from peerdisco.disco.settings import master as any_node
+
+        node = f"http://{place}" if place else master or any_node()
+        return urlresolve(f"{node}/ddfs/tag/{path}")
+    return urljoin((scheme, place, path))
+
+
+def urltoken(url: str) -> str | None:
+    """The token in a URL, if it has one."""
+    user, at, _ = schemesplit(url)[1].partition("/")[0].rpartition("@")
+    return user.rpartition(":")[2] if at else None

@@ -1,0 +1,184 @@
+"""`Worker`: what it gives to a job on the client, and how it runs a task on a node.
+
+Jobs whose worker overrides nothing for the nodes run as native ones do; all others as `stages.py`
+says.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
+from typing import Any, ClassVar
+
+from peerdisco.client.errors import BadJob
+from peerdisco.client.submitting.settings import FILES_DIRECTORY
+from peerdisco.disco import JOBPACK_VERSION1
+from peerdisco.disco.error import DataError, DiscoError, refused
+from peerdisco.disco.fileutils import DiscoZipFile
+from peerdisco.disco.task import Task
+from peerdisco.disco.worker.inputs import (
+    Input,
+    InputIter,
+    MergedInput,
+    ParallelInput,
+    ReplicaIter,
+    SerialInput,
+)
+from peerdisco.disco.worker.outputs import BaseOutput, Output
+from peerdisco.functions import Params
+
+READ = "read the records with `Worker.input(task)`"
+IDedInput = refused("IDedInput", READ)
+
+
+class Worker(dict[str, Any]):
+    """Parameters of jobs, for those that neither the job nor its `run` has, and methods.
+
+    A subclass may override any method. Those from `start` on run on the nodes, where the worker,
+    the job and the arguments of `run` arrive as copies for each task.
+    """
+
+    jobpack_version: ClassVar[int] = JOBPACK_VERSION1
+
+    def __init__(self, **given: Any) -> None:
+        super().__init__(self.defaults())
+        self.update(given)
+
+    @property
+    def bin(self) -> str:
+        """What `jobdict` says of the worker: its module."""
+        return type(self).__module__
+
+    def defaults(self) -> dict[str, Any]:
+        """The items of a new worker."""
+        return {
+            "map": None,
+            "reduce": None,
+            "save_results": False,
+            "profile": False,
+            "partitions": 1,
+            "required_files": {},
+            "required_modules": None,
+        }
+
+    def getitem(self, key: str, job: Any, jobargs: Mapping[str, Any], default: Any = None) -> Any:
+        """A parameter: the argument of `run`, else the attribute of the job, else the item."""
+        if key in jobargs:
+            return jobargs[key]
+        return getattr(job, key) if hasattr(job, key) else self.get(key, default)
+
+    def jobdict(self, job: Any, **jobargs: Any) -> dict[str, Any]:
+        """What the cluster is told of the job."""
+
+        def get(key: str, default: Any = None) -> Any:
+            return self.getitem(key, job, jobargs, default)
+
+        return {
+            "prefix": get("name"),
+            "owner": get("owner") or job.settings["DISCO_JOB_OWNER"],
+            "worker": self.bin,
+            "input": get("input", ()),
+            "map?": bool(get("map")),
+            "reduce?": bool(get("reduce")),
+            "nr_reduces": get("partitions") or 1,
+            "scheduler": get("scheduler", {}),
+            "save_results": bool(get("save_results") or get("save")),
+        }
+
+    def jobenvs(self, job: Any, **jobargs: Any) -> dict[str, str]:
+        """Variables of the tasks' environment; those in PYTHONPATH are in the working directory."""
+        del job, jobargs
+        return {"PYTHONPATH": ":".join(path.strip("/") for path in sys.path if path.strip("/"))}
+
+    def jobhome(self, job: Any, **jobargs: Any) -> bytes:
+        """The archive of the files that tasks find in their working directory."""
+        archive = self.jobzip(job, **jobargs)
+        archive.close()
+        return archive.dumps()
+
+    def jobzip(self, job: Any, **jobargs: Any) -> DiscoZipFile:
+        """The same, open for more."""
+        files, archive = self.getitem("required_files", job, jobargs) or {}, DiscoZipFile()
+        if isinstance(files, Mapping):
+            for path, content in files.items():
+                archive.writestr(path, content)
+            return archive
+        for path in [files] if isinstance(files, str) else files:
+            try:
+                archive.write(path, f"{FILES_DIRECTORY}/{os.path.basename(path)}")
+            except OSError as error:
+                raise BadJob(
+                    f"cannot read {path}, one of required_files: {error.strerror}"
+                ) from None
+        return archive
+
+    def get_modules(self, job: Any, **jobargs: Any) -> list[Any]:
+        """The modules that the job's functions name; see `required_modules`."""
+        from peerdisco.disco.worker.classic.modutil import find_modules
+
+        return find_modules(filter(callable, (self.getitem(key, job, jobargs) for key in self)))
+
+    def start(self, task: Any, job: Any, **jobargs: Any) -> None:
+        """Run a task."""
+        self.run(task, job, **jobargs)
+        self.end(task, job, **jobargs)
+
+    def run(self, task: Any, job: Any, **jobargs: Any) -> None:
+        """Process the input: by what the job has under the name of the stage."""
+        self.getitem(task.stage, job, jobargs)(task, job, **jobargs)
+
+    def end(self, task: Any, job: Any, **jobargs: Any) -> None:
+        """After `run`. The outputs need nothing."""
+
+    def input(self, task: Any, merged: bool = False, **_: Any) -> Iterable[Any]:  # noqa: ARG002
+        """What the task reads; with `merged` in order."""
+        entries = chain.from_iterable(self.get_inputs())
+        return sorted(entries) if merged else entries
+
+    def output(self, task: Any, label: int | None = None, **_: Any) -> Any:
+        """Where the task writes what has that label: it has `add(key, value)`."""
+        return task.output(label)
+
+    def get_inputs(self, *_: Any, **__: Any) -> Iterator[Iterable[Any]]:
+        """The inputs of the running task. What a reduce reads is one."""
+        yield vars(self)["task"].records
+
+    @classmethod
+    def get_task(cls) -> Any:
+        """The running task."""
+        return Task
+
+    get_input = staticmethod(refused("Worker.get_input", READ))
+    labelled_input_map = staticmethod(refused("Worker.labelled_input_map", READ))
+    concat_input = staticmethod(refused("Worker.concat_input", READ))
+
+    @classmethod
+    def send(cls, type: str, payload: Any = "") -> str:  # noqa: A002 - Disco's name
+        """Tell Disco MSG, an event of the job, or ERROR or FATAL, the end of the task."""
+        if type == "MSG":
+            print(payload)
+            return "ok"
+        if type in ("ERROR", "FATAL"):
+            raise DataError(payload, "") if type == "ERROR" else DiscoError(payload)
+        raise DiscoError(f"workers in Python send no {type}: use their methods")
+
+    @classmethod
+    def main(cls) -> None:
+        """Without effect: peerdisco's task processes run the worker, not its module."""
+
+
+__all__ = [
+    "BaseOutput",
+    "IDedInput",
+    "Input",
+    "InputIter",
+    "MergedInput",
+    "Output",
+    "ParallelInput",
+    "Params",
+    "ReplicaIter",
+    "SerialInput",
+    "Worker",
+]

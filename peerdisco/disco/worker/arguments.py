@@ -1,0 +1,107 @@
+"""From the arguments of a Disco job to those of `peerdisco.Job.run`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from importlib.util import module_from_spec, spec_from_file_location
+from typing import Any
+from urllib.parse import quote
+
+from peerdisco.client.errors import BadJob
+from peerdisco.client.submitting.settings import IDLE
+from peerdisco.disco.error import RETRIED
+from peerdisco.disco.nodes import Surroundings, named_modules
+from peerdisco.disco.schemes import refusal
+from peerdisco.disco.util import flatten, iterify, listify
+from peerdisco.disco.worker.classic.external import Program
+from peerdisco.jobpack import BYTES
+
+ELSEWHERE = frozenset({"ext_params", "save_info", "scheduler"})
+"""Are taken into account here."""
+WITHOUT_EFFECT = frozenset(
+    {
+        "map_shuffle",
+        "merge_partitions",
+        "reduce_shuffle",
+        "shuffle",
+        "sort_buffer_size",
+        "version",
+    }
+)
+"""Changed how Disco worked, not what came out."""
+RETRIES = 100
+
+
+def adapted(
+    given: Mapping[str, Any], extra: Callable[[str], Any], environment: Mapping[str, str] = {}
+) -> dict[str, Any]:
+    """The arguments of a native job that does the same. Raises BadJob.
+
+    `extra` has those that are no native ones, `environment` the variables of the tasks.
+    """
+    if extra("save_info") not in (None, "ddfs"):
+        raise BadJob(
+            "save_info is not supported: results are saved under a tag, from which "
+            "`peerdisco ddfs xcat` or result_iterator takes them elsewhere"
+        )
+    inputs = given["input"] if isinstance(given["input"], list) else listify(given["input"])
+    for reason in filter(None, map(refusal, flatten(inputs))):
+        raise BadJob(reason)
+    arguments = {**given, "input": inputs}
+    if any(map(_is_datum, inputs)):
+        arguments["input"] = [f"raw://{quote(one)}" if _is_datum(one) else one for one in inputs]
+    files = dict(arguments["required_files"])
+    for role in ("map", "reduce"):
+        if isinstance(arguments[role], Mapping):
+            files |= {f"ext.{role}/{name}": data for name, data in arguments[role].items()}
+            arguments[role] = getattr(Program(role, extra("ext_params")), role)
+    required = list(map(_module, arguments["required_modules"] or ()))
+    named = (*required, *named_modules(_functions(arguments)))
+    partitions, scheduler = arguments["partitions"], extra("scheduler") or {}
+    return {
+        **arguments,
+        "encoding": arguments["encoding"] or BYTES,
+        "partitions": int(partitions) if partitions else None,
+        "required_files": files,
+        "required_modules": named,
+        "retry_on": (*RETRIED, *iterify(arguments["retry_on"])),
+        "retries": RETRIES if arguments["retries"] is None else arguments["retries"],
+        "max_cores": arguments["max_cores"] or scheduler.get("max_cores"),
+        "surroundings": Surroundings(named, environment),
+    }
+
+
+def up_to_stage(arguments: Mapping[str, Any], number: int) -> dict[str, Any]:
+    """The arguments of a job that ends with an earlier stage of this one."""
+    wanted = {**arguments, "save": False, "save_results": False}
+    if wanted["pipeline"] is not None:
+        return {**wanted, "pipeline": wanted["pipeline"][: number + 1]}
+    return wanted | dict.fromkeys(("reduce", *IDLE["reduce"]))
+
+
+def _is_datum(entry: Any) -> bool:
+    """Whether an input is a URL that is itself the only line."""
+    return isinstance(entry, str) and entry.startswith("url://")
+
+
+def _functions(arguments: Mapping[str, Any]) -> Iterator[Any]:
+    """All functions of a job, also those among its parameters."""
+    stages = [vars(stage) for _, stage, *_ in arguments["pipeline"] or ()]
+    params = getattr(arguments["params"], "__dict__", arguments["params"])
+    for some in (arguments, *stages, params if isinstance(params, Mapping) else {}):
+        yield from filter(callable, flatten(some.values()))
+
+
+def _module(required: str | Iterable[str]) -> str:
+    """The name of a required module; one that comes with a path is loaded from there."""
+    if isinstance(required, str):
+        return required
+    name, path = required
+    if name not in sys.modules:
+        spec = spec_from_file_location(name, path)
+        if spec is None or spec.loader is None:
+            raise BadJob(f"{path}, one of required_modules, is not a Python module")
+        sys.modules[name] = module_from_spec(spec)
+        spec.loader.exec_module(sys.modules[name])
+    return name

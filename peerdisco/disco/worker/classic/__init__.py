@@ -1,0 +1,1 @@
+"""Jobs with a map and a reduce."""

@@ -1,0 +1,166 @@
+"""Programs in any language as `map` or `reduce`, with Disco's format on their standard streams.
+
+A record is a key and a value, each after its length: 4 bytes, little-endian. A map answers each
+record with a list of records: their number, and then they. A reduce writes such lists whenever it
+likes, until it ends. Both get the job's `ext_params` first. What they print to standard error
+becomes events of the job: lines begin with `**<MSG> `, or `**<ERR> ` for a reason to end the job.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from subprocess import PIPE, Popen
+from tempfile import TemporaryFile
+from threading import Thread
+from typing import IO, Any
+
+from peerdisco.disco.compat import str_to_bytes
+from peerdisco.disco.error import DiscoError
+
+NUMBER = struct.Struct("<I")
+ITEM_BYTES_MAX = 1 << 30
+LAST_WORDS_S = 5.0
+"""So long the reason of a failure is waited for: something else may hold standard error open."""
+OPERATION = "op"
+"""The name of the program among its files."""
+
+Record = tuple[bytes, bytes]
+
+
+def package(files: Iterable[str]) -> dict[str, bytes]:
+    """The files of a program by their names; the first is the program."""
+    program, *others = map(Path, files)
+    return {OPERATION: program.read_bytes(), **{file.name: file.read_bytes() for file in others}}
+
+
+class Program:
+    """An external program, which runs as long as its task.
+
+    Arguments:
+        role: `map` or `reduce`.
+        params: Text, or a mapping of texts.
+    """
+
+    def __init__(self, role: str, params: Any) -> None:
+        self._role = role
+        self._params = _encoded(params or {})
+        self._process: Popen[bytes] | None = None
+        self._listener: Thread | None = None
+        self._error = ""
+        """What the program gave as a reason to end the job."""
+
+    def map(self, entry: Any, params: Any) -> list[Record]:
+        """What the program answers to an entry."""
+        del params
+        if self._process is None:
+            self._process = self._started(PIPE)
+            _stdin(self._process).write(self._params)
+        try:
+            _stdin(self._process).write(_record(entry))
+            _stdin(self._process).flush()
+        except BrokenPipeError:
+            raise self._failure("the external map ended before its input") from None
+        answer = _list(_stdout(self._process))
+        if answer is None:
+            raise self._failure("the external map ended without an answer")
+        if self._error:
+            raise DiscoError(self._error)
+        return answer
+
+    def reduce(self, records: Iterable[Any], params: Any) -> Iterator[Record]:
+        """What the program makes of all records."""
+        del params
+        with TemporaryFile(dir=".") as file:
+            file.write(self._params)
+            file.writelines(map(_record, records))
+            file.seek(0)
+            process = self._started(file)
+            while (some := _list(_stdout(process))) is not None:
+                yield from some
+            _stdout(process).close()
+            code, error = process.wait(), self._reason()
+            if code or error:
+                raise DiscoError(error or f"the external reduce failed with exit code {code}")
+
+    def _started(self, stdin: Any) -> Popen[bytes]:
+        folder = Path(f"ext.{self._role}").resolve()
+        program = folder / OPERATION
+        program.chmod(0o700)
+        process = Popen(  # noqa: S603 - the user's own program
+            [program, self._role], cwd=folder, stdin=stdin, stdout=PIPE, stderr=PIPE
+        )
+        self._listener = Thread(target=self._listen, args=(process.stderr,), daemon=True)
+        self._listener.start()
+        return process
+
+    def _listen(self, errors: IO[bytes]) -> None:
+        """Print what the program says."""
+        with errors:
+            for line in errors:
+                said = line.decode(errors="backslashreplace").rstrip("\n")
+                kind, _, text = said.partition(">")
+                if kind == "**<ERR":
+                    self._error = text.strip()
+                print(text.strip() if kind in ("**<MSG", "**<ERR") else said)
+
+    def _failure(self, reason: str) -> DiscoError:
+        """Why the map has ended: its own reason, if it gave one."""
+        assert self._process is not None
+        with suppress(BrokenPipeError):
+            _stdin(self._process).close()
+        _stdout(self._process).close()
+        self._process.kill()
+        self._process.wait()
+        return DiscoError(self._reason() or reason)
+
+    def _reason(self) -> str:
+        """What an ended program gave as a reason to end the job."""
+        assert self._listener is not None
+        self._listener.join(LAST_WORDS_S)
+        return self._error
+
+
+def _stdin(process: Popen[bytes]) -> IO[bytes]:
+    assert process.stdin is not None
+    return process.stdin
+
+
+def _stdout(process: Popen[bytes]) -> IO[bytes]:
+    assert process.stdout is not None
+    return process.stdout
+
+
+def _encoded(params: Any) -> bytes:
+    """A mapping as its length and lines `<length> <key> <length> <value>`; text as it is."""
+    if not isinstance(params, Mapping):
+        return str_to_bytes(params)
+    items = [[str_to_bytes(part) for part in item] for item in params.items()]
+    lines = [b" ".join(b"%d %s" % (len(part), part) for part in item) + b"\n" for item in items]
+    return b"%d\n%s" % (sum(map(len, lines)), b"".join(lines))
+
+
+def _record(entry: Any) -> bytes:
+    """An entry that is no pair is a value without a key."""
+    pair = entry if isinstance(entry, tuple) and len(entry) == 2 else (b"", entry)
+    parts = [one if isinstance(one, bytes) else str(one).encode() for one in pair]
+    return b"".join(NUMBER.pack(len(part)) + part for part in parts)
+
+
+def _list(file: IO[bytes]) -> list[Record] | None:
+    """The next list of records; None at the end."""
+    head = file.read(NUMBER.size)
+    if not head:
+        return None
+    return [(_item(file), _item(file)) for _ in range(*NUMBER.unpack(head))]
+
+
+def _item(file: IO[bytes]) -> bytes:
+    head = file.read(NUMBER.size)
+    size = NUMBER.unpack(head)[0] if len(head) == NUMBER.size else ITEM_BYTES_MAX
+    data = file.read(size) if size < ITEM_BYTES_MAX else b""
+    if len(data) < size:
+        raise DiscoError("the external program wrote something else than records")
+    return data

@@ -1,0 +1,31 @@
+"""The functions of a job as `help` shows them: what each is given, and what it returns."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+Records = Iterable[tuple[Any, Any]] | None
+
+
+def map(entry: Any, params: Any) -> Records:  # noqa: A001 - Disco's name
+    """The keys and values that an entry of the input becomes."""
+
+
+def partition(key: Any, nr_partitions: int, params: Any) -> int:  # type: ignore[empty-body]
+    """The number of the partition that a key belongs to, from 0 on."""
+
+
+def combiner(key: Any, value: Any, buffer: dict[Any, Any], done: bool, params: Any) -> Records:
+    """Gather what a map task writes to a partition in `buffer`, and return what shall be written.
+
+    In the last call `done` is true, and there is no key and no value.
+    """
+
+
+def reduce(input_stream: Iterable[Any], output_stream: Any, params: Any) -> None:
+    """Write with `output_stream.add(key, value)` what a partition's keys and values become."""
+
+
+def reduce2(input_stream: Iterable[Any], params: Any) -> Records:
+    """The same for a `reduce` that returns its keys and values."""

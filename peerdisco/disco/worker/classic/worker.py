@@ -1,0 +1,106 @@
+"""The worker of a map and a reduce, and all names that such functions found without importing."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+from peerdisco.disco import worker
+from peerdisco.disco.task import Task, put, this_master
+from peerdisco.disco.util import argcount, data_err, err, msg
+from peerdisco.disco.worker import Params
+from peerdisco.disco.worker.classic import func
+from peerdisco.disco.worker.classic.func import *  # noqa: F403 - as in Disco
+from peerdisco.functions import get, this_host, this_inputs, this_name, this_partition
+from peerdisco.worker.streams import chained
+
+DEFAULTS = {
+    "map_init": func.init,
+    "map_reader": None,
+    "map_input_stream": (func.map_input_stream,),
+    "map_output_stream": (func.map_output_stream, func.disco_output_stream),
+    "combiner": None,
+    "partition": func.default_partition,
+    "reduce_init": func.init,
+    "reduce_reader": func.chain_reader,
+    "reduce_input_stream": (func.reduce_input_stream,),
+    "reduce_output_stream": (func.reduce_output_stream, func.disco_output_stream),
+    "sort": False,
+    "sort_buffer_size": "10%",
+    "status_interval": 0,
+}
+
+
+class Worker(worker.Worker):
+    """Calls the functions of a job; `map` and `reduce` may be overridden, too."""
+
+    def defaults(self) -> dict[str, Any]:
+        """See Worker."""
+        return {**super().defaults(), **DEFAULTS, "params": Params(), "ext_params": {}}
+
+    def run(self, task: Any, job: Any, **jobargs: Any) -> None:
+        """See Worker."""
+        for key in self:
+            self[key] = self.getitem(key, job, jobargs)
+        getattr(self, task.stage)(task, self["params"])
+
+    def map(self, task: Any, params: Any) -> None:
+        """Run a map task."""
+        entries = iter(self.input(task, open=self.opener("map", "in", params)))
+        self["map_init"](entries, params)
+        combiner, buffers = self["combiner"], defaultdict[int, dict[Any, Any]](dict)
+        for entry in entries:
+            for key, value in self["map"](entry, params) or ():
+                partitions = self["partitions"]
+                label = int(self["partition"](key, partitions, params)) if partitions else 0
+                if combiner is None:
+                    self.output(task, label).add(key, value)
+                    continue
+                for record in combiner(key, value, buffers[label], False, params) or ():
+                    self.output(task, label).add(*record)
+        for label, buffer in buffers.items():
+            for record in combiner(None, None, buffer, True, params) or ():
+                self.output(task, label).add(*record)
+
+    def reduce(self, task: Any, params: Any) -> None:
+        """Run a reduce task."""
+        entries = iter(self.input(task, open=self.opener("reduce", "in", params)))
+        self["reduce_init"](entries, params)
+        output = self.output(task, None)
+        if argcount(self["reduce"]) > 2:
+            self["reduce"](entries, output, params)
+            return
+        for record in self["reduce"](entries, params) or ():
+            output.add(*record)
+
+    def opener(self, stage: str, direction: str, params: Any) -> Callable[[str], Iterable[Any]]:
+        """`open(url)` for an `Input`, which reads as the tasks of a stage do."""
+        if direction != "in":
+            raise ValueError("only inputs can be opened: tasks write to `output`")
+
+        def open_entries(url: str) -> Iterator[Any]:
+            from peerdisco.disco.schemes import open as open_url
+
+            streams = (*self[f"{stage}_input_stream"], self[f"{stage}_reader"])
+            with open_url(url) as file:
+                yield from chained(streams, file, getattr(file, "size", 0), url, params)
+
+        return open_entries
+
+
+__all__ = [
+    "Worker",
+    "Params",
+    "Task",
+    "data_err",
+    "err",
+    "get",
+    "msg",
+    "put",
+    "this_host",
+    "this_inputs",
+    "this_master",
+    "this_name",
+    "this_partition",
+]

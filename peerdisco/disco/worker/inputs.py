@@ -1,0 +1,73 @@
+"""Inputs by their URLs, for programs that read them without a job."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, islice, zip_longest
+from typing import Any
+
+from peerdisco.disco.error import DataError
+from peerdisco.disco.util import iterify
+
+MISSING = object()
+
+
+def ReplicaIter(input: Any) -> Iterator[str]:  # noqa: A002, N802 - Disco's names
+    """The URLs of the replicas of an input, which is one URL or all of them."""
+    return iter(iterify(input))
+
+
+def InputIter(  # noqa: N802 - Disco's name
+    input: Any,  # noqa: A002 - Disco's name
+    task: Any = None,
+    open: Callable[[str], Iterable[Any]] | None = None,  # noqa: A002 - Disco's name
+    start: int = 0,
+) -> Iterator[Any]:
+    """The entries of an input from number `start` on. See Input."""
+    from peerdisco.disco.schemes import open_chain
+
+    del task
+    failure = None
+    for url in ReplicaIter(input):
+        try:
+            for entry in islice((open or open_chain)(url), start, None):
+                start += 1
+                yield entry
+        except (DataError, OSError, ValueError) as error:
+            failure = error
+        else:
+            return
+    raise DataError(f"no replica can be read: {failure}", str(input)) from failure
+
+
+class Input:
+    """The entries of one input. Where a replica fails, the next one continues.
+
+    Args:
+        input: Its URL, or those of its replicas.
+        task: Without effect.
+        open: Returns the entries of what a URL names; see `opener` of the classic worker.
+    """
+
+    def __init__(self, input: Any, task: Any = None, **more: Any) -> None:  # noqa: A002
+        self.input, self.task, self._more = input, task, more
+
+    def __iter__(self) -> Iterator[Any]:
+        return InputIter(self.input, self.task, **self._more)
+
+
+def SerialInput(inputs: Iterable[Any], **more: Any) -> Iterator[Any]:  # noqa: N802 - Disco's name
+    """The entries of some inputs, one after the other."""
+    return chain.from_iterable(Input(one, **more) for one in inputs)
+
+
+def ParallelInput(inputs: Iterable[Any], **more: Any) -> Iterator[Any]:  # noqa: N802
+    """The entries of some inputs, one of each in turn."""
+    turns = zip_longest(*(Input(one, **more) for one in inputs), fillvalue=MISSING)
+    return (entry for turn in turns for entry in turn if entry is not MISSING)
+
+
+def MergedInput(inputs: Iterable[Any], **more: Any) -> Iterator[Any]:  # noqa: N802 - Disco's name
+    """The entries of some inputs, each of which is in order, in order."""
+    return heapq.merge(*(Input(one, **more) for one in inputs))

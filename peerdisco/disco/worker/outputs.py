@@ -1,0 +1,42 @@
+"""Outputs of a task, for workers that write by themselves."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from peerdisco.disco.error import DiscoError
+
+
+class BaseOutput:
+    """An output of a task.
+
+    Arguments:
+        output: What `Task.output` has returned, or anything else with `add(key, value)`.
+
+    Attributes:
+        add: Writes a key and a value.
+    """
+
+    def __init__(self, output: Any) -> None:
+        self.add = output.add
+
+
+class Output(BaseOutput):
+    """An output with the names that Disco's had."""
+
+    def __init__(self, output: Any, open: Any = None) -> None:  # noqa: A002 - Disco's name
+        if open is not None:
+            raise DiscoError(
+                "an Output cannot be opened by a function: give the job a map_output_stream or "
+                "reduce_output_stream"
+            )
+        super().__init__(output)
+
+    @property
+    def file(self) -> Output:
+        """The output is its own file."""
+        return self
+
+    def append(self, record: Any) -> None:
+        """Write a record; one that is no pair is a key without a value."""
+        self.add(*(record if isinstance(record, tuple) and len(record) == 2 else (record, None)))

@@ -1,0 +1,20 @@
+"""The worker of a `SimpleJob`, whose methods read and write by themselves.
+
+def map(self, worker, task, **jobargs):
+    for entry in worker.input(task):
+        worker.output(task, 0).add(entry, 1)
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from peerdisco.disco import worker
+
+
+class Worker(worker.Worker):
+    """Hands itself to a method of the job, which uses its `input` and `output`."""
+
+    def run(self, task: Any, job: Any, **jobargs: Any) -> None:
+        """See Worker."""
+        self.getitem(task.stage, job, jobargs)(self, task, **jobargs)

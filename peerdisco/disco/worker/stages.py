@@ -1,0 +1,108 @@
+"""Jobs whose worker has methods of its own for the nodes: pipelines that call these methods."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from functools import partial
+from typing import Any
+
+from peerdisco.client.submitting.packing import CLASSIC
+from peerdisco.client.submitting.settings import STREAMS
+from peerdisco.client.submitting.stages import Stage
+from peerdisco.disco import JOBPACK_VERSION1
+from peerdisco.disco.task import DiscoTask
+from peerdisco.disco.util import iterify
+from peerdisco.disco.worker import Worker
+from peerdisco.disco.worker.classic import worker as classic
+from peerdisco.disco.worker.outputs import Output
+from peerdisco.disco.worker.pipeline import worker as pipeline
+
+NODE_METHODS = ("start", "run", "end", "map", "reduce", "input", "output", "get_inputs")
+USUAL = classic.Worker()
+"""Has the defaults of all parameters."""
+
+
+class WorkerTask(DiscoTask):
+    """The running task, with what it reads."""
+
+    def __init__(self, interface: Any, records: Iterable[Any]) -> None:
+        self._interface = interface
+        self.records = records
+
+    def output(self, label: int | None = None) -> Output:
+        """Where to write what has that label."""
+        return Output(self._interface.output(label or 0))
+
+
+def chosen(worker: Worker) -> dict[str, Any]:
+    """The items that any worker does not have: native jobs have other names for the defaults."""
+    return {
+        name: value
+        for name, value in worker.items()
+        if name not in USUAL or value is not USUAL[name]
+    }
+
+
+def overridden(worker: Worker) -> list[str]:
+    """The methods for the nodes that a worker has of its own."""
+    usual = classic.Worker if worker.jobpack_version == JOBPACK_VERSION1 else pipeline.Worker
+    return [
+        name
+        for name in NODE_METHODS
+        if getattr(type(worker), name, None) is not getattr(usual, name, None)
+    ]
+
+
+def as_pipeline(
+    arguments: Mapping[str, Any], worker: Worker, job: Any, jobargs: Mapping[str, Any]
+) -> dict[str, Any]:
+    """The arguments of a job whose tasks call `worker.start`."""
+    described = worker.jobdict(job, **jobargs)
+    reducing = "group_all" if described["nr_reduces"] == 1 else "group_label"
+    run = partial(_run, worker, job, dict(jobargs))
+
+    def stage(name: str) -> Stage:
+        reader = arguments[f"{name}_reader"]
+        streams = iterify(arguments[f"{name}_input_stream"])
+        return Stage(
+            name,
+            init=_init,
+            process=partial(_process, run),
+            done=partial(_done, run),
+            input_chain=(*streams, *([reader] if reader else [])),
+            output_chain=arguments[f"{name}_output_stream"],
+            combine=True,
+            sort=name == "reduce" and bool(arguments["sort"]),
+        )
+
+    stages = {"map": "split", "reduce": reducing}
+    return {
+        **arguments,
+        **dict.fromkeys((*CLASSIC, *STREAMS, "partitions")),
+        "pipeline": [(stages[name], stage(name)) for name in stages if described[f"{name}?"]],
+    }
+
+
+def _init(interface: Any, params: Any) -> list[int]:
+    """The labels that have been processed."""
+    del interface, params
+    return []
+
+
+def _process(run: Any, interface: Any, state: list[int], label: int, records: Any) -> None:
+    state.append(label)
+    run(interface, records)
+
+
+def _done(run: Any, interface: Any, state: list[int]) -> None:
+    """A task without any input runs, too."""
+    if not state:
+        run(interface, iter(()))
+
+
+def _run(
+    worker: Worker, job: Any, jobargs: dict[str, Any], interface: Any, records: Iterable[Any]
+) -> None:
+    task = WorkerTask(interface, records)
+    vars(worker)["task"], job.worker = task, worker
+    worker.start(task, job, **jobargs)

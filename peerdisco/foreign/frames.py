@@ -1,0 +1,122 @@
+"""The frames of the worker protocol, the same in both directions. Pure.
+
+    <NAME> SP <LENGTH> SP <PAYLOAD> LF
+
+The payload is JSON, and LENGTH its bytes. Workers of others read a reply with little patience: it
+is written at once, and its JSON is ASCII without white space.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, NamedTuple
+
+import msgspec
+
+NAME_BYTES_MAX = 10
+LENGTH_DIGITS_MAX = 10
+PAYLOAD_BYTES_MAX = 100 << 20
+SHOWN_BYTES = 60
+
+_HEAD = re.compile(rb"([^ \n]{1,10}) ([0-9]{1,10}) ")
+_HEAD_BYTES_MAX = NAME_BYTES_MAX + LENGTH_DIGITS_MAX + 2
+
+
+class Frame(NamedTuple):
+    """One message.
+
+    Attributes:
+        number: It was the worker's so manyeth, from 1.
+        name: Such as `INPUT`.
+        payload: JSON, still encoded.
+    """
+
+    number: int
+    name: str
+    payload: bytes
+
+
+class BadFrame(ValueError):
+    """What a worker wrote is no frame. Nothing after it can be understood."""
+
+
+def encode_frame(name: str, payload: object = "") -> bytes:
+    """A whole frame."""
+    data = json.dumps(payload, separators=(",", ":")).encode()
+    return b"%s %d %s\n" % (name.encode(), len(data), data)
+
+
+class FrameReader:
+    """Makes frames of bytes as they come.
+
+    Attributes:
+        count: Frames so far.
+    """
+
+    def __init__(self) -> None:
+        self._data = bytearray()
+        self._head: tuple[str, int] | None = None
+        self.count = 0
+
+    @property
+    def is_within(self) -> bool:
+        """Whether a frame has begun that has not ended."""
+        return bool(self._data) or self._head is not None
+
+    def feed(self, data: bytes) -> None:
+        """Take bytes."""
+        self._data += data
+
+    def next(self) -> Frame | None:
+        """The next frame, once it is complete. Raises BadFrame."""
+        if self._head is None:
+            self._head = self._read_head()
+        if self._head is None:
+            return None
+        name, size = self._head
+        if len(self._data) <= size:
+            return None
+        if self._data[size : size + 1] != b"\n":
+            raise self._bad(
+                f"invalid_body: no line feed follows the {size} bytes of the {name} payload"
+            )
+        payload = bytes(self._data[:size])
+        del self._data[: size + 1]
+        self._head = None
+        self.count += 1
+        return Frame(self.count, name, payload)
+
+    def rest(self) -> bytes:
+        """What has come and is no frame."""
+        return bytes(self._data)
+
+    def _read_head(self) -> tuple[str, int] | None:
+        start = bytes(self._data[:_HEAD_BYTES_MAX])
+        head = _HEAD.match(start)
+        if head is None:
+            name, blank, length = start.partition(b" ")
+            if len(name) > NAME_BYTES_MAX or b"\n" in name or (blank and not name):
+                raise self._bad(
+                    "invalid_type: a frame begins with a name of 1-10 bytes and a blank"
+                )
+            if length.strip(b"0123456789") or len(length) > LENGTH_DIGITS_MAX:
+                raise self._bad("invalid_length: a number of 1-10 digits and a blank must follow")
+            return None
+        size = int(head[2])
+        if size > PAYLOAD_BYTES_MAX:
+            raise self._bad(f"message_too_big: a payload has at most {PAYLOAD_BYTES_MAX} bytes")
+        del self._data[: head.end()]
+        return head[1].decode("ascii", "backslashreplace"), size
+
+    def _bad(self, reason: str) -> BadFrame:
+        shown = bytes(self._data[:SHOWN_BYTES])
+        return BadFrame(f"frame {self.count + 1} of the worker is invalid: {reason}; got {shown!r}")
+
+
+def payload_of(frame: Frame) -> Any:
+    """The payload of a frame as a value. Raises ValueError."""
+    try:
+        return msgspec.json.decode(frame.payload)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise ValueError(f"Payload is not valid JSON: {error}") from None

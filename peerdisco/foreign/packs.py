@@ -1,0 +1,204 @@
+"""Disco's job packs of version 1 and 2: what a client of any language submits. Pure.
+
+    0   d5c0, version (2 bytes), offsets of job dict, environment, home and data (4 bytes each)
+    128 the job dict and the environment as JSON, a zip of the worker's directory, anything else
+
+Numbers are big endian. Errors have Disco's words, which its clients show.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Mapping
+from io import BytesIO
+from itertools import accumulate
+from typing import Any, NamedTuple
+from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
+
+import msgspec
+
+from peerdisco.messages import INPUTS_MAX, Grouping, Stage
+
+MAGIC = 0xD5C0
+VERSIONS = (1, 2)
+DICT_OFFSET = 128
+ITEMS_MAX = 20 * INPUTS_MAX
+"""Lists and commas of a job dict; each takes far more memory than its byte."""
+_HEADER = struct.Struct(">HHIIII")
+
+
+class BadDiscoPack(ValueError):
+    """Not a job pack that can run."""
+
+
+class PackInput(NamedTuple):
+    """An input of a job: the URLs of its replicas, under a label."""
+
+    label: int
+    urls: tuple[str, ...]
+
+
+class DiscoPack(NamedTuple):
+    """A job pack.
+
+    Attributes:
+        prefix: Of the job's name.
+        owner: For people.
+        worker: The program, in the home.
+        stages: The pipeline.
+        inputs: In their order.
+        save_results: Whether the results get a tag.
+        environment: Variables for the worker.
+        home: The zip.
+    """
+
+    prefix: str
+    owner: str
+    worker: str
+    stages: tuple[Stage, ...]
+    inputs: tuple[PackInput, ...]
+    save_results: bool
+    environment: dict[str, str]
+    home: bytes
+
+
+def build_disco(
+    jobdict: Mapping[str, object], files: Mapping[str, bytes], environment: Mapping[str, str]
+) -> bytes:
+    """A pack of version 2; `files` by their names in the worker's directory."""
+    home = BytesIO()
+    with ZipFile(home, "w", ZIP_DEFLATED) as archive:
+        for name, content in files.items():
+            entry = ZipInfo(name)
+            entry.external_attr = 0o755 << 16
+            archive.writestr(entry, content, ZIP_DEFLATED)
+    parts = (msgspec.json.encode(jobdict), msgspec.json.encode(environment), home.getvalue())
+    offsets = accumulate(map(len, parts), initial=DICT_OFFSET)
+    return _HEADER.pack(MAGIC, 2, *offsets).ljust(DICT_OFFSET, b"\0") + b"".join(parts)
+
+
+def is_disco_pack(data: bytes) -> bool:
+    """Whether it claims to be one."""
+    return data[:2] == MAGIC.to_bytes(2, "big")
+
+
+def parse_disco(data: bytes) -> DiscoPack:
+    """Read a pack. Raises BadDiscoPack."""
+    if len(data) < DICT_OFFSET:
+        raise BadDiscoPack("invalid header")
+    magic, version, start, environment, home, rest = _HEADER.unpack_from(data)
+    if (magic, start) != (MAGIC, DICT_OFFSET) or not start < environment <= home <= rest:
+        raise BadDiscoPack("invalid header")
+    if len(data) < rest:
+        raise BadDiscoPack("invalid header")
+    if version not in VERSIONS:
+        raise BadDiscoPack(f"unsupported version '{version}'")
+    job = _Dict(_json(data[start:environment], "jobdict", dict[str, Any]))
+    prefix = job.text("prefix")
+    if not prefix or "/" in prefix or "." in prefix:
+        raise BadDiscoPack("invalid prefix")
+    read = _first_version if version == 1 else _second_version
+    stages, inputs = read(job)
+    save_results = job.get("save_results", default=False)
+    if not isinstance(save_results, bool):
+        raise BadDiscoPack("invalid_job_save_results")
+    if not str(job.get("save_info", default="ddfs")).startswith("ddfs"):
+        raise BadDiscoPack("invalid_job_save_info: results can only be saved in DDFS here")
+    return DiscoPack(
+        prefix,
+        job.text("owner"),
+        job.text("worker"),
+        stages,
+        inputs,
+        save_results,
+        _json(data[environment:home] or b"{}", "jobenvs", dict[str, str]),
+        data[home:rest],
+    )
+
+
+class _Dict:
+    def __init__(self, values: Mapping[str, Any]) -> None:
+        self._values = values
+
+    def get(self, key: str, *, default: Any = None) -> Any:
+        if key not in self._values and default is None:
+            raise BadDiscoPack(f"jobpack missing key '{key}'")
+        return self._values.get(key, default)
+
+    def text(self, key: str) -> str:
+        value = self.get(key)
+        if not isinstance(value, str):
+            raise BadDiscoPack(f"invalid payload: {key} must be a string")
+        return value
+
+
+def _json(data: bytes, what: str, kind: Any) -> Any:
+    if data.count(b",") + data.count(b"[") > ITEMS_MAX:
+        raise BadDiscoPack(f"invalid payload: {what}: more than {ITEMS_MAX} lists and commas")
+    try:
+        return msgspec.json.decode(data, type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise BadDiscoPack(f"invalid payload: {what}: {error}") from None
+
+
+Described = tuple[tuple[Stage, ...], tuple[PackInput, ...]]
+
+
+def _first_version(job: _Dict) -> Described:
+    """A map and a reduce, with the stages that shuffle what they write."""
+    try:
+        reduces = int(job.get("nr_reduces"))
+    except (TypeError, ValueError):
+        raise BadDiscoPack("invalid payload: nr_reduces must be a number") from None
+    maps, reduce = (job.get(key, default=False) for key in ("map?", "reduce?"))
+    stages = []
+    if maps:
+        stages += [Stage("map", Grouping.SPLIT), Stage("map_shuffle", Grouping.GROUP_NODE)]
+    if reduce:
+        grouping = Grouping.GROUP_ALL if reduces == 1 else Grouping.GROUP_LABEL
+        stages.append(Stage("reduce", grouping))
+        if reduces != 1 and job.get("reduce_shuffle?", default=False):
+            stages.append(Stage("reduce_shuffle", Grouping.GROUP_NODE))
+    return tuple(stages), tuple(PackInput(0, _urls(one)) for one in _list(job, "input"))
+
+
+def _second_version(job: _Dict) -> Described:
+    stages: dict[str, Stage] = {}
+    pipeline = job.get("pipeline")
+    for entry in pipeline if isinstance(pipeline, list) else [pipeline]:
+        match entry:
+            case [str(name), str(grouping), *concurrent] if (
+                name and name.isprintable() and len(concurrent) < 2
+            ):
+                if name in stages:
+                    raise BadDiscoPack("repeated_pipeline_stages")
+                if grouping not in tuple(Grouping):
+                    raise BadDiscoPack(f"invalid grouping '{grouping}'")
+                is_concurrent = bool(stages) and any(concurrent)
+                stages[name] = Stage(name, Grouping(grouping), is_concurrent)
+            case _:
+                raise BadDiscoPack(f"Invalid job pipeline: {entry!r:.100}")
+    inputs = []
+    for entry in _list(job, "inputs"):
+        match entry:
+            case [int(label), int(_), urls]:
+                inputs.append(PackInput(label, _urls(urls)))
+            case str() | [str(), *_]:
+                inputs.append(PackInput(0, _urls(entry)))
+            case _:
+                raise BadDiscoPack("invalid_job_inputs")
+    return tuple(stages.values()), tuple(inputs)
+
+
+def _list(job: _Dict, key: str) -> list[Any]:
+    value = job.get(key)
+    if not isinstance(value, list):
+        raise BadDiscoPack("invalid_job_inputs")
+    return value
+
+
+def _urls(entry: Any) -> tuple[str, ...]:
+    urls = (entry,) if isinstance(entry, str) else tuple(entry) if isinstance(entry, list) else ()
+    if not urls or not all(isinstance(url, str) and url for url in urls):
+        raise BadDiscoPack("invalid_job_inputs")
+    return urls

@@ -1,0 +1,94 @@
+"""Readers for `map_reader`: what a file of some format holds, as entries. `csv_reader` is another.
+
+A reader is a function that gets a binary file, its size, its name and the job's parameters, and
+yields entries. `functools.partial` gives these here options.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+from peerdisco.dataflow.columns import tables_in
+from peerdisco.dataflow.errors import BadRow
+from peerdisco.dataflow.format import is_record_stream
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+BATCH_ROWS = 1 << 16
+ARROW_FILE = b"ARROW1"
+"""How an Arrow file begins, which can be read from any place; a stream cannot."""
+HEAD_BYTES = 8
+"""So much of a file tells what it is."""
+
+
+def json_reader(
+    fd: BinaryIO,
+    size: int = 0,  # noqa: ARG001 - a map_reader has these arguments
+    url: str = "",
+    params: Any = None,  # noqa: ARG001 - likewise
+) -> Iterator[Any]:
+    """JSON lines: each entry is the value in a line. Raises BadRow."""
+    for number, line in enumerate(fd, 1):
+        if line.isspace():
+            continue
+        try:
+            value = json.loads(line)
+        except ValueError as error:
+            raise BadRow(f"{url or 'a file'}, line {number}: not valid JSON: {error}") from None
+        yield value
+
+
+def file_reader(
+    fd: BinaryIO,
+    size: int = 0,  # noqa: ARG001 - a map_reader has these arguments
+    url: str = "",
+    params: Any = None,  # noqa: ARG001 - likewise
+) -> Iterator[tuple[str, bytes]]:
+    """Whole files, such as images: the only entry is the name of the file and its content."""
+    yield url, fd.read()
+
+
+def parquet_reader(
+    fd: BinaryIO,
+    size: int = 0,  # noqa: ARG001 - a map_reader has these arguments
+    url: str = "",  # noqa: ARG001 - likewise
+    params: Any = None,  # noqa: ARG001 - likewise
+    *,
+    columns: Sequence[str] | None = None,
+    batch_rows: int = BATCH_ROWS,
+) -> Iterator[pa.RecordBatch]:
+    """Parquet files: each entry is a `pyarrow.RecordBatch` of at most `batch_rows` rows.
+
+    `columns` names those to read. pyarrow must be installed on the nodes.
+    """
+    from pyarrow import parquet
+
+    names = None if columns is None else list(columns)
+    yield from parquet.ParquetFile(fd).iter_batches(batch_rows, columns=names)
+
+
+def arrow_reader(
+    fd: BinaryIO,
+    size: int = 0,  # noqa: ARG001 - a map_reader has these arguments
+    url: str = "",  # noqa: ARG001 - likewise
+    params: Any = None,  # noqa: ARG001 - likewise
+) -> Iterator[pa.RecordBatch]:
+    """Arrow files and streams (Feather too): each entry is a `pyarrow.RecordBatch` in them.
+
+    It also reads results of other jobs, if these have yielded `Columns`.
+    """
+    from pyarrow import ipc
+
+    head = fd.read(HEAD_BYTES)
+    fd.seek(0)
+    if is_record_stream(head):
+        for columns in tables_in(fd, trusted=True):
+            yield from columns.table.to_batches()
+    elif head.startswith(ARROW_FILE):
+        file = ipc.open_file(fd)
+        yield from map(file.get_batch, range(file.num_record_batches))
+    else:
+        yield from ipc.open_stream(fd)

@@ -1,0 +1,60 @@
+"""Maps, reduces, combiners and partition functions that many jobs need."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+
+def noop(*_: Any) -> None:
+    """Do nothing."""
+
+
+def nop_map(entry: Any, params: Any) -> Iterator[Any]:
+    """A map that passes its entries on, which must be pairs."""
+    del params
+    yield entry
+
+
+def nop_reduce(records: Iterable[Any], out: Any, params: Any) -> None:
+    """A reduce that passes its records on."""
+    del params
+    for key, value in records:
+        out.add(key, value)
+
+
+def sum_combiner(
+    key: Any, value: Any, buffer: dict[Any, Any], done: bool, params: Any
+) -> Iterable[tuple[Any, Any]] | None:
+    """A combiner that adds up the values of each key."""
+    del params
+    if done:
+        return buffer.items()
+    buffer[key] = buffer[key] + value if key in buffer else value
+    return None
+
+
+def sum_reduce(records: Iterable[tuple[Any, Any]], params: Any) -> Iterable[tuple[Any, Any]]:
+    """A reduce that adds up the values of each key."""
+    del params
+    sums: dict[Any, Any] = {}
+    for key, value in records:
+        sums[key] = sums[key] + value if key in sums else value
+    return sums.items()
+
+
+def make_range_partition(low: float, high: float) -> Callable[[Any, int, Any], int]:
+    """A partition function for numbers between two limits: all parts are equally wide.
+
+    The keys of each part come before those of the next one. So with `sort=True` the results,
+    one after the other, are sorted.
+    """
+    if not low < high:
+        raise ValueError(f"the lower limit must be below the upper one; got {low!r} and {high!r}")
+
+    def partition(key: Any, partitions: int, params: Any) -> int:
+        del params
+        part = int((key - low) * partitions / (high - low))
+        return min(max(part, 0), partitions - 1)
+
+    return partition

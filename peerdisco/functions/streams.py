@@ -1,0 +1,163 @@
+"""Streams and readers for `map_input_stream`, `map_reader` and the like.
+
+An input stream gets `(stream, size, url[, params])`, beginning with a binary file, and returns the
+next stream, also as `(stream, size, url)`. An output stream gets `(stream, label, url[, params])`
+and returns the next one; the last has `add(key, value)` and `close()`. Several of them in a tuple
+are a chain.
+"""
+
+from __future__ import annotations
+
+import gzip
+import io
+import re
+from codecs import getincrementaldecoder
+from collections.abc import Callable, Iterator
+from typing import Any, BinaryIO
+
+from peerdisco.dataflow.format import Batch, RecordWriter
+from peerdisco.dataflow.records import chain_reader
+from peerdisco.dataflow.texts.streams import rewound
+
+GZIP = b"\x1f\x8b"
+BATCH_RECORDS = 2048
+
+
+def task_input_stream(stream: Any, size: int, url: str, params: Any) -> Any:
+    """The input as it is, with which every chain begins."""
+    del params
+    return stream, size, url
+
+
+def string_input_stream(text: str | bytes, size: int, url: str, params: Any) -> Any:
+    """A text or bytes as a file."""
+    del size, params
+    data = text.encode() if isinstance(text, str) else text
+    return io.BytesIO(data), len(data), url
+
+
+disco_input_stream = chain_reader
+"""The records of results and chunks."""
+
+
+def gzip_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Any:
+    """The content of a gzip file. What is read as compressed already stays as it is."""
+    del params
+    head = stream.read(len(GZIP))
+    file = rewound(head, stream)
+    return gzip.GzipFile(fileobj=file) if head == GZIP else file, size, url
+
+
+def gzip_line_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Iterator[str]:
+    """The lines of a gzip file, as far as it is not damaged; the damage becomes an event."""
+    file = gzip_reader(stream, size, url, params)[0]
+    try:
+        for line in file:
+            yield line.decode(errors="backslashreplace")
+    except (EOFError, OSError, ValueError) as error:
+        print(f"{url} is damaged; the rest of it is skipped: {error}")
+
+
+def re_reader(
+    item: str | bytes,
+    stream: BinaryIO,
+    size: int,
+    url: str,
+    output_tail: bool = False,
+    read_buffer_size: int = 1 << 16,
+) -> Iterator[Any]:
+    """The groups of each match of a regular expression, one after the other.
+
+    `functools.partial(re_reader, "(.*?),(.*?);")` is a `map_reader`. A match must begin where the
+    one before ended. With `output_tail` what is left at the end is an item, too.
+    """
+    del size
+    expression: re.Pattern[Any] = re.compile(item)
+    decode: Callable[[bytes, bool], Any] = lambda data, _: data  # noqa: E731 - as the other one
+    rest: Any = b""
+    if isinstance(item, str):
+        decode, rest = getincrementaldecoder("utf-8")("backslashreplace").decode, ""
+    at_end = False
+    while not at_end:
+        more = stream.read(read_buffer_size)
+        at_end = not more
+        rest += decode(more, at_end)
+        position = 0
+        # A match that ends with what was read might go on.
+        while (match := expression.match(rest, position)) and (at_end or match.end() < len(rest)):
+            if match.end() == position:
+                raise ValueError(
+                    f"the expression {item!r} matches an empty text, so reading would never end"
+                )
+            yield match.groups()
+            position = match.end()
+        rest = rest[position:]
+    if rest and output_tail:
+        yield [rest]
+    elif rest:
+        print(f"{url}: no match for the last {len(rest)} characters")
+
+
+default_stream = (task_input_stream,)
+chain_stream = (task_input_stream, chain_reader)
+gzip_stream = (task_input_stream, gzip_reader)
+gzip_line_stream = (task_input_stream, gzip_line_reader)
+
+
+def task_output_stream(stream: Any, label: int, url: str, params: Any) -> Any:
+    """The output as it is, with which every chain begins."""
+    del label, params
+    return stream, url
+
+
+def disco_output_stream(stream: BinaryIO, label: int, url: str, params: Any) -> RecordStream:
+    """Writes records as jobs do when they have no stream of their own."""
+    del label, url, params
+    return RecordStream(stream)
+
+
+def plain_output_stream(stream: BinaryIO, label: int, url: str, params: Any) -> PlainStream:
+    """Writes keys and values as text, each after its length in bytes."""
+    del label, url, params
+    return PlainStream(stream)
+
+
+class RecordStream:
+    """An output stream in the format of results."""
+
+    def __init__(self, stream: BinaryIO) -> None:
+        self._writer = RecordWriter(stream)
+        self._records: list[tuple[Any, Any]] = []
+
+    def add(self, key: Any, value: Any) -> None:
+        """Write a record."""
+        self._records.append((key, value))
+        if len(self._records) == BATCH_RECORDS:
+            self._flush()
+
+    def close(self) -> None:
+        """Write what is left."""
+        self._flush()
+        self._writer.close()
+
+    def _flush(self) -> None:
+        if self._records:
+            keys, values = zip(*self._records, strict=True)
+            self._writer.write(Batch(list(keys), list(values), None))
+            self._records = []
+
+
+class PlainStream:
+    """An output stream of lines `<length> <key> <length> <value>`."""
+
+    def __init__(self, stream: BinaryIO) -> None:
+        self._stream = stream
+
+    def add(self, key: Any, value: Any) -> None:
+        """Write a record."""
+        parts = [p if isinstance(p, bytes) else str(p).encode() for p in (key, value)]
+        self._stream.write(b" ".join(b"%d %s" % (len(part), part) for part in parts) + b"\n")
+
+    def close(self) -> None:
+        """End the file."""
+        self._stream.close()

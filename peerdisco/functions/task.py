@@ -1,0 +1,124 @@
+"""What the functions of a job may ask about the task that runs them, and its side results."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+KEY = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")
+KEYS_MAX = 1000
+"""Side results of one task."""
+SIDE_BYTES_MAX = 32 << 20
+"""What they may take together."""
+
+
+@dataclass(frozen=True, slots=True)
+class TaskFacts:
+    """A task as its functions see it.
+
+    Attributes:
+        jobname: The name of the job.
+        host: The name of the node.
+        stage: The name of the stage.
+        taskid: Number of the task within it.
+        attempt: Number of the attempt within the job.
+        group_label: The label that a grouped task works on, else 0.
+        inputs: What people call each of its inputs.
+        urls: Where each of them is, for clients.
+        side_results: What `put` has kept so far.
+    """
+
+    jobname: str
+    host: str
+    stage: str
+    taskid: int
+    attempt: int
+    group_label: int
+    inputs: tuple[str, ...]
+    urls: tuple[str, ...] = ()
+    side_results: dict[str, bytes] = field(default_factory=dict)
+
+
+Pipe = Callable[[str, Iterator[bytes], Sequence[int]], Iterator[bytes]]
+
+
+def _no_programs(line: str, *_: object) -> Iterator[bytes]:
+    raise OSError(f"{line!r} cannot run here: only task processes start programs")
+
+
+class RunningTask:
+    """Has the attributes of the TaskFacts of the task that runs in this process now."""
+
+    def __init__(self) -> None:
+        self._facts: TaskFacts | None = None
+        self.ask: Callable[[str], bytes | None] = lambda _: None
+        """Gets a side result of another task."""
+        self.pipe: Pipe = _no_programs
+        """Runs a shell command; see `peerdisco/worker/process/programs.py`."""
+
+    def enter(self, facts: TaskFacts) -> None:
+        """From now on, this task runs."""
+        self._facts = facts
+
+    def __getattr__(self, name: str) -> Any:
+        if self._facts is None:
+            raise AttributeError(f"Task.{name} exists only while a task runs")
+        return getattr(self._facts, name)
+
+    def __reduce__(self) -> str:
+        """Only its name travels: where it arrives, it is the task there."""
+        return "Task"
+
+
+Task = RunningTask()
+
+
+def this_name() -> str:
+    """The name of the job."""
+    name: str = Task.jobname
+    return name
+
+
+def this_host() -> str:
+    """The name of the node that runs this task."""
+    host: str = Task.host
+    return host
+
+
+def this_partition() -> int:
+    """The label that this task works on."""
+    label: int = Task.group_label
+    return label
+
+
+def this_inputs() -> list[str]:
+    """What this task reads, by the names that people know."""
+    return list(Task.inputs)
+
+
+def put(key: str, value: bytes) -> None:
+    """Keep a side result, which `Job.oob_get(key)` returns.
+
+    It counts when the task succeeds. Of several tasks that use a key, the last one wins.
+    """
+    kept: dict[str, bytes] = Task.side_results
+    if not isinstance(key, str) or KEY.fullmatch(key) is None:
+        raise ValueError(f"invalid key {key!r:.100}: use 1-256 characters from A-Z a-z 0-9 _ - @ :")
+    if not isinstance(value, bytes):
+        raise TypeError(f"a side result must be bytes; got {value!r:.100}")
+    if len(kept) == KEYS_MAX and key not in kept:
+        raise ValueError(f"too many side results: a task can have at most {KEYS_MAX}")
+    if sum(map(len, (kept | {key: value}).values())) > SIDE_BYTES_MAX:
+        raise ValueError(f"the side results of a task can take at most {SIDE_BYTES_MAX >> 20} MiB")
+    kept[key] = value
+
+
+def get(key: str) -> bytes | None:
+    """The side result under a key: of this task, or else of one that has succeeded; or None.
+
+    All tasks of the stages before have.
+    """
+    kept: dict[str, bytes] = Task.side_results
+    return kept[key] if key in kept else Task.ask(key)

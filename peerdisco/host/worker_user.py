@@ -1,0 +1,66 @@
+"""Finds the user for foreign workers, and whether this node can run them as that user."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import subprocess
+import tempfile
+from pathlib import Path
+
+from peerdisco.errors import ConfigurationError
+from peerdisco.worker.process.foreign_user import ENTERED, WorkerUser
+
+CAPABILITIES = "CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_KILL, CAP_SETGID and CAP_SETUID"
+
+
+def worker_user(name: str, root: Path) -> WorkerUser:
+    """The user of that name or number, who can enter the data directory from now on.
+
+    Raises ConfigurationError.
+    """
+    try:
+        found = pwd.getpwuid(int(name)) if name.isdecimal() else pwd.getpwnam(name)
+    except (KeyError, OverflowError):
+        raise ConfigurationError(f"--worker-user: there is no user {name!r} here") from None
+    if found.pw_uid in (0, os.geteuid()):
+        raise ConfigurationError(
+            f"--worker-user: {name} can read the node's data; name a user that owns nothing"
+        )
+    groups = tuple(os.getgrouplist(found.pw_name, found.pw_gid))
+    user = WorkerUser(found.pw_uid, found.pw_gid, groups)
+    try:
+        root.chmod(root.stat().st_mode & 0o777 | ENTERED)
+        can_enter = _try_out(user, root)
+    except PermissionError:
+        raise ConfigurationError(
+            f"--worker-user: this node may not run programs as {name}: start it as root, or with "
+            f"the capabilities {CAPABILITIES}"
+        ) from None
+    if not can_enter:
+        raise ConfigurationError(
+            f"--worker-user: {name} cannot enter {root}: a directory above it is closed to other "
+            "users. Open it with `chmod o+x`, or choose another data directory with --data"
+        )
+    return user
+
+
+def _try_out(user: WorkerUser, root: Path) -> bool:
+    """Do once what each task does; whether the user gets there. Raises PermissionError."""
+    with tempfile.TemporaryDirectory(prefix="worker-", dir=root) as home:
+        os.chown(home, user.user, user.group)
+        with subprocess.Popen(  # noqa: S603 - our own command
+            ["/bin/sh", "-c", 'cd "$0" && mkdir -m 700 own && echo here && read line', home],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            cwd="/",
+            user=user.user,
+            group=user.group,
+            extra_groups=user.extra_groups,
+        ) as shell:
+            assert shell.stdout
+            can_enter = bool(shell.stdout.readline())
+            if can_enter:
+                shell.kill()
+    return can_enter

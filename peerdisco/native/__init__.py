@@ -1,0 +1,102 @@
+"""The hot loops of `peerdisco/dataflow/` in C, where they could be compiled.
+
+Each of them does what a function in Python does beside it, with the same result, and callers use
+that one when `loops` is None. Nothing here knows of jobs or files.
+
+Attributes:
+    loops: The compiled module, or None.
+    missing: Why there is none; empty if there is one.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Sequence
+from importlib import import_module
+from pathlib import Path
+from typing import Any, Protocol, cast
+from zlib import crc32
+
+SWITCH = "PEERDISCO_NATIVE"
+"""The environment variable that turns the module off if it is `no`."""
+
+REASON = "missing.txt"
+"""Written by an installation that could not compile the module."""
+
+
+Columns = tuple[list[Any], ...]
+
+
+class Loops(Protocol):
+    """What the module defines. Columns are lists."""
+
+    Counts: type[Counts]
+
+    def take(
+        self, records: Iterable[Any], count: int, copy: Callable[[Any], Any]
+    ) -> tuple[list[Any], list[Any], tuple[Any, ...]]:
+        """Keys and values of the next records, and the first that is no tuple of two.
+
+        `copy` copies parts without a hash.
+        """
+
+    def labels(self, keys: Sequence[Any], partitions: int) -> list[int] | None:
+        """The partitions of keys; None if one is more than text, bytes, numbers and tuples."""
+
+    def split(
+        self, labels: Sequence[int], columns: tuple[Sequence[Any] | None, ...]
+    ) -> dict[int, Columns] | None:
+        """The columns of each label; None if one is negative or very large."""
+
+    def sort(self, *columns: list[Any]) -> Columns | None:
+        """The columns in the order of the first; None if that has more than one simple type."""
+
+    def is_small(self, column: list[Any], characters_max: int) -> bool:
+        """Whether a column has only texts of that length and numbers, or tuples of these."""
+
+    def combine(
+        self,
+        combiner: Callable[..., Any],
+        buffers: dict[int, dict[Any, Any]],
+        labels: Sequence[int],
+        keys: list[Any],
+        values: list[Any],
+        params: Any,
+        store: Callable[[int, Any], None],
+    ) -> None:
+        """Call a combiner for each record with the buffer of its label; store what it returns."""
+
+
+class Counts(Protocol):
+    """Distinct pairs, and how often each occurs. `len()` tells how many there are."""
+
+    def __len__(self) -> int: ...
+
+    def add(self, keys: list[Any], values: list[Any], counts: list[Any] = ...) -> bool:
+        """Count pairs, each once or as often as `counts` says.
+
+        False if some might be taken for others that they only equal, or if `counts` has more than
+        integers of moderate size.
+        """
+
+    def drain(self) -> list[tuple[list[Any], list[Any], list[int]]]:
+        """Keys, values and counts, apart for each combination of types. Nothing is left."""
+
+
+def _load() -> tuple[Loops | None, str]:
+    if os.environ.get(SWITCH) == "no":
+        return None, f"{SWITCH}=no turns it off"
+    folder = Path(__file__).parent
+    source = b"".join(path.read_bytes() for path in sorted(folder.glob("*.[ch]")))
+    try:
+        module = import_module("peerdisco.native.loops")
+        if crc32(source) == getattr(module, "SOURCE", 0):
+            return cast("Loops", module), ""
+        problem = "the module is older than its source. Install peerdisco again."
+    except ImportError as error:
+        problem = str(error)
+    reason = folder / REASON
+    return None, reason.read_text().strip() if reason.is_file() else problem
+
+
+loops, missing = _load()

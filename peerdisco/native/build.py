@@ -1,0 +1,91 @@
+"""Compiles the module while peerdisco is installed or its wheel is built. Hatchling calls this.
+
+Without a compiler or Python's headers the installation succeeds all the same: a file says why, and
+the loops run in Python.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+import sysconfig
+from contextlib import suppress
+from pathlib import Path
+from shutil import which
+from typing import Any
+from zlib import crc32
+
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+FOLDER = "peerdisco/native"
+LIBRARY, REASON = "loops.abi3.so", "missing.txt"
+FLAGS = (
+    "-O2",
+    "-fPIC",
+    "-fvisibility=hidden",
+    "-Wall",
+    "-Wextra",
+    "-Wno-missing-field-initializers",
+)
+REMEDY = "Install a C compiler and Python's headers, then install peerdisco again."
+LINKED = {"darwin": ("-bundle", "-undefined", "dynamic_lookup")}
+
+
+class NativeBuild(BuildHookInterface):  # type: ignore[type-arg]  # its own configuration is not used
+    """Adds the compiled module, or the reason why there is none, to a wheel or a checkout."""
+
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        """See BuildHookInterface: called before the files are gathered."""
+        folder = Path(self.root, FOLDER)
+        library, reason = folder / LIBRARY, folder / REASON
+        failure = compile_loops(folder, library)
+        if failure:
+            # What another Python has compiled in this checkout stays: it may serve all.
+            with suppress(OSError):  # the source may be read-only
+                reason.write_text(failure + "\n")
+            self.app.display_warning(
+                f"peerdisco is installed without its compiled module: {failure}"
+            )
+        else:
+            reason.unlink(missing_ok=True)
+            build_data["pure_python"] = False
+            if version == "standard":
+                build_data["tag"] = f"cp311-abi3-{platform_tag(library)}"
+        build_data["artifacts"].append(f"{FOLDER}/{REASON if failure else LIBRARY}")
+
+
+def compile_loops(folder: Path, library: Path) -> str:
+    """Compile the module; why that failed, or an empty string."""
+    command = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+    if which(command[0]) is None:  # what compiled this Python may be on another machine
+        command = ["cc"]
+    # As in __init__.py, which cannot be imported yet.
+    checksum = crc32(b"".join(path.read_bytes() for path in sorted(folder.glob("*.[ch]"))))
+    # Programs may be running with the old file, so it is replaced, not changed.
+    fresh = library.with_suffix(f".{os.getpid()}")
+    command += [*FLAGS, f"-DSOURCE={checksum}L"]
+    command += [f"-I{sysconfig.get_path('include')}"]
+    command += [*LINKED.get(sys.platform, ("-shared",)), "-o", str(fresh)]
+    command += map(str, sorted(folder.glob("*.c")))
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - a compiler
+        if done.returncode == 0:
+            fresh.replace(library)
+            return ""
+    except OSError as error:
+        return f"cannot run the C compiler {command[0]!r}: {error.strerror}. {REMEDY}"
+    errors = [line for line in done.stderr.splitlines() if "error" in line]
+    return f"{' '.join([command[0], 'failed', *errors[:1]])}. {REMEDY}"
+
+
+def platform_tag(library: Path) -> str:
+    """The oldest platform on which the module runs, as wheels name it."""
+    platform = re.sub(r"[-.]", "_", sysconfig.get_platform())
+    versions = re.findall(rb"GLIBC_2\.(\d+)", library.read_bytes())
+    if not (versions and platform.startswith("linux_")):
+        return platform
+    # It needs no library but that of C, whose symbols carry the version that they came with.
+    return platform.replace("linux", f"manylinux_2_{max(17, *map(int, versions))}", 1)

@@ -1,0 +1,51 @@
+/* What the files of the module share. `Loops` in __init__.py says what each function does.
+
+   Only the stable interface of CPython 3.11 is used, so one compiled file serves all later ones. */
+
+#define Py_LIMITED_API 0x030B0000
+#define PY_SSIZE_T_CLEAN
+#include <Python.h>
+#include <stdint.h>
+#include <string.h>
+
+/* FAILED leaves an exception, UNKNOWN is for Python to do. */
+enum { FAILED = -1, DONE, UNKNOWN, UNEXPECTED };
+
+PyObject *labels(PyObject *module, PyObject *arguments);
+PyObject *take(PyObject *module, PyObject *arguments);
+PyObject *is_small(PyObject *module, PyObject *arguments);
+PyObject *sort(PyObject *module, PyObject *columns);
+PyObject *split(PyObject *module, PyObject *arguments);
+PyObject *combine(PyObject *module, PyObject *arguments);
+
+extern PyType_Spec counts_spec;
+
+void fill_crc_table(void);
+
+static inline int
+is_plain(PyObject *part)
+{
+    return PyUnicode_CheckExact(part) || PyLong_CheckExact(part) || PyFloat_CheckExact(part)
+        || part == Py_None || PyBytes_CheckExact(part) || PyBool_Check(part);
+}
+
+/* Text and bytes as they are in memory. */
+static inline int
+borrow(PyObject *key, const char **data, Py_ssize_t *size)
+{
+    if (PyUnicode_CheckExact(key)) {
+        *data = PyUnicode_AsUTF8AndSize(key, size);
+        if (*data != NULL)
+            return DONE;
+        if (!PyErr_ExceptionMatches(PyExc_UnicodeEncodeError))
+            return FAILED;
+        PyErr_Clear(); /* a lone surrogate */
+        return UNKNOWN;
+    }
+    if (PyBytes_CheckExact(key)) {
+        *data = PyBytes_AsString(key);
+        *size = PyBytes_Size(key);
+        return DONE;
+    }
+    return UNKNOWN;
+}

@@ -1,0 +1,277 @@
+/* Sorting and splitting columns. */
+
+#include "loops.h"
+
+#define ROWS_MAX ((Py_ssize_t)UINT32_MAX)
+#define AHEAD 8 /* objects are fetched into the cache so many steps before they are used */
+
+/* A list of the parts at some positions. */
+static PyObject *
+picked(PyObject *column, const uint32_t *positions, Py_ssize_t count)
+{
+    PyObject *list = PyList_New(count);
+    for (Py_ssize_t index = 0; list != NULL && index < count; index++) {
+        PyObject *part = PyList_GetItem(column, positions[index]);
+        if (index + AHEAD < count)
+            __builtin_prefetch(PyList_GetItem(column, positions[index + AHEAD]));
+        if (part == NULL)
+            Py_CLEAR(list);
+        else
+            PyList_SetItem(list, index, Py_NewRef(part));
+    }
+    return list;
+}
+
+/* The same for each of some columns, None for None. */
+static PyObject *
+all_picked(PyObject *columns, const uint32_t *positions, Py_ssize_t count)
+{
+    PyObject *lists = PyTuple_New(PyTuple_Size(columns));
+    for (Py_ssize_t index = 0; lists != NULL && index < PyTuple_Size(columns); index++) {
+        PyObject *column = PyTuple_GetItem(columns, index);
+        PyObject *list = NULL;
+        if (PyList_CheckExact(column))
+            list = picked(column, positions, count);
+        else if (column == Py_None)
+            list = Py_NewRef(column);
+        else
+            PyErr_SetString(PyExc_TypeError, "a column must be a list");
+        if (list == NULL)
+            Py_CLEAR(lists);
+        else
+            PyTuple_SetItem(lists, index, list);
+    }
+    return lists;
+}
+
+/* `first` orders as the part does, but for texts and bytes that are equal that far. */
+typedef struct {
+    uint64_t first;
+    PyObject *part;
+    uint32_t position;
+} Row;
+
+typedef int (*Compare)(PyObject *, PyObject *);
+
+static int
+compare_bytes(PyObject *one, PyObject *other)
+{
+    Py_ssize_t size = PyBytes_Size(one), other_size = PyBytes_Size(other);
+    int order = memcmp(PyBytes_AsString(one), PyBytes_AsString(other),
+                       size < other_size ? size : other_size);
+    return order ? order : (size > other_size) - (size < other_size);
+}
+
+static int
+compare_equals(PyObject *Py_UNUSED(one), PyObject *Py_UNUSED(other))
+{
+    return 0;
+}
+
+static int
+is_after(const Row *one, const Row *other, Compare compare)
+{
+    if (one->first != other->first)
+        return one->first > other->first;
+    return one->part != other->part && compare(one->part, other->part) > 0;
+}
+
+/* A stable merge sort; what is in order already is only looked at. */
+static void
+sort_rows(Row *rows, Row *spare, size_t count, Compare compare)
+{
+    if (count < 2)
+        return;
+    size_t half = count / 2, left = 0, right = half, next = 0;
+    sort_rows(rows, spare, half, compare);
+    sort_rows(rows + half, spare, count - half, compare);
+    if (!is_after(rows + half - 1, rows + half, compare))
+        return;
+    memcpy(spare, rows, half * sizeof(Row));
+    while (left < half && right < count) {
+        int is_right = is_after(spare + left, rows + right, compare);
+        rows[next++] = is_right ? rows[right++] : spare[left++];
+    }
+    memcpy(rows + next, spare + left, (half - left) * sizeof(Row));
+}
+
+#define SAMPLE 16
+
+/* How many bytes at the beginning some texts of a column have in common, if they are texts. */
+static Py_ssize_t
+guess_common(PyObject *column, Py_ssize_t count)
+{
+    const char *first, *data;
+    Py_ssize_t size, common;
+    if (borrow(PyList_GetItem(column, 0), &first, &common) != DONE)
+        return 0;
+    for (Py_ssize_t index = 0; index < count; index += count / SAMPLE + 1) {
+        Py_ssize_t equal = 0;
+        if (borrow(PyList_GetItem(column, index), &data, &size) != DONE)
+            return 0;
+        while (equal < common && equal < size && data[equal] == first[equal])
+            equal++;
+        common = equal;
+    }
+    return common;
+}
+
+/* Take the bytes behind `common`, which must be those of another text. */
+static int
+fill_text(Row *row, PyObject *other, Py_ssize_t common)
+{
+    const char *data, *expected;
+    Py_ssize_t size, expected_size;
+    int outcome = borrow(row->part, &data, &size);
+    if (outcome == DONE && common > 0) {
+        outcome = borrow(other, &expected, &expected_size);
+        if (outcome == DONE && (size < common || memcmp(data, expected, common) != 0))
+            return UNEXPECTED;
+    }
+    row->first = 0;
+    for (Py_ssize_t index = common; outcome == DONE && index < common + 8; index++)
+        row->first = row->first << 8 | (index < size ? (unsigned char)data[index] : 0);
+    return outcome;
+}
+
+static int
+fill_number(Row *row)
+{
+    const uint64_t sign = (uint64_t)1 << 63;
+    if (PyLong_CheckExact(row->part)) {
+        int overflow;
+        row->first = (uint64_t)PyLong_AsLongLongAndOverflow(row->part, &overflow) ^ sign;
+        return overflow ? UNKNOWN : DONE;
+    }
+    double number = PyFloat_AsDouble(row->part) + 0.0; /* which makes 0.0 of -0.0 */
+    memcpy(&row->first, &number, sizeof number);
+    row->first = row->first & sign ? ~row->first : row->first | sign;
+    return number == number ? DONE : UNKNOWN;
+}
+
+/* Fill the rows of a column that has one of the types that are sorted here. */
+static int
+fill_rows(Row *rows, PyObject *column, Py_ssize_t count, Compare *compare)
+{
+    PyObject *first = PyList_GetItem(column, 0);
+    PyTypeObject *type = Py_TYPE(first);
+    int outcome = DONE, is_text = type == &PyUnicode_Type || type == &PyBytes_Type;
+    if (!is_text && type != &PyLong_Type && type != &PyFloat_Type)
+        return UNKNOWN;
+    *compare = type == &PyUnicode_Type ? PyUnicode_Compare
+             : type == &PyBytes_Type ? compare_bytes : compare_equals;
+    Py_ssize_t common = is_text ? guess_common(column, count) : 0;
+    for (Py_ssize_t index = 0; outcome == DONE && index < count; index++) {
+        Row *row = rows + index;
+        row->part = PyList_GetItem(column, index);
+        row->position = (uint32_t)index;
+        if (index + AHEAD < count)
+            __builtin_prefetch(PyList_GetItem(column, index + AHEAD));
+        if (Py_TYPE(row->part) != type)
+            return UNKNOWN;
+        outcome = is_text ? fill_text(row, first, common) : fill_number(row);
+        if (outcome == UNEXPECTED) { /* once more, with whole texts */
+            outcome = DONE;
+            common = 0;
+            index = -1;
+        }
+    }
+    return outcome;
+}
+
+PyObject *
+sort(PyObject *Py_UNUSED(module), PyObject *columns)
+{
+    PyObject *sorted = NULL, *first = PyTuple_GetItem(columns, 0);
+    if (first == NULL)
+        return NULL;
+    if (!PyList_CheckExact(first)) {
+        PyErr_SetString(PyExc_TypeError, "sort() takes lists");
+        return NULL;
+    }
+    Py_ssize_t count = PyList_Size(first);
+    if (count < 2)
+        return Py_NewRef(columns);
+    if (count > ROWS_MAX)
+        Py_RETURN_NONE;
+    Row *rows = PyMem_Malloc((size_t)(count + count / 2) * sizeof(Row));
+    if (rows == NULL)
+        return PyErr_NoMemory();
+    Compare compare;
+    int outcome = fill_rows(rows, first, count, &compare);
+    if (outcome == DONE) {
+        sort_rows(rows, rows + count, count, compare);
+        uint32_t *positions = (uint32_t *)rows; /* each is written where rows were read before */
+        int moved = 0;
+        for (Py_ssize_t index = 0; index < count; index++) {
+            moved |= rows[index].position != index;
+            positions[index] = rows[index].position;
+        }
+        sorted = moved ? all_picked(columns, positions, count) : Py_NewRef(columns);
+    }
+    PyMem_Free(rows);
+    return outcome == UNKNOWN ? Py_NewRef(Py_None) : sorted;
+}
+
+#define LABELS_MAX 4096
+
+/* Read the labels, and count how often each of them occurs. */
+static int
+read_labels(PyObject *labels, uint32_t *read, uint32_t *sizes, Py_ssize_t count)
+{
+    for (Py_ssize_t index = 0; index < count; index++) {
+        int overflow;
+        long label = PyLong_AsLongAndOverflow(PyList_GetItem(labels, index), &overflow);
+        if (label == -1 && PyErr_Occurred())
+            return FAILED;
+        if (overflow || label < 0 || label >= LABELS_MAX)
+            return UNKNOWN;
+        read[index] = (uint32_t)label;
+        sizes[label]++;
+    }
+    return DONE;
+}
+
+/* The columns of each label, whose positions lie one after the other. */
+static PyObject *
+split_columns(PyObject *columns, const uint32_t *positions, const uint32_t *sizes)
+{
+    PyObject *parts = PyDict_New();
+    for (long label = 0; parts != NULL && label < LABELS_MAX; label++) {
+        if (sizes[label] == 0)
+            continue;
+        PyObject *key = PyLong_FromLong(label);
+        PyObject *part = key == NULL ? NULL : all_picked(columns, positions, sizes[label]);
+        if (part == NULL || PyDict_SetItem(parts, key, part) < 0)
+            Py_CLEAR(parts);
+        Py_XDECREF(key);
+        Py_XDECREF(part);
+        positions += sizes[label];
+    }
+    return parts;
+}
+
+PyObject *
+split(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    PyObject *labels, *columns, *parts = NULL;
+    if (!PyArg_ParseTuple(arguments, "O!O!:split", &PyList_Type, &labels, &PyTuple_Type, &columns))
+        return NULL;
+    Py_ssize_t count = PyList_Size(labels);
+    if (count > ROWS_MAX)
+        Py_RETURN_NONE;
+    uint32_t *sizes = PyMem_Calloc(2 * LABELS_MAX + 2 * (size_t)count, sizeof(uint32_t));
+    if (sizes == NULL)
+        return PyErr_NoMemory();
+    uint32_t *next = sizes + LABELS_MAX, *read = next + LABELS_MAX, *positions = read + count;
+    int outcome = read_labels(labels, read, sizes, count);
+    if (outcome == DONE) {
+        for (long label = 1; label < LABELS_MAX; label++)
+            next[label] = next[label - 1] + sizes[label - 1];
+        for (Py_ssize_t index = 0; index < count; index++)
+            positions[next[read[index]]++] = (uint32_t)index;
+        parts = split_columns(columns, positions, sizes);
+    }
+    PyMem_Free(sizes);
+    return outcome == UNKNOWN ? Py_NewRef(Py_None) : parts;
+}

@@ -1,0 +1,137 @@
+"""The modules of a user's program: which they are, and which of them a job's functions need.
+
+Nodes have what is installed on them. All other modules travel with the functions.
+"""
+
+from __future__ import annotations
+
+import dis
+import functools
+import os
+import sys
+import sysconfig
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from importlib import import_module
+from importlib.util import find_spec, resolve_name
+from itertools import chain
+from types import CodeType, FunctionType, ModuleType
+
+OURS = {f"peerdisco{part}" for part in ("", "_dht", "_election", "_gossip", "_sim", "_webui")}
+"""Packages that every node has."""
+
+ARGUMENTS = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT")
+"""Load the level of an import, and then the names after `import`."""
+
+MODULES_REMEMBERED_MAX = 10_000
+
+
+@contextmanager
+def own_modules_by_value() -> Iterator[None]:
+    """While it lasts, cloudpickle sends the user's own modules along, as nodes lack them."""
+    import cloudpickle
+
+    before = cloudpickle.list_registry_pickle_by_value()
+    try:
+        libraries = _library_directories()
+        for name, module in sorted(sys.modules.items()):
+            if name in before or not isinstance(module, ModuleType):
+                continue
+            if _is_own(name, module, libraries):
+                cloudpickle.register_pickle_by_value(module)
+        yield
+    finally:
+        for name in sorted(cloudpickle.list_registry_pickle_by_value() - before):
+            cloudpickle.unregister_pickle_by_value(sys.modules[name])
+
+
+def imported_modules(
+    definitions: Iterable[object], required: Iterable[str]
+) -> Iterator[ModuleType]:
+    """The program's modules that these functions import when they run, and those that are required.
+
+    cloudpickle sends them along, too, while `own_modules_by_value` lasts.
+    """
+    import cloudpickle
+
+    libraries = _library_directories()
+    own = {"__main__", *cloudpickle.list_registry_pickle_by_value()}
+    functions = [
+        one for one in definitions if isinstance(one, FunctionType) and one.__module__ in own
+    ]
+    for name in dict.fromkeys(chain(required, *map(_inner_imports, functions))):
+        try:
+            if not _is_own_package(name.partition(".")[0], libraries):
+                continue  # it may take long to import, and is not needed here
+            module = import_module(name)
+        except Exception:  # noqa: S112 - no module, or one that can be imported on the nodes only
+            continue
+        if _is_own(name, module, libraries):
+            cloudpickle.register_pickle_by_value(module)
+            yield module
+
+
+def _is_own_package(top: str, libraries: tuple[str, ...]) -> bool:
+    """Whether a module or package is the user's own, without importing it."""
+    spec = None if top in OURS or top in sys.stdlib_module_names else find_spec(top)
+    if spec is None:
+        return False
+    places = [spec.origin] if spec.has_location else list(spec.submodule_search_locations or ())
+    return any(place and not _is_installed(place, libraries) for place in places)
+
+
+def _inner_imports(function: FunctionType) -> Iterator[str]:
+    """Names that may be those of modules: of `from a import b`, `a` and `a.b`."""
+    package = function.__globals__.get("__package__") or ""
+    for code in codes(function.__code__):
+        loaded: list[object] = []
+        for step in dis.get_instructions(code):
+            if step.opname in ARGUMENTS:
+                loaded = [*loaded[-1:], step.argval]
+            elif step.opname == "IMPORT_NAME" and len(loaded) == 2:
+                level, names = loaded
+                if not isinstance(level, int):  # loaded in a way that is not known here
+                    continue
+                try:
+                    module = resolve_name("." * level + step.argval, package)
+                except ImportError:  # it will say so when it runs
+                    continue
+                yield module
+                if isinstance(names, tuple):
+                    yield from (f"{module}.{name}" for name in names if name != "*")
+
+
+def codes(code: CodeType) -> Iterator[CodeType]:
+    """The code of a function and of those within it."""
+    yield code
+    for part in code.co_consts:
+        if isinstance(part, CodeType):
+            yield from codes(part)
+
+
+def _is_own(name: str, module: ModuleType, libraries: tuple[str, ...]) -> bool:
+    """Whether a module is the user's own: neither the library's, nor installed, nor ours."""
+    top = name.partition(".")[0]
+    if name == "__main__" or top in OURS or getattr(module, "__name__", "") != name:
+        return False
+    file = getattr(module, "__file__", None)
+    # A package without __init__.py has folders only.
+    places = [file] if isinstance(file, str) else list(getattr(module, "__path__", ()))
+    return bool(places) and not any(_is_installed(place, libraries) for place in places)
+
+
+@functools.lru_cache(MODULES_REMEMBERED_MAX)  # a program may submit many jobs
+def _is_installed(path: str, libraries: tuple[str, ...]) -> bool:
+    if path.startswith(libraries):
+        return True  # nearly all modules end here, without a look at the disk
+    place = os.path.realpath(path)
+    named = {"site-packages", "dist-packages"} & set(place.split(os.sep))
+    return bool(named) or place.startswith(libraries)
+
+
+@functools.cache
+def _library_directories() -> tuple[str, ...]:
+    """Where Python keeps its own and installed modules, as it says and as the disk says."""
+    paths = [sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")]
+    everywhere = dict.fromkeys([*paths, *map(os.path.realpath, paths)])
+    return tuple(path.rstrip(os.sep) + os.sep for path in everywhere)

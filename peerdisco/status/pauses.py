@@ -1,0 +1,236 @@
+"""Paused nodes: they finish their tasks and get no new ones, until an operator resumes them.
+
+Each node keeps its own pause on its disk, so that it holds across restarts, and announces it in its
+gossip metadata, so that all nodes know of it. Any node forwards the request of an operator.
+
+A node also pauses itself when it fails the tasks of many jobs. The proof of a fault is that a task
+failed here and succeeded elsewhere, which the job's coordinator reports; a failure of the user's
+code, or of a server that all nodes need, proves nothing. As a fault of all machines must not stop
+the cluster, only a third of the living nodes may pause themselves; the others resume.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import logging
+from collections.abc import Callable, Sequence
+
+from peerdisco.codec import BadMessage, Message, decode, encode
+from peerdisco.machine import Disk
+from peerdisco.peers import Peers
+from peerdisco.status.facts import name_of
+from peerdisco_gossip import Member, Membership, MemberState
+from peerdisco_webui.present import few
+
+logger = logging.getLogger(__name__)
+
+PATH = "identity/pause"
+PAUSE_KEY = "pause"
+PAUSE_METHOD = "node/pause"
+FAULT_METHOD = "node/fault"
+CALL_TIMEOUT_S = 5.0
+GOSSIP_TIMEOUT_S = 2.0
+"""How long a node waits until gossip confirms a change that it forwarded."""
+CHECK_INTERVAL_S = 2.0
+REASON_BYTES_MAX = 300
+"""It has to fit into a metadata value of gossip."""
+FAULTY_JOBS = 5
+"""So many jobs in a row must have had faults here..."""
+FAULTS_SPAN_S = 60.0
+"""...over at least this time, since a disk may be full for a moment..."""
+FAULTS_S = 600.0
+"""...and at most this time."""
+FAULTY_SHARE = 3
+"""One of so many living nodes may pause itself."""
+PAUSES_CACHED_MAX = 4096
+
+
+class Pause(Message, frozen=True, array_like=True):
+    """Why and since when a node gets no new tasks.
+
+    Attributes:
+        reason: For people.
+        at: Wall time.
+        is_own: Whether the node paused itself.
+    """
+
+    reason: str
+    at: float
+    is_own: bool = False
+
+
+class Order(Message, frozen=True, array_like=True):
+    """Asks a node to pause; without a reason, to resume."""
+
+    reason: str
+
+
+class Fault(Message, frozen=True, array_like=True):
+    """Tells a node that a task of this job failed there and succeeded elsewhere."""
+
+    job: str
+
+
+class Pauses:
+    """This node's pause, and what is known of the others'.
+
+    Attributes:
+        own: This node's pause; None while it takes tasks.
+    """
+
+    def __init__(
+        self,
+        me: str,
+        disk: Disk,
+        peers: Peers,
+        membership: Membership,
+        wall_time: Callable[[], float],
+    ) -> None:
+        self._me = me
+        self._disk = disk
+        self._peers = peers
+        self._membership = membership
+        self._wall_time = wall_time
+        self._callbacks: list[Callable[[], None]] = []
+        self._faults: dict[str, float] = {}
+        """The jobs that had one since the last task that succeeded here, and when."""
+        self._saving = asyncio.Lock()
+        self.own: Pause | None = None
+        peers.serve(PAUSE_METHOD, self._on_order)
+        peers.serve(FAULT_METHOD, self._on_fault)
+
+    def subscribe(self, callback: Callable[[], None]) -> None:
+        """Call back whenever this node pauses or resumes."""
+        self._callbacks.append(callback)
+
+    async def load(self) -> None:
+        """Continue a pause from before the restart."""
+        if await self._disk.size(PATH) is None:
+            return
+        try:
+            self._become(decode(await self._disk.read(PATH), Pause))
+        except BadMessage as error:
+            logger.warning("pause_unreadable path=%s error=%s", PATH, error)
+
+    async def run(self) -> None:
+        """Resume when too many nodes have paused themselves."""
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            if self.own is not None and self.own.is_own and not self._may_stay(self.own):
+                logger.warning("resumed too many nodes have paused themselves")
+                try:
+                    await self._change(None)
+                except OSError as error:
+                    logger.warning("pause_not_removed path=%s error=%s", PATH, error)
+
+    def did_well(self) -> None:
+        """A task has succeeded on this node."""
+        self._faults.clear()
+
+    async def order(self, node: str, reason: str) -> None:
+        """Pause a node, or resume it without a reason; returns when this node knows of it.
+
+        Raises OSError: the node did not respond, or cannot save it.
+        """
+        await self._peers.call(node, PAUSE_METHOD, encode(Order(reason)), timeout=CALL_TIMEOUT_S)
+        deadline = asyncio.get_running_loop().time() + GOSSIP_TIMEOUT_S
+        while self.is_paused(node) != bool(reason):
+            if asyncio.get_running_loop().time() >= deadline:
+                return
+            await asyncio.sleep(CHECK_INTERVAL_S / 40)
+
+    def is_paused(self, node: str) -> bool:
+        """Whether a node takes no new tasks, as far as this one knows."""
+        if node == self._me:
+            return self.own is not None
+        member = self._membership.member(node)
+        return member is not None and pause_of(member) is not None
+
+    async def _on_order(self, _peer: str, body: bytes) -> bytes:
+        reason = decode(body, Order).reason
+        logger.info("pause_ordered reason=%r", reason)
+        await self._change(Pause(_cut(reason), self._wall_time()) if reason else None)
+        return b""
+
+    async def _on_fault(self, _peer: str, body: bytes) -> bytes:
+        now = asyncio.get_running_loop().time()
+        self._faults.setdefault(decode(body, Fault).job, now)
+        self._faults = {job: at for job, at in self._faults.items() if now - at < FAULTS_S}
+        is_lasting = now - min(self._faults.values()) >= FAULTS_SPAN_S
+        if self.own is None and is_lasting and len(self._faults) >= FAULTY_JOBS:
+            reason = f"tasks of {len(self._faults)} jobs failed here and succeeded on other nodes"
+            self._faults.clear()
+            await self._pause_myself(Pause(reason, self._wall_time(), is_own=True))
+        return b""
+
+    async def _pause_myself(self, pause: Pause) -> None:
+        if not self._may_stay(pause):
+            logger.warning("not_paused reason=%r too few nodes would be left", pause.reason)
+            return
+        logger.warning("paused reason=%r `peerdisco nodes resume` ends it", pause.reason)
+        try:
+            await self._change(pause)
+        except OSError as error:
+            logger.warning("pause_not_saved path=%s error=%s", PATH, error)
+
+    async def _change(self, pause: Pause | None) -> None:
+        """Pause or resume at once, and save that. Raises OSError when it will not last."""
+        if pause is None and self.own is None:
+            return
+        self._become(pause)
+        async with self._saving:  # of several changes at once, the last one stays
+            if self.own is None:
+                await self._disk.remove(PATH)
+            else:
+                await self._disk.write(PATH, encode(self.own))
+
+    def _become(self, pause: Pause | None) -> None:
+        self.own = pause
+        self._membership.set_metadata(PAUSE_KEY, b"" if pause is None else encode(pause))
+        for callback in self._callbacks:
+            callback()
+
+    def _may_stay(self, mine: Pause) -> bool:
+        """Whether this node is among the few that may pause themselves, the first ones."""
+        living = [
+            member
+            for member in self._membership.members()
+            if member.state in (MemberState.ALIVE, MemberState.SUSPECT)
+        ]
+        others = [(pause_of(member), member.id) for member in living if member.id != self._me]
+        earlier = [
+            node
+            for other, node in others
+            if other is not None and other.is_own and (other.at, node) < (mine.at, self._me)
+        ]
+        return len(earlier) < len(living) // FAULTY_SHARE
+
+
+def pause_of(member: Member) -> Pause | None:
+    """The pause that a member announces; None while it takes tasks."""
+    return _decoded(member.metadata.get(PAUSE_KEY, b""))
+
+
+@functools.lru_cache(PAUSES_CACHED_MAX)  # they are looked at all the time
+def _decoded(value: bytes) -> Pause | None:
+    try:
+        return decode(value, Pause) if value else None
+    except BadMessage:  # of a later version: it is paused, whatever else that says
+        return Pause("for a reason that this version cannot read", 0.0)
+
+
+def paused(living: Sequence[Member]) -> tuple[str, ...]:
+    """A notice that names the paused nodes and why; empty when there are none."""
+    found = [(name_of(member), pause_of(member)) for member in living]
+    names = [f"{name} ({pause.reason})" for name, pause in found if pause is not None]
+    if not names:
+        return ()
+    return (
+        f"Paused nodes get no new tasks: {few(names)}. `peerdisco nodes resume NODE` ends that.",
+    )
+
+
+def _cut(reason: str) -> str:
+    """As much of a reason as gossip carries."""
+    return reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore")

@@ -1,0 +1,171 @@
+"""Holds a worker in any language against the protocol, without a cluster.
+
+Each case is a task, as a node would give it, and what may become of it. A worker that breaks the
+protocol is told which frame was wrong, and what a node would do about it.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from peerdisco.foreign.frames import Frame
+from peerdisco.foreign.protocol import (
+    Conversation,
+    ForeignInput,
+    ForeignOutput,
+    Inputs,
+    WorkerError,
+    WorkerFatal,
+)
+from peerdisco.worker.process.foreign_task import surroundings
+from peerdisco.worker.process.foreign_worker import ForeignWorker
+from peerdisco.worker.process.input_server import file_url, serving
+from peerdisco.worker.process.programs import INHERITED
+
+TEXT = b"the cat and the dog\n"
+SHOWN_CHARACTERS = 300
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """A task.
+
+    Attributes:
+        name: What a worker does that passes.
+        inputs: For each input, whether its http and its file replica can be read.
+        may_finish: Whether DONE is right.
+        may_fail: Whether ERROR or FATAL is right.
+        later: Whether the inputs come one by one while the worker runs.
+    """
+
+    name: str
+    inputs: tuple[tuple[bool, ...], ...]
+    may_finish: bool = True
+    may_fail: bool = False
+    later: bool = False
+
+
+CASES = (
+    Case("reads its inputs, writes outputs and finishes", ((True, True), (True, True))),
+    Case("finishes when it has no inputs", ()),
+    Case(
+        "takes another replica, or fails, when one cannot be read", ((False, True),), may_fail=True
+    ),
+    Case("fails when no replica can be read", ((False, False),), may_finish=False, may_fail=True),
+)
+CONCURRENT = Case("waits for inputs that come later", ((True, True), (True, True)), later=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """What became of a case: `problem` is empty for a worker that passed."""
+
+    case: Case
+    problem: str
+    transcript: tuple[str, ...]
+
+
+def check(
+    command: str, cases: Sequence[Case], task: dict[str, object], text: bytes, timeout_s: float
+) -> Iterator[Verdict]:
+    """Run a worker, a command for the shell, through some cases; `task` is what TASK answers."""
+    before = Path.cwd()
+    for case in cases:
+        with tempfile.TemporaryDirectory(prefix="peerdisco-check-") as directory:
+            trial = _Trial(case, Path(directory).resolve())
+            try:
+                problem = trial.run(command, task, text, timeout_s)
+            finally:
+                os.chdir(before)
+        yield Verdict(case, problem, tuple(trial.transcript))
+
+
+class _Trial:
+    """One run of a worker."""
+
+    def __init__(self, case: Case, data: Path) -> None:
+        self._case = case
+        self._data = data
+        self._home = data / "localhost/00/check@0:0:0"
+        self.transcript: list[str] = []
+
+    def run(self, command: str, task: dict[str, object], text: bytes, timeout_s: float) -> str:
+        """What is wrong, if anything."""
+        self._home.mkdir(parents=True)
+        (self._home / "jobfile").write_bytes(b"")
+        served = self._data / "inputs"
+        served.mkdir()
+        (served / "text").write_bytes(text)
+        with serving(served) as server:
+            places = (server.address, f"{file_url(served)}/")
+            given = [
+                ForeignInput(
+                    0,
+                    tuple(
+                        place + ("text" if good else "missing")
+                        for place, good in zip(places, replicas, strict=True)
+                    ),
+                )
+                for replicas in self._case.inputs
+            ]
+            inputs = Inputs([] if self._case.later else given, complete=not self._case.later)
+            facts = {**surroundings(self._data, self._home, f"127.0.0.1:{server.port}"), **task}
+            conversation = _Recorded(facts, inputs, lambda _: None, self._check_output)
+            self.transcript = conversation.transcript
+            os.chdir(self._home)
+            environment = {name: os.environ[name] for name in INHERITED if name in os.environ}
+            worker = ForeignWorker(command, environment)
+            end = time.monotonic() + timeout_s
+            try:
+                for _ in worker.converse(conversation):
+                    if conversation.is_waiting:
+                        inputs.known += given[len(inputs.known) :][:1]
+                        inputs.complete = len(inputs.known) == len(given)
+                        worker.send(conversation.release())
+                    if time.monotonic() > end:
+                        return f"it has not finished after {timeout_s:.0f} seconds"
+            except WorkerError as error:
+                return self._failed(str(error), "the node would try the task again")
+            except WorkerFatal as error:
+                return self._failed(str(error), "the job would end")
+            finally:
+                worker.end()
+        if not conversation.pid:
+            return "it did not introduce itself: WORKER must come first"
+        return "" if self._case.may_finish else "it said DONE, but could not read its input"
+
+    def _failed(self, reason: str, consequence: str) -> str:
+        is_said = bool(self.transcript) and self.transcript[-1].startswith(("> ERROR", "> FATAL"))
+        return "" if is_said and self._case.may_fail else f"{reason} ({consequence})"
+
+    def _check_output(self, output: ForeignOutput) -> None:
+        if "://" not in output.location and not (self._home / output.location).is_file():
+            raise ValueError(f"{output.location!r} is not a file in the worker's directory")
+        if output.location.startswith("/"):
+            raise ValueError(f"{output.location!r} is an absolute path")
+
+
+class _Recorded(Conversation):
+    """A conversation that is written down."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.transcript: list[str] = []
+
+    def answer(self, frame: Frame) -> bytes:
+        """See Conversation."""
+        said = frame.payload.decode(errors="backslashreplace")
+        self._write("> ", f"{frame.name} {len(frame.payload)} {said}")
+        reply = super().answer(frame)
+        self._write("< ", reply.decode().rstrip("\n"))
+        return reply
+
+    def _write(self, mark: str, text: str) -> None:
+        if text:
+            self.transcript.append(mark + text[:SHOWN_CHARACTERS])

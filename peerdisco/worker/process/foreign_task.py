@@ -1,0 +1,260 @@
+"""A task of a job that came as one of Disco's job packs: its worker runs in a directory of its own.
+
+    inputs/N                    copies of the inputs, which an HTTP server on loopback serves
+    HOST/HH/JOB/                the worker's working directory, with the job's files and `jobfile`
+
+So the worker sees the tree of files that Disco promised, and nothing of the node's data. It may run
+as a user of its own: see `foreign_user.py`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import shutil
+import stat
+import zipfile
+import zlib
+from collections.abc import Generator, Iterator
+from contextlib import nullcontext
+from http.client import HTTPException
+from io import BytesIO
+from pathlib import Path
+from typing import Any
+from urllib.parse import unquote, urlsplit
+from urllib.request import urlopen
+
+from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.format import is_record_stream
+from peerdisco.dataflow.segments import Segment
+from peerdisco.dataflow.texts.lines import is_lines
+from peerdisco.dataflow.texts.texts import HEAD_BYTES, text_in
+from peerdisco.foreign.packs import parse_disco
+from peerdisco.foreign.protocol import (
+    Conversation,
+    ForeignInput,
+    ForeignOutput,
+    Inputs,
+    WorkerError,
+    WorkerFatal,
+)
+from peerdisco.messages import Grouping
+from peerdisco.room import check_room
+from peerdisco.worker.entries import open_input
+from peerdisco.worker.functions import BadFunctions, Functions, WorkerFailed
+from peerdisco.worker.messages import LocalInput, RunTask
+from peerdisco.worker.process.children import withhold_privileges
+from peerdisco.worker.process.foreign_user import chosen_user
+from peerdisco.worker.process.foreign_worker import ForeignWorker
+from peerdisco.worker.process.input_server import InputServer, file_url, serving
+from peerdisco.worker.process.programs import environment
+from peerdisco.worker.tasks import Task
+
+HOME_BYTES_MAX = 8 << 30
+"""Of a job's files, unpacked."""
+UNREADABLE = (
+    zipfile.BadZipFile,
+    zlib.error,
+    EOFError,
+    NotImplementedError,
+    RuntimeError,
+    # A file has the name of a directory.
+    FileExistsError,
+    IsADirectoryError,
+    NotADirectoryError,
+)
+"""What unpacking raises for a zip that is of no use on any node."""
+FETCH_S = 60.0
+"""So long the host of an output elsewhere may be silent."""
+REMOTE = ("http://", "https://")
+UNREAD = (
+    "a worker was done before it had all its inputs, so the results may lack records: while the "
+    'reply to INPUT begins with "more", it has to ask again'
+)
+ON_NODES = (Grouping.SPLIT, Grouping.GROUP_NODE, Grouping.GROUP_NODE_LABEL)
+
+
+class ForeignTask(Task):
+    """One attempt at a task of a worker in any language.
+
+    Like every task it runs in a process and a directory of its own, which end with it.
+    """
+
+    def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
+        super().__init__(request, functions, files)
+        self._pack_bytes = functions.payload.disco_pack
+        self._pack = parse_disco(self._pack_bytes)
+        self._data = Path.cwd()
+        self._user = chosen_user()
+        self._host = re.sub(r"[^A-Za-z0-9_.\-]", "-", request.node) or "localhost"
+        job = request.assignment.job
+        digest = hashlib.md5(job.encode(), usedforsecurity=False).hexdigest()
+        self._home = self._data / self._host / digest[:2] / job
+        self._segments_written: list[Segment] = []
+        self._server: InputServer
+
+    def run(self) -> Generator[None, None, list[Segment]]:
+        """See Task."""
+        if self._user is not None:
+            self._data.chmod(0o700)
+        unpack(self._pack.home, self._home, self._pack.worker)
+        with self._files.open_write(str(self._home / "jobfile")) as jobfile:
+            jobfile.write(self._pack_bytes)
+        inputs = self._data / "inputs"
+        inputs.mkdir()
+        friends = (self._user.user,) if self._user else ()
+        with serving(inputs, *friends) as self._server:
+            known = Inputs(complete=False)
+            yield from self._give(known)
+            conversation = Conversation(self._facts(), known, print, self._take)
+            os.chdir(self._home)
+            variables = environment(self._pack.environment)
+            if self._user is not None:
+                withhold_privileges()
+                self._user.let_in(self._home, inputs)
+            worker = ForeignWorker(f"./{self._pack.worker}", variables, self._user)
+            try:
+                for _ in worker.converse(conversation):
+                    while conversation.is_waiting:
+                        yield from self._wait_for_more()
+                        yield from self._give(known)
+                        worker.send(conversation.release())
+                    yield
+            except WorkerError as error:
+                raise WorkerFailed(str(error)) from None
+            except WorkerFatal as error:
+                raise BadFunctions(str(error)) from None
+            finally:
+                worker.end()
+                os.chdir(self._data)
+        if self.lacks_inputs:
+            self.entries.warnings[UNREAD] = None
+        return sorted(self._segments_written, key=lambda segment: segment.label)
+
+    def _give(self, inputs: Inputs) -> Iterator[None]:
+        """Let the worker know of the inputs that have arrived."""
+        for label, local in self.arrived:
+            name = f"inputs/{len(inputs.known)}"
+            self._copy(local, self._data / name)
+            if self._user is not None:
+                self._user.take_input(self._data / name)
+            places = f"{self._server.address}{len(inputs.known)}", file_url(self._data / name)
+            inputs.known.append(ForeignInput(label, places))
+            yield
+        self.arrived, inputs.complete = [], not self.lacks_inputs
+
+    def _copy(self, local: LocalInput, target: Path) -> None:
+        """Copy an input: as it is, or the text in what only peerdisco can read."""
+        with open_input(self._files, local) as file, self._files.open_write(str(target)) as copy:
+            head = file.read(HEAD_BYTES)
+            file.seek(0)
+            is_ours = is_lines(head) or is_record_stream(head)
+            shutil.copyfileobj(text_in(file) if is_ours else file, copy)
+
+    def _facts(self) -> dict[str, object]:
+        """The reply to TASK."""
+        task = self._assignment
+        grouping = next(one.grouping for one in self._pack.stages if one.name == task.stage_name)
+        return {
+            "taskid": task.task,
+            **surroundings(self._data, self._home, self._master()),
+            "stage": task.stage_name,
+            "grouping": grouping.value,
+            "group": [task.label, self._host if grouping in ON_NODES else ""],
+            "jobname": task.job,
+            "host": self._host,
+        }
+
+    def _master(self) -> str:
+        """The node, if it answers the worker there, else the server of its inputs."""
+        is_answered = self._user is None and self._request.client.startswith("127.")
+        return self._request.client if is_answered else f"127.0.0.1:{self._server.port}"
+
+    def _take(self, output: ForeignOutput) -> None:
+        """Keep a copy of an output. Raises ValueError."""
+        number = len(self._segments_written)
+        path = f"{self._request.output_directory}/{number}"
+        try:
+            source = self._opened(output.location)
+        except (OSError, HTTPException) as error:
+            raise _unreadable(output, error) from None
+        try:
+            with source, self._files.open_write(path) as copy:
+                shutil.copyfileobj(source, copy)
+                size = copy.tell()
+        except (ConnectionError, TimeoutError, HTTPException) as error:
+            raise _unreadable(output, error) from None
+        if missing := getattr(source, "length", 0):  # a server's answer that ended early
+            raise _unreadable(output, f"{missing} bytes are missing")
+        self._segments_written.append(
+            Segment(output.label, path, size, 0, by_url="://" in output.location)
+        )
+
+    def _opened(self, location: str) -> Any:
+        """What a worker names: a file below its directory, an input, or a URL elsewhere."""
+        own = f"disco://{self._host}/disco/"
+        if location.startswith(own):
+            file = self._data / unquote(location.removeprefix(own))
+        elif location.startswith(self._server.address):
+            file = self._data / "inputs" / location.removeprefix(self._server.address)
+        elif location.startswith("file://"):
+            file = Path(unquote(urlsplit(location).path))
+        elif location.startswith(REMOTE):
+            with self._user.connecting() if self._user else nullcontext():
+                return urlopen(location, timeout=FETCH_S)  # noqa: S310 - one of two schemes
+        elif "://" in location:
+            raise ValueError(f"outputs at {location:.200} cannot be read here")
+        elif location.startswith("/"):
+            raise ValueError(f"{location:.200} is an absolute path; name it from your directory on")
+        else:
+            file = self._home / location
+        real = file.resolve()
+        if real.is_relative_to(self._data.resolve()) and real.is_file():
+            # The worker may exchange it for a pipe, or for a link to what it cannot read.
+            descriptor = os.open(real, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+            status = os.fstat(descriptor)
+            is_own = self._user is None or self._user.user == status.st_uid
+            if is_own and stat.S_ISREG(status.st_mode):
+                return os.fdopen(descriptor, "rb")
+            os.close(descriptor)
+        raise ValueError(f"{location:.200} is not a file in the worker's directory")
+
+
+def _unreadable(output: ForeignOutput, reason: object) -> ValueError:
+    return ValueError(f"cannot read {output.location:.200}: {reason}")
+
+
+def surroundings(data: Path, home: Path, master: str) -> dict[str, object]:
+    """Of the reply to TASK, what is the same for all stages; `master` is `HOST:PORT`."""
+    port = int(master.rpartition(":")[2])
+    return {
+        "master": f"http://{master}",
+        "disco_port": port,
+        "put_port": port,
+        "ddfs_data": str(data / "ddfs"),
+        "disco_data": str(data),
+        "jobfile": str(home / "jobfile"),
+    }
+
+
+def unpack(data: bytes, home: Path, worker: str) -> None:
+    """Unpack a job's files. Raises BadFunctions."""
+    home.mkdir(parents=True)
+    try:
+        with zipfile.ZipFile(BytesIO(data)) as files:
+            size = sum(one.file_size for one in files.infolist())
+            if size > HOME_BYTES_MAX:
+                raise BadFunctions(f"the job's files take more than {HOME_BYTES_MAX >> 30} GiB")
+            with (home / "jobfile").open("wb") as file:  # any file there will do
+                check_room(file.fileno(), size)
+            for one in files.infolist():
+                place = Path(files.extract(one, home))
+                if place.is_file() and (one.external_attr >> 16) & 0o111:
+                    place.chmod(0o755)
+    except UNREADABLE as error:
+        raise BadFunctions(f"the job home of the pack is not a readable zip: {error}") from None
+    program = home / worker.split()[0] if worker.split() else home
+    if not program.is_file():
+        raise BadFunctions(f"the job pack does not contain its worker {worker!r}")
+    program.chmod(0o755)

@@ -1,0 +1,69 @@
+"""The user that runs foreign workers, where the node has set one apart (`--worker-user`).
+
+A worker owns its home, and can read its inputs. All else in the data directory is closed to it:
+
+    spool/JOB/                  can be entered, but not listed; the files in it are the node's alone
+        work-N/inputs/          the worker's user can read its files, but not exchange them
+        work-N/HOST/HH/JOB/     the worker's home
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+VARIABLE = "PEERDISCO_WORKER_IDS"
+"""Tells task processes the numbers of the user and of its groups."""
+ENTERED = 0o711
+"""Of a directory that others may pass."""
+
+
+class WorkerUser(NamedTuple):
+    """A user with its groups, as `subprocess.Popen` takes them."""
+
+    user: int
+    group: int
+    extra_groups: tuple[int, ...]
+
+    def variable(self) -> dict[str, str]:
+        """The environment of processes that start workers as this user."""
+        return {VARIABLE: " ".join(map(str, (self.user, self.group, *self.extra_groups)))}
+
+    def let_in(self, home: Path, inputs: Path) -> None:
+        """Hand over the files of a task, whose directory was closed while they were written.
+
+        Otherwise another worker of this user could exchange one for a link meanwhile.
+        """
+        for directory, names, files in os.walk(home):
+            for name in (*names, *files):
+                os.chown(Path(directory, name), self.user, self.group)
+        os.chown(home, self.user, self.group)
+        home.chmod(0o700)
+        spool = inputs.parents[2]
+        for above in (*home.parents, inputs):
+            if above.is_relative_to(spool):
+                above.chmod(ENTERED)
+
+    def take_input(self, copy: Path) -> None:
+        """Hand over the copy of an input, in a directory that this user cannot change."""
+        os.chown(copy, self.user, self.group)
+        copy.chmod(0o400)
+
+    @contextmanager
+    def connecting(self) -> Iterator[None]:
+        """Connections that are made meanwhile are this user's: the node does not trust them."""
+        own = os.geteuid()
+        os.seteuid(self.user)
+        try:
+            yield
+        finally:
+            os.seteuid(own)
+
+
+def chosen_user() -> WorkerUser | None:
+    """The user whom the node has set apart for foreign workers, if any."""
+    ids = [int(number) for number in os.environ.get(VARIABLE, "").split()]
+    return WorkerUser(ids[0], ids[1], tuple(ids[2:])) if ids else None

@@ -1,0 +1,136 @@
+"""The process of a foreign worker: its frames in, our replies out.
+
+Both of its output streams are one pipe, on which nothing but frames may come.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import select
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+
+from peerdisco.foreign.frames import BadFrame, FrameReader
+from peerdisco.foreign.protocol import Conversation, WorkerError
+from peerdisco.worker.process.foreign_user import WorkerUser
+from peerdisco.worker.process.programs import LAST_WORDS_BYTES, READ_BYTES, started
+
+START_S = 30.0
+"""So long a worker may take to introduce itself."""
+FRAME_S = 30.0
+"""So long it may be silent amid a frame. Between frames there is no limit."""
+EXIT_S = 5.0
+"""So long it may take to exit after it has closed its output."""
+LAST_WORDS_S = 2.0
+"""So long more output is collected after what is no frame, for the message."""
+REPLY_BYTES = 1 << 20
+"""Of a reply that fits into the pipe at once: some workers read only once. A thousand inputs take a
+quarter of it."""
+PAUSE_S = 0.5
+"""So often the task shows that it goes on."""
+
+
+class ForeignWorker:
+    """A running worker.
+
+    Args:
+        command: For the shell, in the present directory.
+        environment: All that it gets.
+        user: Who runs it, if not the user of this process.
+    """
+
+    def __init__(
+        self, command: str, environment: Mapping[str, str], user: WorkerUser | None = None
+    ) -> None:
+        line, output = f"exec {command}", subprocess.STDOUT
+        self._process = started(line, environment, stderr=output, user=user)
+        self._frames = FrameReader()
+        assert self._process.stdin
+        os.set_blocking(self._process.stdin.fileno(), False)
+        if sys.platform == "linux":
+            with suppress(OSError):  # the user may have used up its share of such memory
+                fcntl.fcntl(self._process.stdin, fcntl.F_SETPIPE_SZ, REPLY_BYTES)
+        self._started = self._heard = time.monotonic()
+
+    def converse(self, conversation: Conversation) -> Iterator[None]:
+        """Answer the worker until it is done, pausing now and then.
+
+        Raises WorkerError and WorkerFatal.
+        """
+        while not conversation.done:
+            data = self._read(PAUSE_S)
+            if data is None:
+                self._check_silence(introduced=bool(conversation.pid))
+            elif not data:
+                raise WorkerError(self._crash())
+            else:
+                self._take(data, conversation)
+            yield
+
+    def end(self) -> None:
+        """Kill it."""
+        self._process.kill()
+        self._process.wait()
+        for pipe in (self._process.stdin, self._process.stdout):
+            assert pipe
+            pipe.close()
+
+    def _take(self, data: bytes, conversation: Conversation) -> None:
+        self._frames.feed(data)
+        try:
+            while not conversation.done and (frame := self._frames.next()) is not None:
+                self.send(conversation.answer(frame))
+        except BadFrame as error:
+            said = self._last_words()
+            raise WorkerError(f"{error}. Last words: {said}" if said else str(error)) from None
+
+    def send(self, reply: bytes) -> None:
+        """A reply in one write, which workers of others rely on, unless the pipe is too small."""
+        assert self._process.stdin
+        while reply:
+            if not select.select([], [self._process.stdin], [], FRAME_S)[1]:
+                raise WorkerError("Worker is behaving badly: it sends messages and ignores replies")
+            try:
+                reply = reply[self._process.stdin.write(reply) or 0 :]
+            except BrokenPipeError:  # its end will say why
+                return
+
+    def _read(self, timeout_s: float) -> bytes | None:
+        """What it wrote; nothing when it has ended, and None when it was silent."""
+        assert self._process.stdout
+        if not select.select([self._process.stdout], [], [], timeout_s)[0]:
+            return None
+        self._heard = time.monotonic()
+        return os.read(self._process.stdout.fileno(), READ_BYTES)
+
+    def _check_silence(self, *, introduced: bool) -> None:
+        now = time.monotonic()
+        if self._frames.is_within and now - self._heard > FRAME_S:
+            raise WorkerError(
+                f"Worker stuck in the middle of a message: frame {self._frames.count + 1} is "
+                f"incomplete after {FRAME_S:.0f} seconds"
+            )
+        if not introduced and now - self._started > START_S:
+            raise WorkerError(f"Worker did not send its PID in {START_S:.0f} seconds")
+
+    def _crash(self) -> str:
+        words = self._frames.rest()[-LAST_WORDS_BYTES:].decode(errors="backslashreplace").strip()
+        try:
+            crash = f"Worker crashed! (exit code: {self._process.wait(EXIT_S)})"
+        except subprocess.TimeoutExpired:
+            crash = "Worker closed its output before it was done"
+        return f"{crash} Last words: {words}" if words else crash
+
+    def _last_words(self) -> str:
+        """What it wrote last, of which the invalid frame was the beginning."""
+        end = time.monotonic() + LAST_WORDS_S
+        said = self._frames.rest()
+        while (left := end - time.monotonic()) > 0 and len(said) < LAST_WORDS_BYTES:
+            if not (more := self._read(left)):
+                break
+            said += more
+        return said[:LAST_WORDS_BYTES].decode(errors="backslashreplace").strip()

@@ -1,0 +1,132 @@
+"""The "master" of one foreign worker: an HTTP server on loopback that serves its task's inputs.
+
+Workers expect one at the port that TASK names. It serves the files of one directory to whoever
+knows its secret path, whole or in part, and ends with the task. Only the users of this process and
+of the worker get answers.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+from typing import Any
+from urllib.parse import quote, unquote, urlsplit
+
+from peerdisco.worker.process.programs import READ_BYTES
+
+_RANGE = re.compile(r"bytes=([0-9]+)-([0-9]*)")
+
+
+def file_url(path: Path) -> str:
+    """The URL of a file, with as few codes in it as may be: workers find it by simple means."""
+    return f"file://{quote(str(path), safe='/@:+=,~')}"
+
+
+class InputServer(ThreadingHTTPServer):
+    """Serves the files of a directory.
+
+    Args:
+        directory: Has no others.
+        friends: Users that get answers, beside this process's own.
+
+    Attributes:
+        port: On 127.0.0.1.
+        address: The URL below which the files are.
+    """
+
+    daemon_threads = True
+
+    def __init__(self, directory: Path, *friends: int) -> None:
+        from peerdisco.host.neighbours import Neighbours, kernel_tells  # few tasks need them
+
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self._neighbours = Neighbours(*friends)
+        self._is_known = kernel_tells(self._neighbours.from_own_user)
+        self.directory = directory
+        self.port = self.server_address[1]
+        self.prefix = f"/{secrets.token_hex(16)}/"
+        self.address = f"http://127.0.0.1:{self.port}{self.prefix}"
+
+    def verify_request(self, request: Any, client_address: Any) -> bool:
+        """Whether a connection is this user's: all users see the URLs in a worker's command line.
+
+        Where the kernel does not tell, the secret path must do.
+        """
+        ends = client_address, request.getsockname()
+        return not self._is_known or self._neighbours.from_own_user(*ends)
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Print an error, unless the worker has read enough: what is printed becomes an event."""
+        if not isinstance(sys.exception(), ConnectionError):
+            super().handle_error(request, client_address)
+
+    def server_close(self) -> None:
+        """Stop listening."""
+        super().server_close()
+        self._neighbours.close()
+
+    def file(self, path: str) -> Path | None:
+        """The file that a request names."""
+        name = unquote(urlsplit(path).path).removeprefix(self.prefix)
+        is_ours = path.startswith(self.prefix) and name not in ("", ".", "..") and "/" not in name
+        found = self.directory / name
+        return found if is_ours and "\0" not in name and found.is_file() else None
+
+
+@contextmanager
+def serving(directory: Path, *friends: int) -> Iterator[InputServer]:
+    """A server for as long as the block runs."""
+    with InputServer(directory, *friends) as server:
+        thread = Thread(target=server.serve_forever, args=(0.05,))
+        thread.start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+            thread.join()
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: InputServer
+    timeout = 600
+
+    def do_GET(self) -> None:
+        """Send a file, or a range of it."""
+        file = self.server.file(self.path)
+        if file is None:
+            self.send_error(HTTPStatus.NOT_FOUND, "no such input of this task")
+            return
+        size = file.stat().st_size
+        wanted = _RANGE.fullmatch(self.headers.get("Range", ""))
+        start = int(wanted[1]) if wanted else 0
+        stop = min(int(wanted[2]) + 1, size) if wanted and wanted[2] else size
+        if wanted and start >= size:
+            self.send_response(HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE)
+            self.send_header("Content-Range", f"bytes */{size}")
+            self.send_header("Content-Length", "0")
+            self.end_headers()
+            return
+        self.send_response(HTTPStatus.PARTIAL_CONTENT if wanted else HTTPStatus.OK)
+        if wanted:
+            self.send_header("Content-Range", f"bytes {start}-{stop - 1}/{size}")
+        self.send_header("Accept-Ranges", "bytes")
+        self.send_header("Content-Type", "application/octet-stream")
+        self.send_header("Content-Length", str(max(0, stop - start)))
+        self.end_headers()
+        if self.command != "HEAD":
+            with file.open("rb") as source:
+                source.seek(start)
+                for place in range(start, stop, READ_BYTES):
+                    self.wfile.write(source.read(min(READ_BYTES, stop - place)))
+
+    do_HEAD = do_GET  # noqa: N815 - its name there
+
+    def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - its name there
+        """Requests are no news."""

@@ -1,0 +1,137 @@
+"""Programs that a task runs: what they get to see, and bytes in and out of them.
+
+They see nothing of the node's environment, which may hold tokens, and inherit no descriptor. They
+end with the task.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import selectors
+import signal
+import subprocess
+from collections.abc import Iterator, Mapping, Sequence
+
+from peerdisco.functions.task import Task
+from peerdisco.worker.functions import BadFunctions
+from peerdisco.worker.process.foreign_user import WorkerUser
+from peerdisco.worker.process.handover import OWNER_VARIABLE
+
+READ_BYTES = 1 << 16
+LAST_WORDS_BYTES = 400
+"""So much of what a program wrote to its standard error is in the message when it fails."""
+INPUT_CHARACTERS_MAX = 4096
+"""Of an input's URL, which may be the whole text: the system limits each variable."""
+INHERITED = ("PATH", "TZ", "LD_LIBRARY_PATH", OWNER_VARIABLE)
+"""All that programs get of the node's environment; by the last one it finds and ends them."""
+
+
+class ProgramFailed(BadFunctions):
+    """A program of the job failed; the message has its exit code and its last words."""
+
+
+def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
+    """What a program of the present task finds in its environment."""
+    home = os.getcwd()
+    return {
+        **{name: os.environ[name] for name in INHERITED if name in os.environ},
+        "HOME": home,
+        "TMPDIR": home,
+        "LC_ALL": "C.UTF-8",  # sorts like the node
+        "PEERDISCO_JOB": Task.jobname,
+        "PEERDISCO_STAGE": Task.stage,
+        "PEERDISCO_TASK": str(Task.taskid),
+        "PEERDISCO_INPUT": " ".join(Task.inputs[:1])[:INPUT_CHARACTERS_MAX].replace("\0", ""),
+        **(extra or {}),
+    }
+
+
+def started(
+    line: str, variables: Mapping[str, str], *, stderr: int, user: WorkerUser | None = None
+) -> subprocess.Popen[bytes]:
+    """The shell with a command, and pipes to it. Raises ProgramFailed if the system refuses it."""
+    try:
+        return subprocess.Popen(  # noqa: S603 - the user's own command
+            ["/bin/sh", "-c", line],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=stderr,
+            bufsize=0,
+            env=dict(variables),
+            user=user and user.user,
+            group=user and user.group,
+            extra_groups=user and user.extra_groups,
+        )
+    except OSError as error:
+        if error.errno != errno.E2BIG:
+            raise
+        raise ProgramFailed(
+            f"`{line:.100}` is too long for the system, or a variable of its environment is: "
+            "send a script or its data with the job (--file, required_files)"
+        ) from None
+
+
+def pipe(line: str, source: Iterator[bytes], ok_exit: Sequence[int]) -> Iterator[bytes]:
+    """What a shell command writes to its standard output while it reads the source.
+
+    Raises ProgramFailed.
+    """
+    process = started(line, environment(), stderr=subprocess.PIPE)
+    assert process.stdin
+    assert process.stdout
+    assert process.stderr
+    said, rest = b"", memoryview(b"")
+    try:
+        with selectors.DefaultSelector() as pipes:
+            pipes.register(process.stdin, selectors.EVENT_WRITE)
+            os.set_blocking(process.stdin.fileno(), False)
+            for readable in (process.stdout, process.stderr):
+                pipes.register(readable, selectors.EVENT_READ)
+            while pipes.get_map():
+                for key, _ in pipes.select():
+                    if key.fileobj is process.stdin:
+                        rest = rest or memoryview(next(source, b""))
+                        is_over = not rest
+                        try:
+                            rest = rest[process.stdin.write(rest) or 0 :]
+                        except BrokenPipeError:  # it wants no more, as `head`
+                            is_over = True
+                        if is_over:
+                            pipes.unregister(process.stdin)
+                            process.stdin.close()
+                        continue
+                    data = os.read(key.fd, READ_BYTES)
+                    if not data:
+                        pipes.unregister(key.fileobj)
+                    elif key.fileobj is process.stdout:
+                        yield data
+                    else:
+                        os.write(2, data)
+                        said = (said + data)[-LAST_WORDS_BYTES:]
+        status = process.wait()
+    finally:
+        process.kill()
+        process.wait()
+        for each in (process.stdin, process.stdout, process.stderr):
+            each.close()
+    if status not in ok_exit:
+        raise ProgramFailed(failure(line, status, said))
+
+
+def failure(name: str, status: int, said: bytes) -> str:
+    """A sentence about a program that ended like this."""
+    how = f"exited with status {status}" if status >= 0 else f"was killed by {_signal(-status)}"
+    words = said.decode(errors="backslashreplace").strip()
+    if not words:
+        words = "it printed no error"
+        if status > 0:
+            words += f"; if that is no failure, pass --ok-exit 0,{status} or ok_exit=(0, {status})"
+    return f"`{name}` {how}: {words}"
+
+
+def _signal(number: int) -> str:
+    try:
+        return signal.Signals(number).name
+    except ValueError:
+        return f"signal {number}"

@@ -1,0 +1,127 @@
+"""What a reduce function gets: pairs to iterate over, or the same rows as tables.
+
+Next: `dataflow/columns/`, which cuts and stores the tables.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from peerdisco.dataflow.columns import table_of
+from peerdisco.dataflow.errors import BadRecord
+from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.format import Batch
+from peerdisco.dataflow.merging import gathered_records
+from peerdisco.dataflow.segments import SegmentWriter
+from peerdisco.worker.entries import Entries
+from peerdisco.worker.messages import InputKind, LocalInput
+
+if TYPE_CHECKING:
+    import pandas as pd
+    import pyarrow as pa
+
+    from peerdisco.dataflow.columns.columns import Columns
+
+EXPANSION = 4
+"""A table and what is made of it take about so many times its stored size in memory."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """How inputs are read.
+
+    Attributes:
+        entries: Opens some of them.
+        ordered: Sorts pairs by their keys; None if nothing is sorted.
+        files: For what exceeds `memory_bytes_max`...
+        directory: ...in this place.
+        memory_bytes_max: What the rows of a part may take.
+    """
+
+    entries: Callable[[Sequence[LocalInput]], Entries]
+    ordered: Callable[[Entries], Iterator[Any]] | None
+    files: Files
+    directory: str
+    memory_bytes_max: int
+
+
+class ReduceInput:
+    """The records of a partition."""
+
+    def __init__(self, entries: Entries, reading: Reading) -> None:
+        self._entries = entries
+        self._reading = reading
+
+    def __iter__(self) -> Iterator[Any]:
+        """An iterator in C: no step in Python per record."""
+        return self._pairs
+
+    def __next__(self) -> Any:
+        return next(self._pairs)
+
+    def to_arrow(self, name: str = "") -> pa.Table:
+        """All rows as a table; if the map has named its `Columns`, those of one name.
+
+        Pairs have the columns `key` and `value`. Raises BadRecord.
+        """
+        tables = self._tables
+        if not name and len(tables) == 1:
+            return next(iter(tables.values()))
+        if not name and not tables:
+            return table_of(Batch([], [], None)).table
+        if name not in tables:
+            known = ", ".join(map(repr, tables)) or "none"
+            raise BadRecord(f"no table named {name!r}: this task reads {known}")
+        return tables[name]
+
+    def to_pandas(self, name: str = "") -> pd.DataFrame:
+        """The same as a DataFrame."""
+        return self.to_arrow(name).to_pandas()
+
+    def parts(self) -> Iterator[ReduceInput]:
+        """This input in parts that fit into memory, one after the other.
+
+        All rows with equal keys are in one part, of all tables. Raises BadRecord and OSError.
+        """
+        reading = self._reading
+        count = -(-self._entries.stored_bytes * EXPANSION // reading.memory_bytes_max)
+        if count < 2:
+            yield self
+            return
+        from peerdisco.dataflow.columns.collect import TableCollector, Target
+
+        segments = SegmentWriter(reading.files, f"{reading.directory}/parts")
+        collector = TableCollector(segments, reading.memory_bytes_max, Target(count, salt=1))
+        for table in self._entries.tables(counted=False):
+            collector.add([table])
+        for part in collector.finish():
+            stored = LocalInput(f"part {part.label}", InputKind.RECORDS, part.path, size=part.size)
+            yield ReduceInput(reading.entries([stored]), reading)
+            reading.files.remove(part.path)
+
+    @cached_property
+    def _pairs(self) -> Iterator[Any]:
+        entries, reading = self._entries, self._reading
+        if reading.ordered is not None:
+            return reading.ordered(entries)
+        if not entries.are_records:
+            return entries.stream
+        return entries.counted(gathered_records(entries.batches(), reading.memory_bytes_max))
+
+    @cached_property
+    def _tables(self) -> dict[str, pa.Table]:
+        named: dict[str, list[Columns]] = {}
+        for one in self._entries.tables():
+            named.setdefault(one.name, []).append(one)
+        return {name: self._joined(some) for name, some in named.items()}
+
+    def _joined(self, some: Sequence[Columns]) -> pa.Table:
+        from peerdisco.dataflow.columns.tables import joined
+
+        table = joined(one.table for one in some)
+        if self._reading.ordered is None or not some[0].keys:
+            return table
+        return table.sort_by([(key, "ascending") for key in some[0].keys])

@@ -1,0 +1,164 @@
+"""A task of a pipeline's stage: its functions get the inputs one by one, and write to any label.
+
+    state = init(interface, params)
+    for label in input_hook(state, labels): process(interface, state, label, records)
+    done(interface, state)
+
+`process` is called for each input, or once for each label if the stage has `combine`. Inputs that
+arrive while the task runs are processed then, but with `combine` or `input_hook` after the last.
+`interface.output(label).add(key, value)` writes a record. The other tasks, map and reduce, are in
+`tasks.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from functools import partial
+from inspect import isgenerator
+from operator import index
+from typing import Any
+
+from peerdisco.dataflow.collect import CHUNK_BYTES, CHUNK_RECORDS, columns, entry_bytes
+from peerdisco.dataflow.errors import BadRecord, shown
+from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.labelled import LabelledRecords
+from peerdisco.dataflow.segments import Segment
+from peerdisco.dataflow.snapshot_records import settled
+from peerdisco.jobpack import STAGES
+from peerdisco.worker.functions import BadFunctions, Functions
+from peerdisco.worker.messages import LocalInput, RunTask
+from peerdisco.worker.tasks import Task
+
+TaskKind = Callable[[RunTask, Functions, Files], Task]
+
+
+def task_for(request: RunTask, functions: Functions, files: Files, foreign: TaskKind) -> Task:
+    """The task of a pipeline's stage, of a map and a reduce, or of a worker in another language."""
+    if functions.payload.disco_pack:
+        return foreign(request, functions, files)
+    kind = Task if functions.get(STAGES) is None else StageTask
+    return kind(request, functions, files)
+
+
+def no_foreign_task(request: RunTask, functions: Functions, files: Files) -> Task:
+    """For who starts no programs."""
+    del functions, files
+    raise BadFunctions(f"job {request.assignment.job} needs a process that can start its worker")
+
+
+class StageTask(Task):
+    """One attempt at a task of a pipeline."""
+
+    def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
+        name = request.assignment.stage_name
+        stage: Mapping[str, Any] | None = functions.get(STAGES).get(name)
+        if stage is None:
+            raise BadFunctions(f"the job has no functions for its stage {name!r}")
+        self._stage = stage
+        super().__init__(request, functions, files)
+        memory = request.memory_bytes_max
+        self._written = LabelledRecords(self._segments(), memory, "a record")
+        self._added: list[tuple[int, tuple[Any, Any]]] = []
+
+    def run(self) -> Generator[None, None, list[Segment]]:
+        """See Task. It pauses between inputs."""
+        interface = Interface(self._add)
+        state = self._call("init", interface, self._params)
+        if self._stage.get("combine") or self._stage.get("input_hook"):
+            yield from self._wait_for_all()
+        while True:
+            for label, inputs in self._calls(state):
+                self._call("process", interface, state, label, self._records(inputs))
+                yield
+            if not self.lacks_inputs:
+                break
+            yield from self._wait_for_more()
+        self._call("done", interface, state)
+        self._flush()
+        return self._written.finish()
+
+    def _setting(self, name: str) -> Any:
+        return self._stage.get(name)
+
+    def _call(self, name: str, *arguments: Any) -> Any:
+        if (function := self._stage.get(name)) is None:
+            return None
+        result = function(*arguments)
+        if isgenerator(result):
+            stage = self._assignment.stage_name
+            raise BadFunctions(
+                f"{name} of stage {stage!r} yields records, which would be lost: write them with "
+                "interface.output(label).add(key, value)"
+            )
+        return result
+
+    def _calls(self, state: Any) -> Iterator[tuple[int, Sequence[LocalInput]]]:
+        """The label and inputs of each call of `process`, in the order given by `input_hook`."""
+        labelled: dict[int, list[LocalInput]] = {}
+        for label, local in self.arrived:
+            labelled.setdefault(label, []).append(local)
+        self.arrived = []
+        hook = self._stage.get("input_hook")
+        for label in list(labelled) if hook is None else hook(state, list(labelled)):
+            if label not in labelled:
+                raise BadRecord(f"input_hook returned {shown(label)}, which is not an input label")
+            if self._stage.get("combine"):
+                yield label, labelled[label]
+            else:
+                yield from ((label, [local]) for local in labelled[label])
+
+    def _records(self, inputs: Sequence[LocalInput]) -> Iterator[Any]:
+        """The entries of some inputs, which become the task's current ones."""
+        if self.entries.url:  # the records of a call that has read none may be read later
+            self.entries.close()
+        before, self.entries = self.entries, self._read(inputs)
+        self.entries.warnings, self.entries.bytes_in = before.warnings, before.bytes_in
+        return self._grouped(sort=bool(self._stage.get("sort")))
+
+    def _add(self, label: int, key: Any, value: Any) -> None:
+        self._added.append((label, settled((key, value))))
+        if len(self._added) >= self.chunk_records:
+            self._flush()
+
+    def _flush(self) -> None:
+        if not self._added:
+            return
+        added, self._added = self._added, []
+        labelled: dict[int, list[tuple[Any, Any]]] = {}
+        for label, record in added:
+            labelled.setdefault(label, []).append(record)
+        for label, some in labelled.items():
+            self._written.add(label, some)
+        records = [record for _, record in added]
+        try:
+            size = entry_bytes(*columns(records))
+        except BadRecord as error:
+            raise self._written.blamed(error, records) from error
+        self._written.weigh(size)
+        self.records_out += len(added)
+        self.chunk_records = max(1, min(2 * self.chunk_records, CHUNK_BYTES // size, CHUNK_RECORDS))
+
+
+class Interface:
+    """The outputs of a task, for the functions of its stage."""
+
+    def __init__(self, add: Callable[[int, Any, Any], None]) -> None:
+        self._add = add
+
+    def output(self, label: int) -> Output:
+        """The output with that label, an integer."""
+        try:
+            return Output(partial(self._add, index(label)))
+        except TypeError:
+            raise BadRecord(f"an output label must be an integer; got {shown(label)}") from None
+
+
+class Output:
+    """The records of one label.
+
+    Attributes:
+        add: `add(key, value)` writes a record.
+    """
+
+    def __init__(self, add: Callable[[Any, Any], None]) -> None:
+        self.add = add

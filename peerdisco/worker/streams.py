@@ -1,0 +1,148 @@
+"""A job's own input and output streams: their functions convert files to entries and back.
+
+`peerdisco/functions/streams.py` documents their arguments and results.
+"""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+import msgspec
+
+from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.format import Batch, Framed, is_record_stream, read_batches
+from peerdisco.dataflow.records import chain_reader, read_records
+from peerdisco.dataflow.runs import expand
+from peerdisco.dataflow.segments import Segment, SegmentWriter
+from peerdisco.dataflow.texts.decoding import lines
+from peerdisco.dataflow.texts.streams import rewound
+from peerdisco.dataflow.texts.texts import HEAD_BYTES
+from peerdisco.functions.streams import task_input_stream, task_output_stream
+from peerdisco.jobpack import BYTES, STAGES
+from peerdisco.util import argument_count, call_reader
+from peerdisco.worker.functions import BadFunctions, Functions
+from peerdisco.worker.messages import InputKind, LocalInput
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
+
+Reader = Callable[..., Any]
+
+
+def reader_of(
+    streams: Sequence[Reader], reader: Reader | None, encoding: str | None = None
+) -> Reader | None:
+    """One reader for a chain of input streams and the reader after them."""
+    own = [stream for stream in (*streams, reader) if stream not in (None, task_input_stream)]
+    if own in ([], [reader], [chain_reader]):
+        return own[0] if own else None
+
+    def read(file: Any, size: int, url: str, params: Any) -> Iterable[Any]:
+        made = chained(own, file, size, url, params)
+        is_file = encoding != BYTES and hasattr(made, "read")
+        return _entries(made, url) if is_file else made
+
+    return read
+
+
+def chained(streams: Iterable[Reader | None], file: Any, size: int, url: str, params: Any) -> Any:
+    """What streams make of a file, one after the other: entries, or again a file."""
+    for stream in filter(None, streams):
+        made: Any = call_reader(stream, file, size, url, params)
+        if isinstance(made, tuple):
+            file, size, url = made if len(made) == 3 else (made[0], size, made[1])
+        else:
+            file = made
+    return file
+
+
+def _entries(file: BinaryIO, url: str) -> Iterator[Any]:
+    """The entries of a file that no stream has converted: records, or the lines of a text."""
+    head = file.read(HEAD_BYTES)
+    whole = rewound(head, file)
+    if is_record_stream(head):
+        return chain.from_iterable(map(expand, read_batches(whole, trusted=True)))
+    return lines(whole, name=url)
+
+
+def has_own_format(functions: Functions) -> bool:
+    """Whether a stage of the job writes anything but record streams."""
+    stages = (functions.get(STAGES) or {}).values()
+    classic = functions.get("map_output_stream") or functions.get("reduce_output_stream")
+    return bool(classic) or any(stage.get("output_stream") for stage in stages)
+
+
+def unknown(inputs: Sequence[LocalInput]) -> tuple[LocalInput, ...]:
+    """The same inputs, with their format to be detected from their first bytes."""
+    return tuple(
+        msgspec.structs.replace(local, kind=InputKind.LINES)
+        if local.kind is InputKind.RECORDS
+        else local
+        for local in inputs
+    )
+
+
+class OwnSegments(SegmentWriter):
+    """Segments in the format of a job's output streams."""
+
+    def __init__(
+        self, files: Files, directory: str, streams: Sequence[Callable[..., Any]], params: Any
+    ) -> None:
+        super().__init__(files, f"{directory}/records")
+        self._target = directory
+        self._streams = streams
+        self._params = params
+
+    def finish(self, batches: Mapping[int, Iterable[Batch | Framed]]) -> list[Segment]:
+        """See SegmentWriter. The records pass through the streams once all are written."""
+        return [self._converted(segment) for segment in super().finish(batches)]
+
+    def _converted(self, segment: Segment) -> Segment:
+        path = f"{self._target}/{segment.label}"
+        file = _Counted(self._files.open_write(path))
+        out = self._opened(file, segment.label, path)
+        with self._files.open_read(segment.path) as records:
+            for key, value in read_records(records, trusted=True):
+                out.add(key, value)
+        out.close()
+        file.close()
+        self._files.remove(segment.path)
+        return Segment(segment.label, path, file.size, segment.records)
+
+    def _opened(self, stream: Any, label: int, url: str) -> Any:
+        for function in self._streams:
+            if function is task_output_stream:
+                continue
+            arguments = (stream, label, url, self._params)
+            made = function(*arguments[: 4 if argument_count(function) == 4 else 3])
+            stream, url = made if isinstance(made, tuple) else (made, url)
+        if not (hasattr(stream, "add") and hasattr(stream, "close")):
+            raise BadFunctions(
+                f"the last output stream must return an object with add(key, value) and close(); "
+                f"got {stream!r:.100}"
+            )
+        return stream
+
+
+class _Counted(io.RawIOBase):
+    """A file being written, whose size is known when it is closed."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self.size = 0
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: ReadableBuffer, /) -> int:
+        self.size += memoryview(data).nbytes
+        self._file.write(data)
+        return memoryview(data).nbytes
+
+    def close(self) -> None:
+        if not self.closed:
+            self._file.close()
+        super().close()

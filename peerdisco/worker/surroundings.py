@@ -1,0 +1,124 @@
+"""The environment of a task's functions: files, side results, profile and reports.
+
+Next: `tasks.py` and `stages.py`, which run the functions.
+"""
+
+from __future__ import annotations
+
+import cProfile
+import importlib
+from collections.abc import Generator, Sequence
+from dataclasses import replace
+from typing import Any
+
+from peerdisco.codec import encode
+from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.format import Batch, RecordWriter
+from peerdisco.dataflow.segments import Segment
+from peerdisco.functions import task as current
+from peerdisco.functions.task import TaskFacts
+from peerdisco.messages import SideResults
+from peerdisco.worker.functions import Functions
+from peerdisco.worker.messages import LocalInput, RunTask
+from peerdisco.worker.tasks import Task
+
+PROFILE_KEY = "profile-{stage}-{task}"
+"""The key of a task's profile among the side results, if the job asks for profiles."""
+PROFILED_MAX = 2000
+"""Functions in a profile: those that took longest."""
+
+
+class Surroundings:
+    """Runs the steps of a task with everything that its functions may use.
+
+    Attributes:
+        side_results: What the task stored with `put`, once it is done.
+    """
+
+    def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
+        self._request = request
+        self._functions = functions
+        self._files = files
+        self._profile = cProfile.Profile() if functions.get("profile") else None
+        self._interval = functions.get("status_interval") or 0
+        self.side_results: SideResults | None = None
+        task = request.assignment
+        self._facts = TaskFacts(
+            jobname=task.job,
+            host=request.node,
+            stage=task.stage_name,
+            taskid=task.task,
+            attempt=task.attempt,
+            group_label=task.label,
+            inputs=tuple(local.origin or local.url for local in request.inputs),
+            urls=tuple(local.url for local in request.inputs),
+        )
+
+    def bring(self, inputs: Sequence[LocalInput]) -> None:
+        """More inputs have arrived."""
+        known = (*self._facts.inputs, *(local.origin or local.url for local in inputs))
+        self._facts = replace(self._facts, inputs=known)
+
+    def steps(self, task: Task) -> Generator[None, None, list[Segment]]:
+        """Run the task's steps; returns its segments."""
+        self._bring_files()
+        steps = task.run()
+        reported = 0
+        try:
+            while True:
+                current.Task.enter(self._facts)  # in the simulator, other tasks ran meanwhile
+                try:
+                    self._step(steps)
+                except StopIteration as end:
+                    if self._interval:
+                        print(f"Done: {task.records_in} entries read, {task.records_out} written")
+                    segments: list[Segment] = end.value
+                    self.side_results = self._write_side_results()
+                    return segments
+                if self._interval and task.records_in // self._interval > reported:
+                    reported = task.records_in // self._interval
+                    print(f"{task.records_in} entries read")
+                yield
+        finally:
+            steps.close()
+
+    def _write_side_results(self) -> SideResults | None:
+        kept = self._facts.side_results
+        if self._profile is not None:
+            key = PROFILE_KEY.format(stage=self._facts.stage, task=self._facts.taskid)
+            kept[key] = _encoded(self._profile)
+        if not kept:
+            return None
+        path = f"{self._request.output_directory}/side-results"
+        with self._files.open_write(path) as file:
+            writer = RecordWriter(file)
+            writer.write(Batch(list(kept), list(kept.values()), None))
+            writer.close()
+        return SideResults(path, writer.size, tuple(kept))
+
+    def _step(self, steps: Generator[None, None, list[Segment]]) -> None:
+        if self._profile is None:
+            next(steps)
+            return
+        self._profile.enable()
+        try:
+            next(steps)
+        finally:
+            self._profile.disable()
+
+    def _bring_files(self) -> None:
+        """Put the files that the job requires into the working directory."""
+        required: dict[str, bytes] = self._functions.get("required_files") or {}
+        for path, content in required.items():
+            with self._files.open_write(f"{self._request.work_directory}/{path}") as file:
+                file.write(content)
+        if required:
+            importlib.invalidate_caches()  # some of them may be modules
+
+
+def _encoded(profile: cProfile.Profile) -> bytes:
+    """The figures of a profile, as `pstats` has them, without the code objects."""
+    profile.create_stats()
+    stats: Any = profile.stats
+    longest = sorted(stats.items(), key=lambda item: item[1][3], reverse=True)[:PROFILED_MAX]
+    return encode([[*function, *figures[:4]] for function, figures in longest])

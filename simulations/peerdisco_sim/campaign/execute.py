@@ -1,0 +1,331 @@
+"""Running a schedule: boot, fault phase, recovery phase, final checks.
+
+Safety: in the fault phase anything may fail, but no answer may be wrong. Liveness: then most nodes
+(the core) are healed, all other damage is permanent, and within a time limit every workload must
+finish and the core agree. The final checks are those of the checkers and workloads.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+import logging
+import math
+import time
+import traceback
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from types import MappingProxyType
+from typing import Any, Protocol, runtime_checkable
+
+from peerdisco_gossip import MemberState
+from peerdisco_sim.checkers import CHECKERS
+from peerdisco_sim.checkers.marks import merged
+from peerdisco_sim.network.network import Conditions
+from peerdisco_sim.run.arena import Arena, Checker, Phase, Workload
+from peerdisco_sim.run.injector import Injector, check_fault
+from peerdisco_sim.run.knobs import BY_NAME, KNOBS, PROMISES
+from peerdisco_sim.run.schedule import BadSchedule, Fault, Schedule, check_params
+from peerdisco_sim.run.trust import Trust
+from peerdisco_sim.scenarios import SCRIPTS
+from peerdisco_sim.workloads import WORKLOADS
+from peerdisco_sim.world.failures import Failure
+from peerdisco_sim.world.logs import recorded
+from peerdisco_sim.world.recorder import TimedEvent
+from peerdisco_sim.world.world import World
+
+BOOT_S_MAX = 90.0
+LIVENESS_S_MAX = 240.0
+"""How long the core may take after the fault phase until all work is done and all nodes agree."""
+
+STEP_S = 0.25
+
+Factory = Callable[[Mapping[str, Any]], Workload]
+"""Makes a workload from its parameters."""
+
+NO_WORKLOADS: Mapping[str, Factory] = MappingProxyType({})
+
+
+class Watcher(Protocol):
+    """An observer of a run."""
+
+    def begin(self, arena: Arena) -> None:
+        """Install hooks; nothing has been booted yet."""
+
+
+@runtime_checkable
+class Patient(Protocol):
+    """A checker that also waits for the core to settle."""
+
+    def waiting_for(self) -> str:
+        """What is still in progress; empty when nothing is."""
+
+
+@dataclass(slots=True)
+class Outcome:
+    """The result of a run.
+
+    Attributes:
+        schedule: What was run.
+        failures: The violations.
+        fired: How often each kind of fault happened.
+        missed: How often it did not: no target or nothing to do, or too late.
+        fired_faults: What happened, by name and time: the schedule without selectors.
+        events: The record.
+        virtual_s: How much time passed inside.
+        steps: Handles and events dispatched.
+        digest: Of the wire, the times and the order; equal for equal seeds.
+        cpu_s: CPU seconds that it took.
+        operations: Client operations that were checked.
+        histories: Requests and responses of one tag or job, judged as a whole.
+        undecided: Histories that could not be judged within their budget.
+        recovery_s: How long it took from the recovery phase to the rest.
+        facts: What workloads measured, by name.
+        marks: How often each rare branch was reached; see `checkers/marks.py`.
+    """
+
+    schedule: Schedule
+    failures: Sequence[Failure] = ()
+    fired: dict[str, int] = field(default_factory=dict)
+    missed: dict[str, int] = field(default_factory=dict)
+    fired_faults: Sequence[Fault] = ()
+    events: Sequence[TimedEvent] = ()
+    virtual_s: float = 0.0
+    steps: int = 0
+    digest: str = ""
+    cpu_s: float = 0.0
+    operations: int = 0
+    histories: int = 0
+    undecided: int = 0
+    recovery_s: float = 0.0
+    facts: dict[str, float] = field(default_factory=dict)
+    marks: dict[str, int] = field(default_factory=dict)
+
+
+def execute(
+    schedule: Schedule,
+    *,
+    log_level: int = logging.WARNING,
+    more_workloads: Mapping[str, Factory] = NO_WORKLOADS,
+    watchers: Sequence[Watcher] = (),
+    is_last: bool = False,
+) -> Outcome:
+    """Run a schedule; never raises for what goes wrong inside.
+
+    Raises BadSchedule when the schedule names something that does not exist.
+
+    Args:
+        schedule: What to run.
+        log_level: What nodes log at this level or above is in the record.
+        more_workloads: Workloads that a schedule may name, besides `WORKLOADS`.
+        watchers: Get the arena before the first boot; they check nothing.
+        is_last: Whether this process ends with the run, so that nothing needs to be cleaned up.
+    """
+    workloads = {**WORKLOADS, **more_workloads}
+    check(schedule, workloads)
+    began = time.process_time()
+    with World(schedule.seed) as world:
+        stage = _Stage(world, schedule, workloads)
+        for watcher in watchers:
+            watcher.begin(stage.arena)
+        try:
+            with recorded(world, stage.arena.recorder, log_level):
+                stage.run()
+        except Exception:
+            if not world.failures:
+                world.fail("harness", traceback.format_exc())
+        finally:
+            stage.close()
+        outcome = stage.outcome()
+        if is_last:
+            world.abandon()
+    outcome.cpu_s = time.process_time() - began
+    return outcome
+
+
+def check(schedule: Schedule, workloads: Mapping[str, Factory] = WORKLOADS) -> None:
+    """Raises BadSchedule, naming what does not exist."""
+    for fault in schedule.faults:
+        check_fault(fault)
+    for spec in schedule.workloads:
+        if spec.kind not in workloads:
+            raise BadSchedule(f"unknown workload {spec.kind!r}: {', '.join(workloads)}")
+        workloads[spec.kind](spec.params)
+    for name in schedule.checkers:
+        if name not in CHECKERS:
+            raise BadSchedule(f"unknown checker {name!r}: {', '.join(CHECKERS)}")
+    for name, value in schedule.knobs.items():
+        if name not in {*KNOBS, *PROMISES, *BY_NAME}:
+            raise BadSchedule(f"unknown knob {name!r}; see peerdisco_sim/run/knobs.py")
+        if isinstance(value, str | bool):
+            raise BadSchedule(f"the knob {name} is a number, not {value!r}")
+        if not 0 < value < math.inf:
+            raise BadSchedule(f"the knob {name} cannot be {value}")
+    if schedule.script not in ("", *SCRIPTS):
+        raise BadSchedule(f"unknown script {schedule.script!r}; known: {', '.join(SCRIPTS)}")
+    if schedule.script and (schedule.faults or schedule.workloads):
+        raise BadSchedule("a schedule with a script cannot have faults or workloads")
+    check_params("the network", schedule.network, dataclasses.asdict(Conditions()))
+
+
+class _Stage:
+    """One run under way."""
+
+    def __init__(self, world: World, schedule: Schedule, workloads: Mapping[str, Factory]) -> None:
+        self.world = world
+        self.schedule = schedule
+        self.conditions = Conditions(**schedule.network)
+        self.arena = Arena(world, schedule)
+        self.injector = Injector(self.arena, self.conditions)
+        self.trust = Trust(self.injector)
+        names = schedule.checkers or tuple(CHECKERS)
+        self.checkers: list[Checker] = [CHECKERS[name]() for name in names]
+        self.workloads: list[Workload] = [
+            workloads[spec.kind](spec.params) for spec in schedule.workloads
+        ]
+        self._running = self._operations = 0
+        self._calm_s = 0.0
+
+    def run(self) -> None:
+        """From boot to verdict, or to the first violation."""
+        if self.schedule.script:
+            self._operations = SCRIPTS[self.schedule.script](self.arena)
+            self.injector.fired.update(self.arena.cluster.faults)
+            return
+        for act in (self._boot, self._rage, self._calm, self._judge):
+            act()
+            if self.world.failures:
+                return
+
+    def close(self) -> None:
+        """Let workloads that changed something of this process undo it."""
+        for workload in self.workloads:
+            close = getattr(workload, "close", None)
+            if close is not None:
+                close()
+
+    def _boot(self) -> None:
+        self.arena.enter(Phase.BOOT)
+        for checker in self.checkers:
+            checker.begin(self.arena)
+        count = self.schedule.nodes
+        for number in range(1, count + 1):
+            self.arena.add_node(f"n{number}")
+        self.arena.born = dict.fromkeys(self.arena.born, 0.0)
+        self._until(self._not_booted, BOOT_S_MAX)
+        self.world.network.conditions = self.conditions
+
+    def _rage(self) -> None:
+        arena = self.arena
+        arena.enter(Phase.FAULTS)
+        for number, workload in enumerate(self.workloads):
+            task = arena.spawn(lambda w=workload: w.run(arena), f"client-{number}")  # type: ignore[misc]  # mypy does not infer defaults of lambdas
+            self._running += 1
+            task.add_done_callback(self._one_ended)
+        self.injector.begin(self.schedule.faults)
+        if self.schedule.trusting:
+            self.trust.begin()
+        self.world.run_for(self.schedule.duration_s)
+
+    def _calm(self) -> None:
+        arena = self.arena
+        arena.stopping = True
+        if self.schedule.trusting and self.schedule.heal:
+            self.trust.settle()
+        began = self.world.now
+        arena.core = (
+            self.injector.choose_core() if self.schedule.heal else tuple(arena.cluster.names)
+        )
+        arena.enter(Phase.RECOVERY)
+        if self.schedule.heal:
+            self.injector.recover(arena.core)
+        self._until(self._unfinished, LIVENESS_S_MAX)
+        self._calm_s = self.world.now - began
+
+    def _judge(self) -> None:
+        self.arena.enter(Phase.REST)
+        for workload in self.workloads:
+            workload.verify()
+        for checker in self.checkers:
+            # Final checks take time too, in which a delayed message may arrive.
+            self._until(self._unfinished, LIVENESS_S_MAX)
+            checker.at_rest()
+
+    # -- waiting -----------------------------------------------------------------------------
+
+    def _until(self, missing: object, seconds: float) -> None:
+        """Let time pass until nothing is missing; what still is when time is up is a violation."""
+        assert callable(missing)
+        deadline = self.world.now + seconds
+        while not self.world.failures and (what := missing()):
+            if self.world.now >= deadline:
+                phase = self.arena.phase.value
+                self.arena.fail(f"{phase} takes too long", f"after {seconds:.0f} s: {what}")
+                return
+            self.world.run_for(STEP_S)
+
+    def _not_booted(self) -> str:
+        nodes = {name: self.arena.node(name) for name in self.arena.cluster.names}
+        down = [name for name, node in nodes.items() if node is None]
+        if down:
+            return f"not ready: {', '.join(down)}"
+        sizes = {n: len(node.storage.layout.nodes) for n, node in nodes.items() if node}
+        storing = sum(self.arena.place(name).stores for name in nodes)
+        short = [name for name, size in sizes.items() if size < storing]
+        return f"no layout of all nodes on {', '.join(short)}" if short else ""
+
+    def _unfinished(self) -> str:
+        """What the core still has to do."""
+        if self._running:
+            names = ", ".join(each.name for each in self.workloads if not _is_done(each))
+            return f"workloads still run: {names}"
+        arena = self.arena
+        down = [name for name in arena.core if arena.node(name) is None]
+        if down:
+            return f"not ready: {', '.join(down)}"
+        if self.schedule.heal and (doubts := self._doubts()):
+            return doubts
+        waiting = (each.waiting_for() for each in self.checkers if isinstance(each, Patient))
+        return next(itertools.chain(filter(None, waiting), [""]))
+
+    def _doubts(self) -> str:
+        """Nodes of the core that do not see every other one alive."""
+        nodes = {name: self.arena.node(name) for name in self.arena.core}
+        ids = {n: node.identity.node_id for n, node in nodes.items() if node is not None}
+        for name, node in nodes.items():
+            for other, node_id in ids.items():
+                member = node.membership.member(node_id) if node is not None else None
+                if member is None or member.state is not MemberState.ALIVE:
+                    return f"{name} does not see {other} alive"
+        return ""
+
+    def _one_ended(self, _: object) -> None:
+        self._running -= 1
+
+    def outcome(self) -> Outcome:
+        """The result."""
+        world = self.world
+        self.arena.recorder.closed = True
+        for client in self.arena.clients:
+            client.abandon()
+        return Outcome(
+            schedule=self.schedule,
+            failures=tuple(world.failures),
+            fired=dict(self.injector.fired),
+            missed=dict(+self.injector.missed),
+            fired_faults=tuple(self.injector.fired_faults),
+            events=self.arena.recorder.events,
+            virtual_s=world.now,
+            steps=world.steps,
+            digest=world.digest,
+            operations=self._operations + sum(each.operations for each in self.workloads),
+            histories=sum(getattr(checker, "histories", 0) for checker in self.checkers),
+            undecided=sum(getattr(checker, "undecided", 0) for checker in self.checkers),
+            recovery_s=self._calm_s,
+            marks=merged([*self.checkers, *self.workloads, self.trust]),
+            facts={k: v for w in self.workloads for k, v in getattr(w, "facts", {}).items()},
+        )
+
+
+def _is_done(workload: Workload) -> bool:
+    return bool(getattr(workload, "done", False))

@@ -1,0 +1,225 @@
+"""One large job on a large cluster of real daemons, whose callbacks cost CPU time.
+
+All daemons start and agree on a layout at no cost. Then the meter runs, one node accepts the job,
+and a client on another follows its status. The tasks only take time: no worker's code runs. Some
+machines that hold no log of the job may be killed meanwhile, whose ports then refuse connections.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable, Generator, Iterable
+from typing import TypeVar
+
+import msgspec
+
+from peerdisco.config import NodeConfig
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.coordination.state.messages import JobStatus
+from peerdisco.jobpack import PYTHON, build
+from peerdisco.joining.identity import save_secret
+from peerdisco.messages import Finished, Grouping, JobSpec, Stage
+from peerdisco.node import Node, run_node
+from peerdisco.worker.messages import Completed, encode
+from peerdisco_sim.measure.meter import Callback, Meter
+from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT, SECRET, Ready
+from peerdisco_sim.world.cluster import Cluster
+from peerdisco_sim.world.files import SimFiles
+from peerdisco_sim.world.machine import sim_machine
+from peerdisco_sim.world.node import SimNode
+from peerdisco_sim.world.processes import ServiceFactory, WorkerCosts
+from peerdisco_sim.world.world import World
+
+JOB = "big@measured"
+SEEDS = 3
+START_S_MAX, JOB_S_MAX = 300.0, 600.0
+STEP_S = 0.25
+STATUS_WAIT_S = 5.0
+JOIN_AFTER_S = 2.0
+"""The measurement begins after the start, which may as well be short."""
+T = TypeVar("T")
+
+
+class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The job and the cluster.
+
+    Attributes:
+        nodes: Machines of the cluster.
+        slots: Tasks that each runs at a time.
+        tasks: Tasks of the job.
+        task_s: How long each takes.
+        killed: Machines that are killed, none of which holds the job's log.
+        killed_at: When, in seconds after the submission.
+        seed: Names all random streams.
+    """
+
+    nodes: int = 200
+    slots: int = 32
+    tasks: int = 50_000
+    task_s: float = 1.0
+    killed: int = 2
+    killed_at: float = 3.0
+    seed: int = 1
+
+    @property
+    def ideal_s(self) -> float:
+        """How long the job takes when coordination takes no time."""
+        return -(-self.tasks // (self.nodes * self.slots)) * self.task_s
+
+
+class Recording(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A measured run, which can be repeated exactly with the same code."""
+
+    plan: Plan
+    costs: bytes
+
+    @classmethod
+    def of(cls, plan: Plan, meter: Meter) -> Recording:
+        """The recording of a run that has ended."""
+        return cls(plan, zlib.compress(meter.costs))
+
+    def meter(self) -> Meter:
+        """A meter that charges the recorded costs."""
+        return Meter(zlib.decompress(self.costs))
+
+
+class Measured(msgspec.Struct, frozen=True):
+    """The measurements of a job.
+
+    Attributes:
+        makespan_s: From the submission to its end, as a client sees it.
+        terms: How many coordinators the job has had.
+        callback_ms_max: The longest that an event loop was held.
+        busiest_s: CPU seconds of the busiest node's loop.
+        slowest: The slowest callbacks.
+        digest: Of all that was sent, and when.
+    """
+
+    makespan_s: float
+    terms: int
+    callback_ms_max: float
+    busiest_s: float
+    slowest: list[Callback]
+    digest: str
+
+
+class Sleeper:
+    """A worker whose tasks take time, but no code."""
+
+    done = encode(Completed(Finished(()), again=True))
+
+    def __init__(self, files: SimFiles) -> None:
+        del files
+
+    def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
+        """Answer at once: the machine adds the time."""
+        del frame
+        yield self.done
+
+
+def measure(plan: Plan, meter: Meter) -> Measured:
+    """Run the job once. Raises AssertionError when it does not succeed."""
+    with World(plan.seed) as world:
+        cluster, ready = started(world, plan)
+        meter.start(world)
+        began = world.now
+        world.after(plan.killed_at, lambda: _kill(cluster, ready, plan.killed))
+        submission = ready.nodes["n1"].coordination.jobs.submit(
+            pack_of(f"raw://{number}" for number in range(plan.tasks))
+        )
+        world.run_until_done(cluster.node("n1").spawn(submission), JOB_S_MAX)
+        following = cluster.node("n2").spawn(follow(ready.nodes["n2"]))
+        status = world.run_until_done(following, JOB_S_MAX)
+        assert status.status is JobPhase.READY, status.error
+        return Measured(
+            makespan_s=round(world.now - began, 3),
+            terms=status.term,
+            callback_ms_max=round(1000 * meter.top[0].cost_s, 1),
+            busiest_s=round(max(meter.busy_s.values()), 2),
+            slowest=meter.top,
+            digest=world.digest,
+        )
+
+
+def started(
+    world: World,
+    plan: Plan,
+    worker: ServiceFactory = Sleeper,
+    costs: WorkerCosts | None = None,
+) -> tuple[Cluster, Ready]:
+    """A cluster whose nodes all store data."""
+    costs = costs or WorkerCosts(frame_s=plan.task_s, byte_s=0.0, jitter=0.0)
+
+    async def daemon(sim: SimNode, seeds: tuple[tuple[str, int], ...]) -> None:
+        machine = sim_machine(sim, worker, costs=costs, knob=_knob)
+        await save_secret(machine.disk, SECRET)
+        config = NodeConfig(
+            sim.name,
+            (sim.ip, PEER_PORT),
+            peer_port=PEER_PORT,
+            http_port=HTTP_PORT,
+            slots=plan.slots,
+            seeds=seeds,
+        )
+        await run_node(machine, config, lambda node: ready.add(sim, node))
+
+    cluster, ready = Cluster(world, daemon), Ready()
+    seeds: tuple[tuple[str, int], ...] = ()
+    for number in range(1, plan.nodes + 1):
+        sim = cluster.start(f"n{number}", seeds)
+        if number <= SEEDS:
+            seeds = (*seeds, (sim.ip, PEER_PORT))
+    _until(world, lambda: _agree(ready, plan.nodes))
+    return cluster, ready
+
+
+def _knob(name: str, default: T) -> T:
+    return type(default)(JOIN_AFTER_S) if name == "layout.join_after_s" else default  # type: ignore[call-arg]  # a float
+
+
+def _agree(ready: Ready, nodes: int) -> bool:
+    """Whether all nodes know a layout of all."""
+    known = ready.nodes.values()
+    return len(known) == nodes and all(len(node.storage.layout.nodes) == nodes for node in known)
+
+
+def _until(world: World, holds: Callable[[], bool]) -> None:
+    end = world.now + START_S_MAX
+    while not holds():
+        assert not world.failures, world.failures[0].line()
+        assert world.now < end, "the cluster did not start"
+        world.run_for(STEP_S)
+
+
+def pack_of(inputs: Iterable[str]) -> bytes:
+    """The pack of a job with a task for each input."""
+    spec = JobSpec(
+        name=JOB,
+        owner="measured",
+        stages=(Stage("map", Grouping.SPLIT),),
+        inputs=tuple((url,) for url in inputs),
+        partitions=0,
+        python=PYTHON,
+    )
+    return build(spec, {"map": None})
+
+
+async def follow(node: Node, job: str = JOB) -> JobStatus:
+    """The job's last status, as a client that waits for it gets it."""
+    jobs = node.coordination.jobs
+    status = await jobs.status(job)
+    while status.status is JobPhase.ACTIVE:
+        status = await jobs.wait(job, since=status.version, timeout_s=STATUS_WAIT_S)
+    return status
+
+
+def _kill(cluster: Cluster, ready: Ready, count: int) -> None:
+    """Kill machines that do not hold the job's log."""
+    voters = [name for name in cluster.names if _hosts(ready.nodes[name])]
+    others = [name for name in cluster.names[2:] if name not in voters]
+    for name in others[:count]:
+        cluster.kill(name)
+
+
+def _hosts(node: Node) -> bool:
+    return f"job/{JOB}" in node.groups.names()

@@ -1,0 +1,68 @@
+"""`peerdisco simulate measure`: a large job on a large cluster, with callbacks that cost time."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+import msgspec
+
+from peerdisco_sim.campaign.options import OUTPUT
+from peerdisco_sim.measure.big_job import Measured, Plan, Recording
+from peerdisco_sim.measure.big_job import measure as run
+from peerdisco_sim.measure.meter import Meter
+
+USUAL = Plan()
+
+
+@click.command()
+@click.argument("file", type=click.Path(path_type=Path, exists=True), required=False)
+@click.option("--nodes", type=click.IntRange(min=3), default=USUAL.nodes, show_default=True)
+@click.option("--slots", type=click.IntRange(min=1), default=USUAL.slots, show_default=True)
+@click.option("--tasks", type=click.IntRange(min=1), default=USUAL.tasks, show_default=True)
+@click.option("--task-seconds", type=click.FloatRange(min=0), default=USUAL.task_s)
+@click.option("--killed", type=click.IntRange(min=0), default=USUAL.killed, show_default=True)
+@click.option("--seed", type=int, default=USUAL.seed, show_default=True)
+@click.option("-o", "--output", type=OUTPUT, help="Where to write the recording.")
+@click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
+def measure(
+    file: Path | None,
+    nodes: int,
+    slots: int,
+    tasks: int,
+    task_seconds: float,
+    killed: int,
+    seed: int,
+    output: Path | None,
+    as_json: bool,
+) -> None:
+    """Run a large job on a large cluster, and find slow callbacks.
+
+    Callbacks take the CPU time that they cost on this machine. Those costs are part of a
+    recording, and FILE repeats one exactly.
+    """
+    plan = Plan(nodes, slots, tasks, task_seconds, killed, seed=seed)
+    meter = Meter()
+    if file is not None:
+        try:
+            recording = msgspec.json.decode(file.read_bytes(), type=Recording)
+        except msgspec.MsgspecError as error:
+            raise click.ClickException(f"{file} is not a recording: {error}") from None
+        plan, meter = recording.plan, recording.meter()
+    measured = run(plan, meter)
+    _show(plan, measured)
+    if output is not None:
+        output.write_bytes(msgspec.json.encode(Recording.of(plan, meter)))
+    if as_json:
+        click.echo(msgspec.json.encode(measured).decode())
+
+
+def _show(plan: Plan, measured: Measured) -> None:
+    click.echo(
+        f"{plan.tasks} tasks of {plan.task_s:g} s on {plan.nodes} nodes of {plan.slots} slots: "
+        f"{measured.makespan_s:.2f} s (ideal {plan.ideal_s:g} s), {measured.terms} coordinators, "
+        f"busiest event loop {measured.busiest_s:.2f} CPU s"
+    )
+    click.echo("Slowest callbacks:")
+    for one in measured.slowest:
+        click.echo(f"{1000 * one.cost_s:8.1f} ms  {one.node:5} {one.name}")

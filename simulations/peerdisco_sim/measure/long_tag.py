@@ -1,0 +1,69 @@
+"""Measures how soon a job with a very long tag starts, when callbacks cost CPU time.
+
+A thousand blobs exist, and the tag lists each as often as it takes: a job reads each entry.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from peerdisco.coordination.state.messages import JobStatus
+from peerdisco.node import Node
+from peerdisco_sim.measure.big_job import JOB, JOB_S_MAX, Plan, pack_of, started
+from peerdisco_sim.measure.meter import Callback, Meter
+from peerdisco_sim.world.world import World
+
+TAG, BLOBS = "long", 1000
+STATUS_WAIT_S = 0.2
+
+
+class Begun(msgspec.Struct, frozen=True):
+    """How the job began.
+
+    Attributes:
+        start_s: From the submission until its first task runs.
+        listed_s: From the submission until all its inputs are known.
+        terms: How many coordinators the job has had until then.
+        slowest: The slowest callbacks.
+    """
+
+    start_s: float
+    listed_s: float
+    terms: int
+    slowest: list[Callback]
+
+
+def measure(inputs: int, meter: Meter) -> Begun:
+    """Submit one job on three nodes and watch it from another node than its coordinator's."""
+    with World(1) as world:
+        cluster, ready = started(world, Plan(nodes=3, slots=2, tasks=inputs, task_s=JOB_S_MAX))
+        filling = cluster.node("n1").spawn(_fill(ready.nodes["n1"], inputs))
+        world.run_until_done(filling, JOB_S_MAX)
+        meter.start(world)
+        began = world.now
+        submission = ready.nodes["n1"].coordination.jobs.submit(pack_of([f"tag://{TAG}"]))
+        world.run_until_done(cluster.node("n1").spawn(submission), JOB_S_MAX)
+        times: dict[str, float] = {}
+        version = -1
+        while "listed" not in times:
+            waiting = ready.nodes["n2"].coordination.jobs.wait(
+                JOB, since=version, timeout_s=STATUS_WAIT_S
+            )
+            status: JobStatus = world.run_until_done(cluster.node("n2").spawn(waiting), JOB_S_MAX)
+            assert status.error is None, status.error
+            version = status.version
+            if status.running:
+                times.setdefault("start", world.now - began)
+            if status.inputs == inputs:
+                times["listed"] = world.now - began
+        return Begun(round(times["start"], 2), round(times["listed"], 2), status.term, meter.top)
+
+
+async def _fill(node: Node, inputs: int) -> None:
+    """Make the tag."""
+    storage = node.storage
+    blobs = [
+        f"blob:{(await storage.blobs.put_bytes(b'%d' % number)).id}" for number in range(BLOBS)
+    ]
+    for start in range(0, inputs, BLOBS):
+        await storage.tags.append(TAG, [(url,) for url in blobs[: inputs - start]])

@@ -1,0 +1,55 @@
+"""Many small jobs at once on three real daemons, whose callbacks cost CPU time.
+
+Other work on the machine hardly changes these figures, unlike those of real processes. Each
+simulated machine has a core for its event loop, and tasks take no time.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.node import Node
+from peerdisco.worker.service import Service
+from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, started
+from peerdisco_sim.measure.meter import Meter
+from peerdisco_sim.measure.small_job import NODES, small_pack
+from peerdisco_sim.world.processes import WorkerCosts
+from peerdisco_sim.world.world import World
+
+
+class Finished(msgspec.Struct, frozen=True):
+    """How the jobs went.
+
+    Attributes:
+        makespan_s: From the submissions to the end of the last job.
+        cpu_ms: CPU time of all event loops for each job.
+    """
+
+    makespan_s: float
+    cpu_ms: float
+
+
+def measure(jobs: int, meter: Meter) -> Finished:
+    """Submit all jobs at the same time, and follow each. Raises when one does not succeed."""
+    with World(1) as world:
+        free = WorkerCosts(frame_s=0.0, byte_s=0.0, jitter=0.0)
+        cluster, ready = started(world, Plan(nodes=len(NODES), slots=2), Service, free)
+        packs = {name: small_pack(name) for name in (f"small@1:{n}" for n in range(jobs))}
+        meter.start(world)
+        began = world.now
+        nodes = [NODES[number % len(NODES)] for number in range(jobs)]
+        clients = [
+            cluster.node(node).spawn(_run(ready.nodes[node], name, pack))
+            for node, (name, pack) in zip(nodes, packs.items(), strict=True)
+        ]
+        for client in clients:
+            world.run_until_done(client, JOB_S_MAX)
+        cpu_s = sum(meter.busy_s.values())
+        return Finished(round(world.now - began, 2), round(1000 * cpu_s / jobs, 1))
+
+
+async def _run(node: Node, name: str, pack: bytes) -> None:
+    await node.coordination.jobs.submit(pack)
+    status = await follow(node, name)
+    assert status.status is JobPhase.READY, status.error

@@ -1,0 +1,107 @@
+"""`Meter`: charges each callback its CPU time, by the thread's clock.
+
+While a callback's cost lasts, its node handles nothing else. The costs are recorded, since no
+second run would measure the same ones: a replay charges the recorded costs and is exact. One byte
+holds a cost, on a logarithmic scale with steps of 7 %.
+
+What a callback sends leaves when the callback begins, not when it ends, so latencies are a little
+short; throughput is right. The garbage collector is off: the simulator collects between callbacks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import math
+from collections.abc import Coroutine
+from dataclasses import dataclass, field
+from time import thread_time_ns
+from typing import Any
+
+from peerdisco_sim.world.loop import NodeLoop
+from peerdisco_sim.world.world import World
+
+STEP = 1.07
+COST_S_MIN = 1e-6
+COSTS_S = [COST_S_MIN * STEP**step for step in range(256)]
+"""The longest one is half a minute."""
+SLOWEST_KEPT = 10
+
+
+class CostsExhausted(Exception):
+    """A replay ran more callbacks than were recorded: it is another run."""
+
+
+@dataclass(order=True, slots=True)
+class Callback:
+    """One of the slowest callbacks: seconds, when it ran, on which node, and what it was."""
+
+    cost_s: float
+    at: float
+    node: str
+    name: str
+
+
+@dataclass(slots=True)
+class Meter:
+    """Charges callbacks of a world from `start` on.
+
+    Attributes:
+        recorded: Costs to charge, of an earlier run; empty to measure them.
+        costs: What was charged, in the order of the callbacks.
+        busy_s: CPU seconds of each node.
+        slowest: The callbacks that took longest; `top` has them in order.
+    """
+
+    recorded: bytes = b""
+    costs: bytearray = field(default_factory=bytearray)
+    busy_s: dict[str, float] = field(default_factory=dict)
+    slowest: list[Callback] = field(default_factory=list)
+
+    def start(self, world: World) -> None:
+        """Charge all callbacks from now on."""
+        world.run_handle = self._replay if self.recorded else self._measure
+
+    @property
+    def top(self) -> list[Callback]:
+        """The slowest callbacks, slowest first."""
+        return sorted(self.slowest, reverse=True)
+
+    def _measure(self, loop: NodeLoop, handle: asyncio.Handle) -> None:
+        began = thread_time_ns()
+        handle._run()
+        cost_s = max((thread_time_ns() - began) * 1e-9, COST_S_MIN)
+        step = round(math.log(cost_s / COST_S_MIN) / math.log(STEP))
+        self._charge(loop, handle, min(step, len(COSTS_S) - 1))
+
+    def _replay(self, loop: NodeLoop, handle: asyncio.Handle) -> None:
+        if len(self.costs) == len(self.recorded):
+            raise CostsExhausted
+        handle._run()
+        self._charge(loop, handle, self.recorded[len(self.costs)])
+
+    def _charge(self, loop: NodeLoop, handle: asyncio.Handle, step: int) -> None:
+        self.costs.append(step)
+        cost_s = COSTS_S[step]
+        loop.cost_s = COST_S_MIN  # waiting callbacks run one by one
+        loop.busy_until = max(loop.busy_until, loop.world.now + cost_s)
+        name = loop.node.name
+        self.busy_s[name] = self.busy_s.get(name, 0.0) + cost_s
+        if len(self.slowest) < SLOWEST_KEPT:
+            heapq.heappush(self.slowest, Callback(cost_s, loop.world.now, name, _name(handle)))
+        elif cost_s > self.slowest[0].cost_s:
+            heapq.heapreplace(self.slowest, Callback(cost_s, loop.world.now, name, _name(handle)))
+
+
+def _name(handle: asyncio.Handle) -> str:
+    """The function of a callback, or where a task stands after its step."""
+    callback = handle._callback  # type: ignore[attr-defined]  # private to asyncio
+    owner = getattr(callback, "__self__", None)
+    if not isinstance(owner, asyncio.Task):
+        return getattr(callback, "__qualname__", repr(callback))
+    names = []
+    waiting: Coroutine[Any, Any, Any] | None = owner.get_coro()  # type: ignore[assignment]
+    while (name := getattr(waiting, "__qualname__", None)) is not None:
+        names.append(name)
+        waiting = getattr(waiting, "cr_await", None)
+    return " > ".join(names)

@@ -1,0 +1,73 @@
+"""How many synced writes, one after the other, a user waits for with a small job.
+
+All disks sync in the same time and do the rest in none. The same job runs on two kinds of disks;
+what it takes longer on the slower ones, in units of their syncs, is the number. Callbacks cost
+nothing here.
+"""
+
+from __future__ import annotations
+
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.jobpack import PYTHON, build
+from peerdisco.messages import Grouping, JobSpec, Stage
+from peerdisco.worker.service import Service
+from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, started
+from peerdisco_sim.run.daemon import Ready
+from peerdisco_sim.world.cluster import Cluster
+from peerdisco_sim.world.machine import disk_of
+from peerdisco_sim.world.processes import WorkerCosts
+from peerdisco_sim.world.world import World
+
+NODES = ("n1", "n2", "n3")
+SYNC_S = (0.05, 0.15)
+"""Both far above the time of messages, and below an election timeout."""
+JOBS = 5
+"""Names decide which nodes are involved: the mean of some jobs counts."""
+
+
+def measure() -> float:
+    """Syncs in series from the submission to the result, of two maps and a reduce."""
+    with World(1) as world:
+        free = WorkerCosts(frame_s=0.0, byte_s=0.0, jitter=0.0)
+        cluster, ready = started(world, Plan(nodes=len(NODES), slots=2), Service, free)
+        fast, slow = (_seconds(world, cluster, ready, sync_s) for sync_s in SYNC_S)
+    return round((slow - fast) / (SYNC_S[1] - SYNC_S[0]), 1)
+
+
+def _seconds(world: World, cluster: Cluster, ready: Ready, sync_s: float) -> float:
+    """How long a job takes on disks of that kind, on average."""
+
+    def duration(operation: str, size: int = 0) -> float:
+        del size
+        return sync_s if operation.startswith("sync") else 0.0
+
+    for name in NODES:
+        disk_of(cluster.node(name)).duration = duration  # type: ignore[method-assign]
+    total_s = 0.0
+    for number in range(JOBS):
+        world.run_for(5.0)  # the job before is archived meanwhile
+        began, name = world.now, f"small@{round(1000 * sync_s)}:{number}"
+        submission = ready.nodes["n1"].coordination.jobs.submit(small_pack(name))
+        world.run_until_done(cluster.node("n1").spawn(submission), JOB_S_MAX)
+        following = cluster.node("n1").spawn(follow(ready.nodes["n1"], name))
+        status = world.run_until_done(following, JOB_S_MAX)
+        assert status.status is JobPhase.READY, status.error
+        total_s += world.now - began
+    return total_s / JOBS
+
+
+def small_pack(name: str) -> bytes:
+    """The pack of a job of two maps and a reduce over a few words."""
+    spec = JobSpec(
+        name=name,
+        owner="measured",
+        stages=(Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_ALL)),
+        inputs=(("raw://one two",), ("raw://two",)),
+        partitions=0,
+        python=PYTHON,
+    )
+    functions = {
+        "map": lambda line, _params: [(word, 1) for word in line.split()],
+        "reduce": lambda pairs, _params: [("words", sum(count for _, count in pairs))],
+    }
+    return build(spec, functions)

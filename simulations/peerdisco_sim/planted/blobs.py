@@ -1,0 +1,94 @@
+"""Planted bugs of blobs: durability, acknowledgements and garbage collection."""
+
+from __future__ import annotations
+
+import asyncio
+
+from peerdisco_dht.blobs.acknowledgement import Targets
+from peerdisco_dht.blobs.blob_store import Spool
+from peerdisco_dht.blobs.messages import BlobRow, Keep, Trashed, Verdict, Where
+from peerdisco_dht.blobs.pins import Pins
+from peerdisco_dht.blobs.putting import BlobInfo, Putter, _Results
+from peerdisco_dht.collection import rules
+from peerdisco_dht.collection.rules import Finding, Terms
+from peerdisco_sim.planted.bug import bug, focused, put, with_work
+from peerdisco_sim.run.schedule import Schedule
+from peerdisco_sim.world.disk import SimDisk, Steps
+
+LOST = ("B1 acknowledged too early", "B1 blob lost", "B4")
+
+
+@bug(*LOST, schedule=with_work("blobs"))
+def missing_sync() -> None:
+    """A blob is acknowledged although its bytes were never synced."""
+
+    async def finish(self: Spool) -> None:
+        await self._writer.close()
+
+    put(Spool, "finish", finish)
+
+
+@bug(*LOST, schedule=with_work("blobs"))
+def missing_directory_sync() -> None:
+    """A file's new name is lost by a power cut after the blob was acknowledged.
+
+    In the simulated disk, at the place where `peerdisco.host.disk` syncs the directory.
+    """
+
+    def rename(self: SimDisk, source: str, target: str) -> Steps[None]:
+        yield "rename", target, 0
+        self.files.rename(source, target)
+
+    put(SimDisk, "_rename", rename)
+
+
+@bug("B1", schedule=with_work("blobs"))
+def early_acknowledgement() -> None:
+    """A put is acknowledged before a quorum has durable copies."""
+
+    async def spread(
+        self: Putter, blob: str, size: int, pins: Pins, targets: Targets, small: Keep | None = None
+    ) -> BlobInfo:
+        results: _Results = asyncio.Queue()
+        for node in targets.now:
+            if node != self._site.me or small is not None:
+                self._site.background.start(self._send(node, blob, pins, results, small))
+        return BlobInfo(blob, size, len(targets.now))
+
+    put(Putter, "_spread", spread)
+
+
+def _collecting(seed: int) -> Schedule:
+    """Garbage collections every few seconds instead of once a day."""
+    knobs = {"storage.collection_interval_s": 5.0, "storage.trash_s": 5.0}
+    return focused(seed, work={"blobs": {}}, knobs=knobs)
+
+
+@bug("B6", "B1", "B5", schedule=_collecting)
+def live_blob_collected() -> None:
+    """The garbage collection respects the trash time only, neither tags nor leases."""
+
+    def judge(row: BlobRow, terms: Terms, *, is_replica: bool, **known: bool) -> Finding:
+        del known
+        if row.where is Where.NOWHERE or not is_replica:
+            return Finding(Verdict.KEEP, "not here", row.trashed)
+        if row.trashed is None:
+            trashed = Trashed(terms.number, terms.began)
+            return Finding(Verdict.TRASH, "planted", trashed)
+        if row.trashed.generation < terms.number:
+            return Finding(Verdict.REMOVE, "planted")
+        return Finding(Verdict.KEEP, "in the trash", row.trashed)
+
+    put(rules, "judge", judge)
+
+
+@bug("B6", "B1", schedule=with_work("turnover"))
+def marks_ignored() -> None:
+    """The garbage collection removes blobs that a tag names once their lease has expired."""
+    original = rules.judge
+
+    def judge(row: BlobRow, terms: Terms, *, named: bool, **known: bool) -> Finding:
+        del named
+        return original(row, terms, named=False, **known)
+
+    put(rules, "judge", judge)

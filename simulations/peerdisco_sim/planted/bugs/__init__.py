@@ -1,1 +1,0 @@
-"""The bugs themselves, each in a module of its own."""

@@ -1,0 +1,124 @@
+"""Planted bugs of jobs, and of calls between nodes and membership."""
+
+from __future__ import annotations
+
+import asyncio
+
+from peerdisco.coordination.coordinator import FAILED, Coordinator
+from peerdisco.coordination.replica import command
+from peerdisco.coordination.state.core import CoordinatorCore
+from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.tasks import Attempt
+from peerdisco.messages import Finished
+from peerdisco.peers.service import Peers
+from peerdisco_gossip.ledger import Ledger
+from peerdisco_gossip.members import MemberState
+from peerdisco_gossip.messages import Alive, Claim
+from peerdisco_sim.planted.bug import DURATION_S, bug, focused, put, with_work
+from peerdisco_sim.run.schedule import Fault, Schedule
+from peerdisco_sim.streams import stream
+
+SLOW = 25
+
+
+@bug("F1", schedule=with_work("small_jobs", "wordcount"))
+def no_fencing() -> None:
+    """A coordinator assigns work before that is committed, even after it was deposed."""
+
+    async def turn(self: Coordinator, core: CoordinatorCore, spawn: object) -> float | None:
+        assert callable(spawn)
+        commits, self._commits = self._commits, []
+        now = asyncio.get_running_loop().time()
+        turn = core.turn(self._ports.members.alive(), now, self._ports.wall_time())
+        for node in turn.offers:
+            spawn(self._notices.offer(node, self._group.voters, core))
+        for answer in turn.answers:
+            self._answer(answer)
+        if turn.events:
+            entry = command(turn.events)
+            try:
+                await self._group.propose(entry, timeout=self._config.commit_timeout_s)
+            except self._ports.failures.election:
+                self._commits.extend(commits)
+                return FAILED
+        for committed in commits:
+            if not committed.done():
+                committed.set_result(None)
+        return turn.again_at
+
+    put(Coordinator, "_turn", turn)
+
+
+def _slow_workers(seed: int) -> Schedule:
+    """Slow workers, so that backups start while several tasks are unfinished."""
+    draws = stream(seed, "planted", "double output")
+    faults = [
+        Fault(
+            round(draws.uniform(1.0, DURATION_S - 5), 3),
+            draws.choice(("worker_slow", "worker_slow", "pause")),
+            draws.choice(("worker", "any:2")),
+        )
+        for _ in range(SLOW)
+    ]
+    return focused(
+        seed,
+        work={"wordcount": {}, "sort": {}},
+        kinds=("worker_slow", "pause", "slow", "disk_slow", "partition"),
+        faults=faults,
+        knobs={"coordination.scheduler.backup_after_s": 0.5},
+    )
+
+
+@bug("J1", "J2", "wrong result", schedule=_slow_workers)
+def double_output() -> None:
+    """Records are counted twice when a task and its backup both succeed."""
+    original = JobState._finished
+
+    def finished(self: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
+        task = self.task((attempt.stage, attempt.task))
+        if task.done:
+            outputs = sorted((*task.outputs, *outcome.outputs), key=lambda output: output.label)
+            self._change(attempt.stage, attempt.task, outputs=tuple(outputs))
+            return
+        others = {number: self.attempts[number] for number in task.running}
+        original(self, attempt, outcome, at)
+        self.lost_attempts.update(others)
+
+    put(JobState, "_finished", finished)
+
+
+@bug("B8 too many calls", "M6", "N5", schedule=with_work("small_jobs"))
+def retry_storm() -> None:
+    """Each call that fails is repeated twice, at once and without a limit."""
+    original = Peers.call
+
+    async def call(self: Peers, peer: str, method: str, body: bytes, *, timeout: float) -> bytes:
+        try:
+            return await original(self, peer, method, body, timeout=timeout)
+        except OSError:
+            again = (self.call(peer, method, body, timeout=timeout) for _ in range(2))
+            answers = await asyncio.gather(*again)
+            return answers[0]
+
+    put(Peers, "call", call)
+
+
+@bug("M5", schedule=with_work("tags"))
+def resurrection() -> None:
+    """An old update revives a dead member, since alive wins over dead at equal incarnations."""
+    original = Ledger._apply_claim
+
+    def apply_claim(self: Ledger, claim: Claim, now: float) -> None:
+        record = self.members.get(claim.id)
+        if (
+            isinstance(claim, Alive)
+            and record is not None
+            and record.state is MemberState.DEAD
+            and (claim.generation, claim.incarnation) == (record.generation, record.incarnation)
+        ):
+            self._believe(claim, record, now)
+            self._queue.put(claim)
+            return
+        original(self, claim, now)
+
+    put(Ledger, "_apply_claim", apply_claim)

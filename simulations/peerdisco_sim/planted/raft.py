@@ -1,0 +1,102 @@
+"""Planted bugs of Raft."""
+
+from __future__ import annotations
+
+from peerdisco_election import quorum
+from peerdisco_election.candidate import Candidate
+from peerdisco_election.core import Core
+from peerdisco_election.leader import Leader
+from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put, with_work
+from peerdisco_sim.run.schedule import Fault, Schedule, Value
+from peerdisco_sim.streams import stream
+
+LEADERS, LEADERS_S = 60, 60.0
+FAR = {"latency_s_min": 0.02, "latency_s_max": 0.05}
+"""Slow messages: a leader can crash between its own write and those of its followers."""
+
+ONE_BY_ONE: dict[str, Value] = {"raft.append_entries_max": 1, "raft.inflight_appends_max": 1}
+
+
+def _falling_leaders(seed: int) -> Schedule:
+    """Leaders that fail within a tenth of a second of their election, again and again.
+
+    The bug needs a chain of leaders that each crash at the wrong moment, which random faults do
+    not produce.
+    """
+    draws = stream(seed, "planted", "figure 8")
+    faults = []
+    for _ in range(LEADERS):
+        kind = draws.choice(("power_cut", "power_cut", "kill", "partition"))
+        key = "for_s" if kind == "partition" else "back_s"
+        after = round(draws.uniform(0.0, 0.12), 4)
+        params: dict[str, Value] = {key: round(draws.uniform(0.2, 3.0), 3), "after_s": after}
+        at = round(draws.uniform(1.0, LEADERS_S - 5), 3)
+        faults.append(Fault(at, kind, draws.choice(("leader:new", "coordinator")), params))
+    return focused(
+        seed,
+        work={"wordcount": {}},
+        kinds=NO_FAULTS,
+        faults=faults,
+        knobs={**ONE_BY_ONE, "raft.election_timeout": 0.6, "raft.heartbeat_interval": 0.1},
+        network=FAR,
+        nodes=draws.choice((3, 4, 5)),
+        duration_s=LEADERS_S,
+    )
+
+
+@bug("R3", "R4", schedule=_falling_leaders)
+def figure_8() -> None:
+    """A leader commits entries of earlier terms by counting replicas (Raft, section 5.4.2)."""
+
+    def advance(self: Leader, now: float) -> None:
+        core, log = self._core, self._core.log
+        before = log.committed
+        index = quorum.agreed(core.configuration, self.match())
+        if index > log.committed:
+            entries = log.slice(log.committed + 1, index, 1 << 62, 1 << 62)
+            self._uncommitted -= sum(len(entry.data) for entry in entries)
+            core.commit_to(index, now)
+        if log.committed > before:
+            self._tell(now)
+            if self._reads.begin(log.committed):
+                self._ask_quorum()
+
+    put(Leader, "_advance", advance)
+
+
+@bug("R1", "R3", "R5", "R9", schedule=with_work("small_jobs"))
+def early_vote() -> None:
+    """A member votes and acknowledges before that is durable."""
+    put(Core, "promise", Core.send)
+
+
+def _drained_in_turn(seed: int) -> Schedule:
+    """No faults: an operator drains the nodes, one after the other."""
+    return focused(
+        seed,
+        work={"operator": {"nodes_min": 3, "pause_s": 15.0}},
+        kinds=NO_FAULTS,
+        knobs={**ONE_BY_ONE, "layout.join_after_s": 0.5},
+        network={},
+        nodes=3,
+        duration_s=300.0,
+    )
+
+
+@bug("R10", schedule=_drained_in_turn)
+def lonely_candidate() -> None:
+    """A member starts an election although it would not vote for itself.
+
+    It was once alone in its group, was replaced, and joins again: while it reads the log it is the
+    only member that it knows, and begins term after term. This happens to the layout's group when
+    three nodes are drained one after the other, since it has one voter meanwhile.
+    """
+    original = Candidate._count
+
+    def count(self: Candidate, now: float) -> None:
+        if self._votes.get(self._core.me):
+            self._votes[self._core.me] = self._core.log.reaches_floor
+        original(self, now)
+
+    put(Candidate, "_count", count)
+    put(Core, "may_stand", Core.is_voter)

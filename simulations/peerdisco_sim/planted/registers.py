@@ -1,0 +1,75 @@
+"""Planted bugs of registers, which hold tags and job records."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+
+from peerdisco_dht.errors import Unavailable
+from peerdisco_dht.keys import partition_of_name
+from peerdisco_dht.layout.epochs import StaleEpoch
+from peerdisco_dht.ports import Write
+from peerdisco_dht.registers import acceptor, quorum, router, value
+from peerdisco_dht.registers.messages import Accept, AcceptorRow, Held, Peek, RegisterValue
+from peerdisco_dht.registers.rows import AcceptorRows
+from peerdisco_sim.planted.bug import bug, focused, put, with_work
+
+
+@bug("B5", "R7", schedule=with_work("tags"))
+def stale_read() -> None:
+    """A tag is read from one replica instead of a majority."""
+
+    async def read(self: router.Router, name: str) -> RegisterValue:
+        sets = self._site.layouts.quorum_sets(partition_of_name(name))
+        try:
+            held = await self._acceptors.peek(sets, Peek(name))
+        except StaleEpoch as error:
+            raise Unavailable("the layout is changing") from error
+        if not held:
+            raise Unavailable(f"no replica of {name} answers")
+        return router._value(name, held[min(held)].value)
+
+    put(router.Router, "read", read)
+
+
+@bug("B5", "R7", "B1", "J5", schedule=with_work("tags"))
+def lost_append() -> None:
+    """A new proposer continues from any answer of its quorum instead of the newest one."""
+
+    def newest(answers: Mapping[str, Held]) -> Held:
+        return answers[min(answers)]
+
+    put(quorum, "newest", newest)
+
+
+@bug("B5", "R8", schedule=with_work("tags"))
+def no_deduplication() -> None:
+    """An append that is repeated after a lost answer is applied twice."""
+    put(value, "_recall", lambda _sessions, _operation: None)
+
+
+@bug("T1", "B5", "R7", schedule=with_work("tags"))
+def early_promise() -> None:
+    """An acceptor answers before its row is durable."""
+    original = AcceptorRows._commit
+
+    async def commit(self: AcceptorRows, writes: list[Write]) -> None:
+        task = asyncio.get_running_loop().create_task(original(self, writes))
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())
+        await asyncio.sleep(0)
+
+    put(AcceptorRows, "_commit", commit)
+
+
+@bug(
+    *("B5", "T1", "R7", "B1"),
+    schedule=lambda seed: focused(seed, work={"tags": {}}, nodes=3, duration_s=20.0),
+)
+def canary() -> None:
+    """Acceptors acknowledge and forget: so gross that every seed must find it."""
+
+    def accept(row: AcceptorRow, request: Accept) -> tuple[AcceptorRow, Held]:
+        promised = max(request.ballot, request.upcoming)
+        return row, Held(granted=True, promised=promised, accepted=request.ballot)
+
+    put(acceptor, "accept", accept)

@@ -1,1 +1,0 @@
-"""A cluster and what befalls it: schedules, faults, storms, and the clients around it."""

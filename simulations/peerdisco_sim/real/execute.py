@@ -1,0 +1,267 @@
+"""Runs a schedule on real daemons, from the first start to the verdict.
+
+The fault phase is real time. After it everything is healed, all that is down is started, and within
+`SETTLE_S_MAX` the daemons must agree again, running jobs end exactly, and all acknowledged data be
+readable. A daemon that ends by itself, a traceback in a log or a daemon that does not stop when
+asked to are violations too.
+"""
+
+from __future__ import annotations
+
+import collections
+import heapq
+import itertools
+import random
+import threading
+import time
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+
+from peerdisco.errors import PeerdiscoError
+from peerdisco_sim.real.abilities import Abilities
+from peerdisco_sim.real.cluster import RealCluster, open_cluster
+from peerdisco_sim.real.inflict import Injector
+from peerdisco_sim.real.namespaces import run_inside
+from peerdisco_sim.real.shell import ToolFailed
+from peerdisco_sim.real.skipping import NotNow, Skipped
+from peerdisco_sim.real.targets import Targets
+from peerdisco_sim.real.workload import TASK, Clients
+from peerdisco_sim.run.schedule import Fault, Schedule
+from peerdisco_sim.version import code_version
+
+SETTLE_S_MAX = 120.0
+END_S_MAX = 10.0
+"""How long after a job, or after its daemon, a process may still run."""
+WATCH_S = 0.5
+WAIT_S, LOOK_AGAIN_S = 6.0, 0.3
+"""How long a fault looks for a victim, as in the simulator; `wait_s` of a fault changes it."""
+
+Tell = Callable[[str], None]
+
+
+@dataclass(slots=True)
+class RealReport:
+    """The result of one run.
+
+    Attributes:
+        seed: Of the schedule.
+        nodes: At the beginning.
+        replay: The command that runs it again.
+        lasted_s: From the first start to the verdict.
+        faults: Inflicted, by kind.
+        skipped: Faults that were not inflicted: kind and reason, with how often.
+        violations: Rule and detail.
+        operations: Answered operations of clients, jobs included.
+        jobs: That ended with exact counts.
+        unknown: Operations without an answer.
+        depths: How many processes below daemons were ended: 1 for what these started, and so on.
+    """
+
+    seed: int
+    nodes: int
+    replay: str
+    lasted_s: float = 0.0
+    faults: collections.Counter[str] = field(default_factory=collections.Counter)
+    skipped: collections.Counter[str] = field(default_factory=collections.Counter)
+    violations: list[tuple[str, str]] = field(default_factory=list)
+    operations: int = 0
+    jobs: int = 0
+    unknown: int = 0
+    depths: collections.Counter[int] = field(default_factory=collections.Counter)
+
+    def text(self) -> str:
+        """For people."""
+        head = (
+            f"seed {self.seed}: {self.nodes} real nodes, {self.lasted_s:.0f} s, "
+            f"{sum(self.faults.values())} faults, {self.operations} operations "
+            f"({self.unknown} unknown), {self.jobs} jobs"
+        )
+        lines = [head + (": FAILED" if self.violations else ": all exact")]
+        if self.depths:
+            depths = ", ".join(
+                f"{count} at depth {depth}" for depth, count in sorted(self.depths.items())
+            )
+            lines.append(f"  processes ended below daemons: {depths}")
+        lines += [f"  skipped {count}x {what}" for what, count in sorted(self.skipped.items())]
+        lines += [f"  {rule}: {detail}" for rule, detail in self.violations]
+        if self.violations:
+            lines.append(f"replay: {self.replay}  # {code_version()}")
+        return "\n".join(lines)
+
+
+def execute_real(schedule: Schedule, abilities: Abilities, tell: Tell, replay: str) -> RealReport:
+    """Run it. Violations are in the report; raises only what keeps a cluster from starting."""
+    report = RealReport(schedule.seed, schedule.nodes, replay)
+    report.skipped.update(left_out(schedule))
+    began = time.monotonic()
+    interrupted = threading.Event()
+    with open_cluster(abilities) as cluster:
+        run = _Run(cluster, schedule, abilities, report, interrupted, tell)
+        try:
+            run_inside(cluster.client_wire, run.run)
+        except BaseException:
+            interrupted.set()
+            raise
+    report.lasted_s = time.monotonic() - began
+    return report
+
+
+def left_out(schedule: Schedule) -> list[str]:
+    """The parts of a schedule that only simulated clusters can run, by name."""
+    parts: dict[str, tuple[Collection[str], str]] = {
+        "places": (["n1 and others"] if schedule.places else [], "all nodes are alike here"),
+        "knobs": (schedule.knobs, "real daemons have the usual ones"),
+        "network": (schedule.network, "it is as it is here"),
+        "workloads": ([spec.kind for spec in schedule.workloads], "clients of its own are used"),
+        "checkers": (schedule.checkers, "real daemons are not instrumented"),
+        "heal": ([] if schedule.heal else ["false"], "everything is healed here"),
+    }
+    return [f"{part} {', '.join(names)}: {why}" for part, (names, why) in parts.items() if names]
+
+
+class _Run:
+    """One run in one open cluster."""
+
+    def __init__(
+        self,
+        cluster: RealCluster,
+        schedule: Schedule,
+        abilities: Abilities,
+        report: RealReport,
+        interrupted: threading.Event,
+        tell: Tell,
+    ) -> None:
+        self._cluster = cluster
+        self._schedule = schedule
+        self._abilities = abilities
+        self._report = report
+        self._interrupted = interrupted
+        self._tell = tell
+        self._clients = Clients(cluster.rest, schedule.seed, self._fail)
+        self._agenda: list[tuple[float, int, Callable[[], None]]] = []
+        self._serial = itertools.count()
+        self._pending = list(schedule.faults)
+        self._began = 0.0
+
+    def run(self) -> None:
+        """From start to verdict."""
+        self._cluster.start(self._schedule.nodes)
+        self._cluster.wait_settled()
+        self._tell(f"{self._schedule.nodes} daemons are one cluster")
+        injector = self._make_injector()
+        self._clients.start()
+        self._inject_all(injector)
+        self._tell("the fault phase is over: healing everything")
+        injector.heal()
+        try:
+            # A daemon whose disk was full at the end of the fault phase may end only now.
+            self._cluster.wait_settled(SETTLE_S_MAX, lambda: self._tend(injector))
+        except PeerdiscoError as error:
+            self._fail("no agreement", str(error))
+        self._clients.stop()
+        self._clients.judge()
+        self._judge_processes("a program outlives the task that started it", TASK)
+        self._judge_daemons()
+        self._judge_processes("a process outlives its daemon")
+        self._report.depths = injector.depths
+        self._report.operations = self._clients.operations
+        self._report.jobs = self._clients.jobs
+        self._report.unknown = self._clients.unknown
+
+    def _make_injector(self) -> Injector:
+        draws = random.Random(f"{self._schedule.seed}/real/choices")
+        targets = Targets(self._cluster, lambda: self._clients.running_job, draws)
+        may_end_task = self._clients.may_lose_process
+        return Injector(self._cluster, self._abilities, targets, self._later, draws, may_end_task)
+
+    def _inject_all(self, injector: Injector) -> None:
+        self._began = time.monotonic()
+        for fault in self._schedule.faults:
+            self._at(fault.at, lambda fault=fault: self._inflict(injector, fault))  # type: ignore[misc]  # mypy does not infer defaults of lambdas
+        while (now := self._now()) < self._schedule.duration_s:
+            until = min(self._agenda[0][0] if self._agenda else now + WATCH_S, now + WATCH_S)
+            if self._interrupted.wait(max(0.0, until - now)):
+                raise KeyboardInterrupt
+            self._tend(injector)
+        self._agenda.clear()
+        for fault in list(self._pending):
+            self._skip(fault, "the fault phase was over")
+
+    def _tend(self, injector: Injector) -> None:
+        """Inflict what is due, and check which daemons have ended."""
+        while self._agenda and self._agenda[0][0] <= self._now():
+            self._act(heapq.heappop(self._agenda)[2])
+        self._watch(injector)
+
+    def _act(self, action: Callable[[], None]) -> None:
+        try:
+            action()
+        except ToolFailed as error:
+            self._fail("harness", str(error))
+
+    def _inflict(self, injector: Injector, fault: Fault) -> None:
+        try:
+            victims = injector.inflict(fault)
+        except NotNow as reason:
+            if self._now() < fault.at + float(fault.params.get("wait_s", WAIT_S)):
+                self._later(LOOK_AGAIN_S, lambda: self._inflict(injector, fault))
+                return
+            self._skip(fault, reason)
+            return
+        except Skipped as reason:
+            self._skip(fault, reason)
+            return
+        self._pending.remove(fault)
+        self._report.faults[fault.kind] += 1
+        self._tell(f"{self._now():6.1f} s  {fault.kind} {victims}")
+        if rest := injector.left_out(fault):
+            self._report.skipped[f"{fault.kind}: without {rest}"] += 1
+
+    def _skip(self, fault: Fault, reason: Skipped | str) -> None:
+        self._pending.remove(fault)
+        self._report.skipped[f"{fault.kind}: {reason}"] += 1
+        victim = fault.target or "the network"
+        self._tell(f"{self._now():6.1f} s  skipped {fault.kind} of {victim}: {reason}")
+
+    def _watch(self, injector: Injector) -> None:
+        """No daemon may end by itself, unless its disk failed."""
+        for name, daemon in self._cluster.daemons.items():
+            if daemon.is_running or name in injector.meant_down:
+                continue
+            if injector.may_end(name, daemon.quiet_s()):
+                injector.supervise(daemon)
+            else:
+                injector.meant_down[name] = None
+                self._fail("a daemon ended by itself", f"{name}:\n{daemon.tail()}")
+
+    def _judge_daemons(self) -> None:
+        for name, daemon in self._cluster.daemons.items():
+            if daemon.is_running and not daemon.stop():
+                self._fail("does not stop", f"{name}:\n{daemon.tail()}")
+            for line, count in collections.Counter(daemon.tracebacks()).items():
+                self._fail("unhandled exception", f"{name}, {count} times: {line}")
+
+    def _judge_processes(self, rule: str, *marks: str) -> None:
+        """No process may outlive its task or daemon."""
+        deadline = time.monotonic() + END_S_MAX
+        while left := self._cluster.processes(*marks):
+            if time.monotonic() > deadline:
+                commands = collections.Counter(left.values())
+                words = ", ".join(f"{count}x {command}" for command, count in commands.items())
+                self._fail(rule, words)
+                return
+            time.sleep(WATCH_S)
+
+    def _fail(self, rule: str, detail: str) -> None:
+        self._report.violations.append((rule, detail))
+        self._tell(f"VIOLATION {rule}: {detail}")
+
+    def _later(self, seconds: float, action: Callable[[], None]) -> None:
+        self._at(self._now() + seconds, action)
+
+    def _at(self, when: float, action: Callable[[], None]) -> None:
+        heapq.heappush(self._agenda, (when, next(self._serial), action))
+
+    def _now(self) -> float:
+        """Seconds since the fault phase began."""
+        return time.monotonic() - self._began

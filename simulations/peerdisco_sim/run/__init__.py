@@ -1,0 +1,1 @@
+"""One run of a cluster: its schedule, faults and clients."""

@@ -1,0 +1,151 @@
+"""The real daemon as the program of simulated nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from functools import partial
+
+from peerdisco.addresses import Address
+from peerdisco.config import NodeConfig, UdpLibrary
+from peerdisco.errors import PeerdiscoError
+from peerdisco.joining.identity import load_secret, save_secret
+from peerdisco.node import Node, run_node
+from peerdisco.security.secrets import ClusterSecret
+from peerdisco.worker.service import Service
+from peerdisco_dht import StorageError
+from peerdisco_election import RaftError
+from peerdisco_sim.run.knobs import knobs_of
+from peerdisco_sim.run.schedule import Place, Value
+from peerdisco_sim.world.foreign import SimForeignTask
+from peerdisco_sim.world.machine import disk_of, sim_machine
+from peerdisco_sim.world.node import SimNode
+
+SECRET = ClusterSecret(bytes(range(32)))
+PEER_PORT, HTTP_PORT = 8990, 8989
+SLOTS = 2
+UDP_PORTS = (UdpLibrary.AIOUDP, UdpLibrary.ASYNCIO)
+"""Machines take turns: both ports are exposed to all faults, and to understand each other."""
+
+_SERVICE = partial(Service, foreign=SimForeignTask)
+
+DISK_TROUBLE = (OSError, RaftError, StorageError)
+"""Errors of a node whose disk has failed."""
+
+Observer = Callable[[str, Node], None]
+
+
+def _ignore(name: str, node: Node) -> None:
+    """Does nothing."""
+
+
+def _nothing(name: str, reason: str) -> None:
+    """Does nothing."""
+
+
+class Ready:
+    """The product's nodes in the world's machines.
+
+    Args:
+        observe: Called with each node when it is wired, before it runs.
+        note: Called with each node when it is ready.
+        ended: Called with each process that ended by itself, and why.
+
+    Attributes:
+        nodes: By name, those that have become ready; a dead process's node stays until the next
+            boot; `of` leaves it out.
+        names: The machine's name of each node id that was ever wired.
+    """
+
+    def __init__(
+        self,
+        observe: Observer = _ignore,
+        note: Observer = _ignore,
+        ended: Callable[[str, str], None] = _nothing,
+    ) -> None:
+        self.nodes: dict[str, Node] = {}
+        self.names: dict[str, str] = {}
+        self.observe = observe
+        self.note = note
+        self.ended = ended
+        self._boots: dict[str, int] = {}
+
+    def of(self, sim: SimNode) -> Node | None:
+        """The node of the process that runs there, when it is ready."""
+        if not sim.is_running or self._boots.get(sim.name) != sim.boot_number:
+            return None
+        return self.nodes.get(sim.name)
+
+    def wired(self, sim: SimNode, node: Node) -> None:
+        """A node was put together."""
+        self.names[node.identity.node_id] = sim.name
+        self.observe(sim.name, node)
+
+    def add(self, sim: SimNode, node: Node) -> None:
+        """A node has become ready."""
+        self.nodes[sim.name] = node
+        self._boots[sim.name] = sim.boot_number
+        self.note(sim.name, node)
+
+
+async def daemon(
+    sim: SimNode,
+    seeds: tuple[Address, ...],
+    ready: Ready,
+    knobs: Mapping[str, Value] | None = None,
+    place: Place | None = None,
+) -> None:
+    """Run a node of the cluster whose secret every machine here has.
+
+    Ends when the node refuses to run or its disk fails, as the program does. A supervisor starts it
+    again.
+    """
+    ready.nodes.pop(sim.name, None)
+    try:
+        await _be_node(sim, seeds, ready, knobs or {}, place or Place())
+    except asyncio.CancelledError:
+        ready.ended(sim.name, "stopped")
+    except PeerdiscoError as error:
+        ready.ended(sim.name, str(error))
+    except (*DISK_TROUBLE, ExceptionGroup) as error:
+        if not disk_of(sim).has_just_failed or not _is_about_disk(error):
+            raise
+        ready.ended(sim.name, f"its disk failed: {error}")
+
+
+def _is_about_disk(error: Exception) -> bool:
+    if isinstance(error, ExceptionGroup):
+        return all(_is_about_disk(each) for each in error.exceptions)
+    return isinstance(error, DISK_TROUBLE)
+
+
+async def _be_node(
+    sim: SimNode,
+    seeds: tuple[Address, ...],
+    ready: Ready,
+    knobs: Mapping[str, Value],
+    place: Place,
+) -> None:
+    sim.tcp_ports.forwarded = (HTTP_PORT,)
+    machine = sim_machine(sim, _SERVICE, knob=knobs_of(knobs))
+    if await load_secret(machine.disk) is None:
+        await save_secret(machine.disk, SECRET)
+    config = NodeConfig(
+        name=sim.name,
+        advertise=(sim.ip, PEER_PORT),
+        peer_port=PEER_PORT,
+        http_port=HTTP_PORT,
+        slots=SLOTS,
+        stores=place.stores,
+        zone=place.zone,
+        capacity=place.capacity,
+        seeds=seeds,
+        local=True,
+        udp=UDP_PORTS[sim.number % len(UDP_PORTS)],
+    )
+    await run_node(
+        machine,
+        config,
+        lambda node: ready.add(sim, node),
+        observe=lambda node: ready.wired(sim, node),
+    )

@@ -1,0 +1,491 @@
+"""The kinds of faults: one table from kind to its effect and its end.
+
+The vocabulary is that of `schedule.Fault`; `real/` applies the same to real processes. A kind gets
+the names of its victims and its parameters, and returns how to undo it, or None when it ends by
+itself. It raises `Moot` when there is nothing to do, such as killing a dead process. `injector.py`
+decides when it fires and when it is undone.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import errno
+import functools
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from peerdisco_dht.blobs.blob_store import file_path
+from peerdisco_sim.network.network import Conditions
+from peerdisco_sim.run.atlas import blobs_in_files, is_last_copy, last_copies
+from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.world.disk import DiskFaults, SimDisk
+from peerdisco_sim.world.machine import disk_of
+from peerdisco_sim.world.node import SimNode
+from peerdisco_sim.world.processes import SimProcesses, WorkerFaults
+
+if TYPE_CHECKING:
+    from peerdisco_sim.run.injector import Injector
+
+Undo = Callable[[], None]
+Params = Mapping[str, Any]
+Inflict = Callable[["Injector", list[str], Params], Undo | None]
+NEVER = -1.0
+"""As `back_s`: the machine stays down, until the recovery phase at least."""
+
+
+class Moot(Exception):
+    """There is nothing to do: the victim is down already, nothing is stored there, ..."""
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """One kind of fault.
+
+    Attributes:
+        summary: What happens, in words.
+        inflict: Does it.
+        params: All parameters with their defaults. `for_s`: how long until it is undone.
+        needs_target: Whether it happens to machines rather than to the network.
+        keeps: Whether it may stay on a machine outside the core while the rest must finish.
+        lasting: How bad it is then: a machine that is extremely slow and never fails delays all
+            others, which is not a violation.
+        words: Allowed values of parameters that are strings.
+    """
+
+    summary: str
+    inflict: Inflict
+    params: Mapping[str, Value] = field(default_factory=dict)
+    needs_target: bool = True
+    keeps: bool = False
+    lasting: Mapping[str, Value] = field(default_factory=dict)
+    words: Mapping[str, Sequence[str]] = field(default_factory=dict)
+
+
+# -- processes and machines -----------------------------------------------------------------
+
+
+def _kill(injector: Injector, names: list[str], params: Params) -> None:
+    injector.take_down(names, injector.cluster.kill, float(params["back_s"]))
+
+
+def _cut_power(injector: Injector, names: list[str], params: Params) -> None:
+    injector.take_down(names, injector.cluster.cut_power, float(params["back_s"]))
+
+
+def _crash_at_step(injector: Injector, names: list[str], params: Params) -> None:
+    """Lose the process or the power at the n-th step of the disk from now."""
+    end = injector.cluster.cut_power if params["power"] else injector.cluster.kill
+    for name in _running(injector, names):
+        disk = disk_of(injector.cluster.node(name))
+        crash = functools.partial(_end_if_up, injector, name, end, float(params["back_s"]))
+        disk.before_step = _Countdown(disk, int(params["steps"]), lambda c=crash: injector.soon(c))  # type: ignore[misc]  # mypy does not infer defaults of lambdas
+
+
+def _end_if_up(injector: Injector, name: str, end: Callable[[str], None], back_s: float) -> None:
+    """The step may have been the last one of a process that ends by itself."""
+    if injector.cluster.node(name).is_running:
+        injector.take_down([name], end, back_s)
+
+
+class _Countdown:
+    """Ends a disk's machine at the n-th step, after the code that makes the step has returned."""
+
+    def __init__(self, disk: SimDisk, steps: int, end: Callable[[], None]) -> None:
+        self._disk = disk
+        self._left = steps
+        self._end = end
+
+    def __call__(self, operation: str, path: str) -> None:
+        del operation, path
+        self._left -= 1
+        if self._left == 0:
+            self._disk.before_step = None
+            self._end()
+
+
+def _stop(injector: Injector, names: list[str], params: Params) -> None:
+    """SIGTERM: the daemon leaves the cluster and ends."""
+    for name in _running(injector, names):
+        injector.hold(name, float(params["back_s"]))
+        injector.cluster.node(name).stop()
+
+
+def _pause(injector: Injector, names: list[str], params: Params) -> Undo:
+    """SIGSTOP, a long collection, a virtual machine that moves."""
+    nodes = [injector.cluster.node(name) for name in _running(injector, names)]
+    for node in nodes:
+        node.pause(float(params["for_s"]))
+    loops = [node.loop for node in nodes]
+
+    def resume() -> None:
+        for loop in loops:
+            if loop is not None:
+                injector.world.resume(loop)
+
+    return resume
+
+
+def _slow(injector: Injector, names: list[str], params: Params) -> Undo:
+    nodes = [injector.cluster.node(name) for name in _running(injector, names)]
+    for node in nodes:
+        node.slow_down(float(params["step_s"]))
+
+    def quicken() -> None:
+        for node in nodes:
+            node.slow_down(0.0)
+
+    return quicken
+
+
+def _jump_clock(injector: Injector, names: list[str], params: Params) -> None:
+    for name in names:
+        injector.cluster.node(name).wall_skew_s += float(params["by_s"])
+
+
+def _join(injector: Injector, _: list[str], __: Params) -> None:
+    if len(injector.cluster.names) >= injector.nodes_max:
+        raise Moot
+    injector.add_node()
+
+
+# -- network --------------------------------------------------------------------------------
+
+
+def _partition(injector: Injector, names: list[str], params: Params) -> Undo:
+    """The victims on one side, all other nodes on the other; clients see both, unless told."""
+    others = _others(injector, names, clients=bool(params["clients"]))
+    return _cut(injector, [(names, others), (others, names)])
+
+
+def _one_way(injector: Injector, names: list[str], params: Params) -> Undo:
+    """Everything that the victims send is lost (`mute`), or everything that they receive."""
+    others = _others(injector, names, clients=False)
+    return _cut(injector, [(names, others) if params["mute"] else (others, names)])
+
+
+def _cut_link(injector: Injector, names: list[str], _: Params) -> Undo:
+    """One victim and one other node cannot reach each other; all others reach both."""
+    name = names[0]
+    other = injector.draws.choice(_others(injector, [name], clients=False))
+    return _cut(injector, [([name], [other]), ([other], [name])])
+
+
+def _clog(injector: Injector, names: list[str], params: Params) -> None:
+    for name in names:
+        injector.world.network.clog(injector.cluster.node(name), float(params["for_s"]))
+
+
+def _swizzle(injector: Injector, names: list[str], params: Params) -> Undo:
+    """Cut the victims off one after the other, then let them back in another random order."""
+    span = float(params["for_s"]) / 3
+    undos: list[Undo] = []
+    draws = injector.draws
+    order = draws.sample(names, len(names))
+
+    def isolate(name: str) -> None:
+        undos.append(_partition(injector, [name], {"clients": False}))
+
+    def admit() -> None:
+        if undos:
+            undos.pop(draws.randrange(len(undos)))()
+
+    for index, name in enumerate(order):
+        injector.later(span * index / len(order), functools.partial(isolate, name))
+        injector.later(span * (2 + index / len(order)), admit)
+
+    def admit_all() -> None:
+        while undos:
+            undos.pop()()
+
+    return admit_all
+
+
+def _degrade(injector: Injector, _: list[str], params: Params) -> Undo:
+    network = injector.world.network
+    before = network.conditions
+    network.conditions = changed = _conditions(before, params)
+
+    def restore() -> None:
+        if network.conditions is changed:
+            network.conditions = injector.usual_conditions
+
+    return restore
+
+
+def _bad_link(injector: Injector, names: list[str], params: Params) -> Undo:
+    """All links of the victims, both ways, are bad."""
+    network = injector.world.network
+    conditions = _conditions(injector.usual_conditions, params)
+    nodes = [injector.cluster.node(name) for name in names]
+    pairs = [
+        pair
+        for node in nodes
+        for other in injector.world.nodes.values()
+        if other is not node
+        for pair in ((node, other), (other, node))
+    ]
+    for source, target in pairs:
+        network.set_link(source, target, conditions)
+
+    def restore() -> None:
+        for source, target in pairs:
+            network.reset_link(source, target)
+
+    return restore
+
+
+# -- disks ----------------------------------------------------------------------------------
+
+
+def _disk_error(injector: Injector, names: list[str], params: Params) -> Undo:
+    """Every read, write or sync fails with EIO."""
+    return _disk(injector, names, {f"{params['what']}_error": errno.EIO})
+
+
+def _fill_disk(injector: Injector, names: list[str], params: Params) -> Undo:
+    """Other files take all but a share of the disk."""
+    taken = []
+    for files in (disk_of(injector.cluster.node(name)).files for name in names):
+        kept = int(float(params["free_share"]) * files.capacity_bytes)
+        taken.append((files, max(0, files.free_bytes - kept)))
+        files.foreign_bytes += taken[-1][1]
+
+    def empty() -> None:
+        for files, more in taken:
+            files.foreign_bytes = max(0, files.foreign_bytes - more)  # the disk may be a new one
+
+    return empty
+
+
+def _disk_slow(injector: Injector, names: list[str], params: Params) -> Undo:
+    return _disk(injector, names, {"slowness": float(params["factor"])})
+
+
+def _corrupt(injector: Injector, names: list[str], params: Params) -> None:
+    """Flip bits in files of blobs; in the last good copy only with `last_copy`."""
+    rotted = 0
+    for name in names:
+        blobs = blobs_in_files(injector.cluster, name)
+        for blob in injector.draws.sample(blobs, min(int(params["files"]), len(blobs))):
+            if is_last_copy(injector.arena, name, blob):
+                if not params["last_copy"]:
+                    continue
+                injector.give_up(name, blob)
+            disk_of(injector.cluster.node(name)).corrupt(file_path(blob))
+            rotted += 1
+    if not rotted:
+        raise Moot
+
+
+def _lose_disk(injector: Injector, names: list[str], params: Params) -> None:
+    """The machine comes back with an empty disk, and is a new node with the old name.
+
+    At most one in a run, and not while its disk has the only good copy of anything, unless
+    `last_copy` says so: losing more than replication protects from is no test.
+    """
+    name = names[0]
+    if injector.disks_lost or len(injector.cluster.names) < 3:
+        raise Moot
+    last = last_copies(injector.arena, name)
+    if last and not params["last_copy"]:
+        raise Moot
+    for blob in last:
+        injector.give_up(name, blob)
+    injector.disks_lost.append(name)
+    node = injector.cluster.node(name)
+    node.cut_power()
+    node.devices.clear()
+    injector.hold(name, float(params["back_s"]))
+
+
+# -- workers --------------------------------------------------------------------------------
+
+
+def _worker_kill(injector: Injector, names: list[str], _: Params) -> None:
+    """The kernel kills a running worker for lack of memory."""
+    for name in names:
+        running = list(_processes(injector.cluster.node(name)).running.values())
+        if running:
+            injector.draws.choice(running).kill()
+            return
+    raise Moot
+
+
+def _worker_crash(injector: Injector, names: list[str], params: Params) -> Undo:
+    return _workers(injector, names, {"crash": float(params["chance"])})
+
+
+def _worker_hang(injector: Injector, names: list[str], params: Params) -> Undo:
+    return _workers(injector, names, {"hang": float(params["chance"])})
+
+
+def _worker_leak(injector: Injector, names: list[str], params: Params) -> Undo:
+    return _workers(injector, names, {"leak": 1 / max(1, int(params["responses"]))})
+
+
+def _worker_lie(injector: Injector, names: list[str], params: Params) -> Undo:
+    return _workers(injector, names, {"lie": float(params["chance"])})
+
+
+def _worker_slow(injector: Injector, names: list[str], params: Params) -> Undo:
+    return _workers(injector, names, {"slowness": float(params["factor"])})
+
+
+FAULTS: Mapping[str, Kind] = {
+    "kill": Kind("kill -9", _kill, {"back_s": 2.0}, keeps=True),
+    "power_cut": Kind("power cut: silence, torn writes", _cut_power, {"back_s": 3.0}, keeps=True),
+    "crash_at_step": Kind(
+        "the end at the n-th step of the disk",
+        _crash_at_step,
+        {"steps": 10, "power": True, "back_s": 2.0},
+    ),
+    "stop": Kind("SIGTERM, and a later start", _stop, {"back_s": 2.0}),
+    "pause": Kind("SIGSTOP for a while", _pause, {"for_s": 2.0}),
+    "slow": Kind(
+        "every step costs CPU time",
+        _slow,
+        {"for_s": 4.0, "step_s": 0.002},
+        keeps=True,
+        lasting={"step_s": 0.0005},
+    ),
+    "clock_jump": Kind("the calendar jumps", _jump_clock, {"by_s": 3600.0}),
+    "join": Kind("a new machine joins", _join, needs_target=False),
+    "partition": Kind(
+        "two sides, both ways", _partition, {"for_s": 5.0, "clients": False}, keeps=True
+    ),
+    "one_way": Kind("cut in one direction", _one_way, {"for_s": 5.0, "mute": True}, keeps=True),
+    "cut_link": Kind("one pair cannot talk", _cut_link, {"for_s": 5.0}),
+    "clog": Kind("traffic is held back, then bursts", _clog, {"for_s": 2.0}),
+    "swizzle": Kind("cut off one by one, let back in another order", _swizzle, {"for_s": 9.0}),
+    "degrade": Kind(
+        "the whole network is bad",
+        _degrade,
+        {
+            "for_s": 5.0,
+            "latency_s_max": 0.05,
+            "loss": 0.1,
+            "duplicate": 0.1,
+            "reorder": 0.1,
+            "bytes_per_s": 0.0,
+        },
+        needs_target=False,
+    ),
+    "bad_link": Kind(
+        "one machine's links are bad",
+        _bad_link,
+        {
+            "for_s": 5.0,
+            "latency_s_max": 0.2,
+            "loss": 0.2,
+            "duplicate": 0.1,
+            "reorder": 0.1,
+            "bytes_per_s": 0.0,
+        },
+        keeps=True,
+        lasting={"loss": 0.05, "latency_s_max": 0.05},
+    ),
+    "disk_error": Kind(
+        "EIO",
+        _disk_error,
+        {"for_s": 3.0, "what": "sync"},
+        keeps=True,
+        words={"what": ("read", "write", "sync")},
+    ),
+    "disk_full": Kind("ENOSPC", _fill_disk, {"for_s": 5.0, "free_share": 0.0}, keeps=True),
+    "disk_low": Kind(
+        "little room: no new copies, below 0.02 no puts either",
+        _fill_disk,
+        {"for_s": 10.0, "free_share": 0.05},
+        keeps=True,
+    ),
+    "disk_slow": Kind("a slow disk", _disk_slow, {"for_s": 5.0, "factor": 30.0}, keeps=True),
+    "bit_rot": Kind("bits flip in blobs", _corrupt, {"files": 1, "last_copy": False}),
+    "disk_loss": Kind("back with an empty disk", _lose_disk, {"back_s": 3.0, "last_copy": False}),
+    "worker_kill": Kind("a worker is killed", _worker_kill),
+    "worker_crash": Kind("workers crash", _worker_crash, {"for_s": 4.0, "chance": 0.2}, keeps=True),
+    "worker_hang": Kind("workers hang", _worker_hang, {"for_s": 4.0, "chance": 0.1}, keeps=True),
+    "worker_leak": Kind(
+        "workers lose memory until the kernel kills them",
+        _worker_leak,
+        {"for_s": 6.0, "responses": 8},
+        keeps=True,
+    ),
+    "worker_lie": Kind(
+        "workers claim progress that they have not made",
+        _worker_lie,
+        {"for_s": 6.0, "chance": 0.5},
+        keeps=True,
+    ),
+    "worker_slow": Kind(
+        "workers are slow", _worker_slow, {"for_s": 6.0, "factor": 20.0}, keeps=True
+    ),
+}
+"""Every kind of fault, in the order in which they are listed for people."""
+
+
+# -- help -----------------------------------------------------------------------------------
+
+
+def _running(injector: Injector, names: list[str]) -> list[str]:
+    running = [name for name in names if injector.cluster.node(name).is_running]
+    if not running:
+        raise Moot
+    return running
+
+
+def _others(injector: Injector, names: list[str], *, clients: bool) -> list[str]:
+    everyone = list(injector.world.nodes) if clients else injector.cluster.names
+    others = [name for name in everyone if name not in names]
+    if not others:
+        raise Moot
+    return others
+
+
+def _cut(injector: Injector, directions: list[tuple[list[str], list[str]]]) -> Undo:
+    network, node = injector.world.network, injector.cluster.node
+    generation = injector.healings
+    for sources, targets in directions:
+        network.cut(map(node, sources), map(node, targets))
+
+    def mend() -> None:
+        if injector.healings == generation:
+            for sources, targets in directions:
+                network.mend(map(node, sources), map(node, targets))
+
+    return mend
+
+
+def _conditions(usual: Conditions, params: Params) -> Conditions:
+    names = [item.name for item in dataclasses.fields(Conditions)]
+    return dataclasses.replace(
+        usual, **{name: float(params[name]) for name in names if name in params}
+    )
+
+
+def _disk(injector: Injector, names: list[str], changes: dict[str, Any]) -> Undo:
+    return _set(
+        [disk_of(injector.cluster.node(name)).faults for name in names], changes, DiskFaults()
+    )
+
+
+def _workers(injector: Injector, names: list[str], changes: dict[str, float]) -> Undo:
+    processes = [_processes(injector.cluster.node(name)) for name in names]
+    return _set([each.faults for each in processes], changes, WorkerFaults())
+
+
+def _set(faults: Sequence[object], changes: Mapping[str, Any], usual: object) -> Undo:
+    def assign(values: Mapping[str, Any]) -> None:
+        for each in faults:
+            for key, value in values.items():
+                setattr(each, key, value)
+
+    assign(changes)
+    return functools.partial(assign, {key: getattr(usual, key) for key in changes})
+
+
+def _processes(node: SimNode) -> SimProcesses:
+    processes = node.devices.get("processes")
+    if not isinstance(processes, SimProcesses):
+        raise Moot
+    return processes

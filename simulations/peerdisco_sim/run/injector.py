@@ -1,0 +1,311 @@
+"""Injects a schedule's faults into an arena, and heals it.
+
+A fault fires at its time, or a little later when its selector finds no node yet; it is undone
+`for_s` after. Machines that went down come back after `back_s`, and a daemon that gives up is
+started again, as a supervisor would. `recover` heals the core and leaves every other machine broken
+for good. Everything is recorded, with the victims' names.
+"""
+
+from __future__ import annotations
+
+import collections
+import functools
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+from peerdisco_sim.network.network import Conditions
+from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.atlas import blobs_in_files, is_last_copy
+from peerdisco_sim.run.faults import FAULTS, Moot, Undo
+from peerdisco_sim.run.schedule import BadSchedule, Fault, Value, check_params
+from peerdisco_sim.run.targets import Targets, Terms, check_target
+from peerdisco_sim.streams import Stream
+from peerdisco_sim.world.disk import DiskFaults
+from peerdisco_sim.world.machine import disk_of
+from peerdisco_sim.world.processes import SimProcesses, WorkerFaults
+
+POLL_S_MIN, POLL_S_MAX, POLL_GROWTH = 0.02, 0.1, 1.05
+"""How often a selector looks: more often would waste time when there is never a target."""
+
+WAIT_S = 6.0
+"""How long a selector may look for a victim; `wait_s` of a fault changes it."""
+
+SUPERVISOR_S = 1.0
+JOINS_MAX = 3
+_COMMON: Mapping[str, Value] = {"wait_s": WAIT_S, "after_s": 0.0}
+
+
+@dataclass(slots=True)
+class Active:
+    """A fault that has fired and was not undone yet."""
+
+    fault: Fault
+    names: list[str]
+    undo: Undo | None
+
+
+class Injector:
+    """Injects faults into one arena.
+
+    Attributes:
+        fired: How often each kind happened.
+        missed: How often a kind has not happened: no target or nothing to do, or too late.
+        fired_faults: What happened, with the names of the victims and the times when it did.
+        usual_conditions: How the network behaves when nothing changes it.
+        disks_lost: Machines that lost their disk.
+        gone: Machines that were lost for good.
+        draws: The random stream of the fault that is being inflicted.
+        healings: How often the whole network was healed; older cuts are gone.
+    """
+
+    def __init__(self, arena: Arena, usual_conditions: Conditions) -> None:
+        self.arena = arena
+        self.world = arena.world
+        self.cluster = arena.cluster
+        self.fired: collections.Counter[str] = collections.Counter()
+        self.missed: collections.Counter[str] = collections.Counter()
+        self.fired_faults: list[Fault] = []
+        self.usual_conditions = usual_conditions
+        self.disks_lost: list[str] = []
+        self.gone: list[str] = []
+        self.healings = 0
+        self.nodes_max = arena.schedule.nodes + JOINS_MAX
+        self.draws = self.world.stream("faults")
+        self._began = 0.0
+        self._is_over = False
+        self._active: list[Active] = []
+        self._held: dict[str, int] = {}
+        self._holds = 0
+        arena.on_ended(self._ended)
+
+    # -- the schedule ------------------------------------------------------------------------
+
+    def begin(self, faults: Sequence[Fault]) -> None:
+        """Let all faults happen, counted from now."""
+        self._began = self.world.now
+        equals: collections.Counter[tuple[object, ...]] = collections.Counter()
+        for fault in faults:
+            check_fault(fault)
+            # Each fault draws from a stream of its own, whose name does not depend on the others:
+            # taking one away changes none but its equals. A file may say 3 where it means 3.0.
+            name = (fault.kind, float(fault.at), fault.target)
+            self.missed[fault.kind] += 1
+            draws = self.world.stream("faults", *name, equals[name])
+            equals[name] += 1
+            self.world.after(fault.at, functools.partial(self._due, fault, draws))
+
+    def _due(self, fault: Fault, draws: Stream) -> None:
+        targets = Targets(self.arena, draws)
+        deadline = self.world.now + float(fault.params.get("wait_s", WAIT_S))
+        self._look(fault, targets, targets.terms(), deadline, POLL_S_MIN)
+
+    def _look(
+        self, fault: Fault, targets: Targets, armed: Terms, deadline: float, poll_s: float
+    ) -> None:
+        """Fire when the target is there; look again a little later while it is not."""
+        if self._is_over:
+            return
+        names = targets.find(fault.target, armed) if fault.target else []
+        if names or not FAULTS[fault.kind].needs_target:
+            after = float(fault.params.get("after_s", 0.0))
+            if after:
+                self.later(after, lambda: self._fire(fault, names, targets.draws))
+            else:
+                self._fire(fault, names, targets.draws)
+        elif self.world.now < deadline:
+            next_s = min(poll_s * POLL_GROWTH, POLL_S_MAX)
+            self.world.after(poll_s, lambda: self._look(fault, targets, armed, deadline, next_s))
+
+    def _fire(self, fault: Fault, names: list[str], draws: Stream) -> None:
+        self.draws = draws
+        kind = FAULTS[fault.kind]
+        params: dict[str, Value] = {**kind.params, **fault.params}
+        try:
+            undo = kind.inflict(self, names, params)
+        except Moot:
+            return
+        self.fired[fault.kind] += 1
+        self.missed[fault.kind] -= 1
+        at = round(self.world.now - self._began, 6)
+        named = ",".join(names)
+        self.fired_faults.append(msgspec.structs.replace(fault, at=at, target=named))
+        how = " ".join(f"{key}={value}" for key, value in params.items() if key not in _COMMON)
+        detail = f"{fault.kind} {named or 'network'} {how}".strip()
+        data = {**params, "kind": fault.kind, "target": fault.target, "nodes": named}
+        node = names[0] if len(names) == 1 else ""
+        self.arena.recorder.note("fault", detail, node, **data)
+        active = Active(fault, names, undo)
+        if undo is not None:
+            self._active.append(active)
+            self.later(float(params.get("for_s", 0.0)), lambda: self._end(active))
+
+    def _end(self, active: Active) -> None:
+        if active in self._active and active.undo is not None:
+            self._active.remove(active)
+            active.undo()
+            named = ",".join(active.names)
+            self.arena.recorder.note("fault ended", f"{active.fault.kind} {named}".strip())
+
+    def later(self, seconds: float, callback: Callable[[], None]) -> None:
+        """Call back, unless the fault phase is over by then."""
+        self.world.after(seconds, lambda: None if self._is_over else callback())
+
+    def soon(self, callback: Callable[[], None]) -> None:
+        """Call back at this instant, outside of every node."""
+        self.world.after(0.0, callback)
+
+    # -- machines ----------------------------------------------------------------------------
+
+    def take_down(self, names: list[str], end: Callable[[str], None], back_s: float) -> None:
+        """End the victims' processes; they come back after `back_s`, or never if it is negative.
+
+        Raises Moot when none of them runs.
+        """
+        running = [name for name in names if self.cluster.node(name).is_running]
+        if not running:
+            raise Moot
+        for name in running:
+            self.arena.recorder.note("down", "by a fault", name)
+            end(name)
+            self.hold(name, back_s)
+
+    def hold(self, name: str, back_s: float) -> None:
+        """Keep a machine down until then, even against the supervisor."""
+        self._holds = hold = self._holds + 1
+        self._held[name] = hold
+        if back_s >= 0:
+            self.later(back_s, lambda: self._release(name, hold))
+
+    def _release(self, name: str, hold: int) -> None:
+        if self._held.get(name) != hold:
+            return
+        if self.cluster.node(name).is_running:  # it was told to stop and has not finished
+            self.later(SUPERVISOR_S, lambda: self._release(name, hold))
+            return
+        del self._held[name]
+        self.arena.boot(name)
+
+    def _ended(self, name: str) -> None:
+        """The supervisor: what ended by itself is started again, unless it is held down."""
+
+        def start() -> None:
+            if name not in self._held and not self.cluster.node(name).is_running:
+                self.arena.boot(name)
+
+        self.world.after(SUPERVISOR_S, start)
+
+    def lose(self, name: str, *, for_good: bool) -> None:
+        """Lose a machine with its disk; it is replaced in the recovery phase, or never."""
+        self.disks_lost.append(name)
+        if for_good:
+            self.gone.append(name)
+        node = self.cluster.node(name)
+        node.cut_power()
+        node.devices.clear()
+        self.hold(name, -1.0)
+        words = "machine lost for good" if for_good else "machine lost, to be replaced"
+        self.arena.recorder.note("fault", words, name, kind="disk_loss", nodes=name)
+
+    def add_node(self) -> None:
+        """A new machine joins."""
+        self.arena.add_node(f"n{len(self.cluster.names) + 1}")
+
+    def give_up(self, name: str, blob: str) -> None:
+        """Record that the schedule destroys the last copy of a blob, which is then no violation."""
+        self.arena.recorder.note("given up", f"the last copy of {blob[:15]}", name, blob=blob)
+
+    # -- recovery ----------------------------------------------------------------------------
+
+    def choose_core(self) -> tuple[str, ...]:
+        """The machines to heal: all but one, preferably one that is broken already.
+
+        All are healed after a lost disk or in a small cluster, since three copies allow no more. A
+        machine with the only good copy of a blob is always healed.
+        """
+        names = [name for name in self.cluster.names if name not in self.gone]
+        draws = self.world.stream("core")
+        if len(names) < 3 or self.disks_lost:
+            return tuple(names)
+        broken = [name for name in names if not self.cluster.node(name).is_running]
+        broken += [active.names[0] for active in self._active if len(active.names) == 1]
+        if self.fired["bit_rot"]:
+            spared = [name for name in names if self._has_a_last_copy(name)]
+            broken = [name for name in broken if name not in spared]
+            names = [name for name in names if name not in spared]
+        if not names:
+            return tuple(self.cluster.names)
+        victim = draws.choice(broken or names)
+        names = self.cluster.names
+        return tuple(name for name in names if name != victim)
+
+    def _has_a_last_copy(self, name: str) -> bool:
+        blobs = blobs_in_files(self.cluster, name)
+        return any(is_last_copy(self.arena, name, blob) for blob in blobs)
+
+    def recover(self, core: Sequence[str]) -> None:
+        """Heal the core; the faults of all others stay."""
+        self._is_over = True
+        self.healings += 1
+        self.world.network.heal()
+        self.world.network.conditions = self.usual_conditions
+        active, self._active = self._active, []
+        for name in self.cluster.names:
+            if name in core:
+                self._heal(name)
+            else:
+                self._break(name, [each for each in active if name in each.names])
+
+    def _heal(self, name: str) -> None:
+        node = self.cluster.node(name)
+        disk = disk_of(node)
+        disk.faults = DiskFaults()
+        disk.before_step = None
+        disk.files.foreign_bytes = 0
+        processes = node.devices.get("processes")
+        if isinstance(processes, SimProcesses):
+            processes.faults = WorkerFaults()
+        if node.loop is not None:
+            node.slow_down(0.0)
+            self.world.resume(node.loop)
+        self._held.pop(name, None)
+        if not node.is_running:
+            self.arena.boot(name)
+
+    def _break(self, name: str, active: list[Active]) -> None:
+        """Make the faults of a machine permanent; there is at least one."""
+        draws = self.world.stream("core", name)
+        node = self.cluster.node(name)
+        kept = [each.fault for each in active if FAULTS[each.fault.kind].keeps]
+        if not node.is_running:
+            detail = "stays down"
+            self.hold(name, -1.0)
+        elif kept:
+            detail = f"{kept[-1].kind} stays"
+            self.draws = draws
+            kind = FAULTS[kept[-1].kind]
+            kind.inflict(self, [name], {**kind.params, **kept[-1].params, **kind.lasting})
+        else:
+            word = draws.choice(("kill", "power_cut", "partition", "one_way"))
+            detail = f"{word} for good"
+            params = {**FAULTS[word].params, "back_s": -1.0, "clients": True}
+            FAULTS[word].inflict(self, [name], params)
+        self.arena.recorder.note("fault", detail, name, kind="permanent", nodes=name)
+
+
+def check_fault(fault: Fault) -> None:
+    """Raises BadSchedule for a kind, a parameter or a missing target that makes no sense."""
+    kind = FAULTS.get(fault.kind)
+    if kind is None:
+        raise BadSchedule(f"unknown kind of fault {fault.kind!r}: {', '.join(FAULTS)}")
+    check_params(fault.kind, fault.params, {**kind.params, **_COMMON})
+    for name, words in kind.words.items():
+        if fault.params.get(name, words[0]) not in words:
+            raise BadSchedule(f"{name} of {fault.kind} is one of {', '.join(words)}")
+    if kind.needs_target and not fault.target:
+        raise BadSchedule(f"{fault.kind} needs a target")
+    if fault.target:
+        check_target(fault.target)
+    if fault.at < 0:
+        raise BadSchedule(f"a fault at {fault.at} s: times count from the fault phase's beginning")

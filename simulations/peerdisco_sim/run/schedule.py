@@ -1,0 +1,166 @@
+"""A schedule: everything that happens to a cluster, as data.
+
+One JSON file says how big the cluster is, its workloads, and which faults occur
+when. The generator (`swarm.py`) writes them, people do, and `shrink.py` makes them smaller; the
+simulator (`execute.py`) runs it, and real processes (`real/`) what they can of it. What a fault's
+`kind` means is in `faults.py`, what its `target` means in `targets.py`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+
+from peerdisco_dht.layout.layout import CAPACITY_MAX
+from peerdisco_sim.version import code_version
+
+FORMAT = 1
+NODES_MAX = 10_000
+FAULTS_MAX = 100_000
+DURATION_S_MAX = 7 * 86400.0
+Value = float | int | str | bool
+SORTS = {int: "a number", float: "a number", str: "a word", bool: "true or false"}
+SIGNED = frozenset(("back_s", "by_s"))
+"""Never back, and backwards: all other numbers are at least 0."""
+SHARES = frozenset(("loss", "duplicate", "reorder", "chance", "free_share"))
+"""These are at most 1."""
+
+
+class BadSchedule(ValueError):
+    """An invalid schedule; the message names the field. Nothing was run."""
+
+
+class Fault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """One fault.
+
+    Attributes:
+        at: Seconds after the fault phase began.
+        kind: A key of `faults.FAULTS`.
+        target: A node's name ("n3") or a selector that reads the cluster's state when the fault
+            fires ("coordinator", "leader:new", "holder:last", ...; see `targets.py`). Empty for
+            faults that concern the whole network.
+        params: Its parameters; each kind has defaults.
+    """
+
+    at: float
+    kind: str
+    target: str = ""
+    params: dict[str, Value] = {}
+
+
+class WorkloadSpec(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """A workload that runs meanwhile.
+
+    Attributes:
+        kind: A key of `workloads.WORKLOADS`.
+        params: Its parameters; each kind has defaults.
+    """
+
+    kind: str
+    params: dict[str, Value] = {}
+
+
+class Place(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """The zone and capacity of a node.
+
+    Attributes:
+        zone: Its failure domain, as configured by its operator; itself alone when empty.
+        capacity: Its share of the data, relative to others.
+        stores: Whether it keeps data at all.
+    """
+
+    zone: str = ""
+    capacity: Annotated[int, msgspec.Meta(ge=1, le=CAPACITY_MAX)] = 1
+    stores: bool = True
+
+
+class Schedule(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
+):
+    """A whole run.
+
+    Attributes:
+        format: Of this file.
+        seed: Names the random streams of what is not written here: delays, torn writes, draws.
+        nodes: How many daemons there are at the beginning.
+        places: Of the first nodes; all others are as usual.
+        duration_s: Length of the fault phase, in virtual seconds.
+        knobs: Settings of the product that differ from their defaults, by name.
+        network: Fields of `network.Conditions` that hold while no fault changes them.
+        workloads: Requests to the cluster.
+        faults: What fails, in order of time.
+        checkers: Names of the checkers; empty for all.
+        trusting: Whether a machine is lost for good whenever the cluster reports that it can lose
+            one; see `trust.py`.
+        heal: Whether a healthy core is healed after the fault phase and must come to rest.
+        script: A function of `scenarios/` that runs this instead of workloads and faults.
+        why: Why this schedule is kept: the failure that it found.
+        code: The code with which it was written; a hint, since a seed gives another run after a
+            change.
+    """
+
+    format: int = FORMAT
+    seed: int = 1
+    nodes: int = 5
+    places: tuple[Place, ...] = ()
+    duration_s: float = 60.0
+    knobs: dict[str, Value] = {}
+    network: dict[str, float] = {}
+    workloads: tuple[WorkloadSpec, ...] = ()
+    faults: tuple[Fault, ...] = ()
+    checkers: tuple[str, ...] = ()
+    trusting: bool = False
+    heal: bool = True
+    script: str = ""
+    why: str = ""
+    code: str = ""
+
+    def encode(self) -> bytes:
+        """The file: indented JSON, one field a line."""
+        stamped = msgspec.structs.replace(self, code=self.code or code_version())
+        return msgspec.json.format(msgspec.json.encode(stamped), indent=1) + b"\n"
+
+
+def check_params(owner: str, params: Mapping[str, Value], usual: Mapping[str, Value]) -> None:
+    """Raises BadSchedule for invalid values, and for parameters that `usual` lacks."""
+    for name, value in params.items():
+        if name not in usual:
+            raise BadSchedule(f"{owner} has no parameter {name!r}: {', '.join(usual)}")
+        sort = SORTS[type(usual[name])]
+        if SORTS[type(value)] != sort:
+            raise BadSchedule(f"{name} of {owner} is {sort}, not {value!r}")
+        if isinstance(value, str | bool):
+            continue
+        least, most = -math.inf if name in SIGNED else 0, 1 if name in SHARES else math.inf
+        if not (least <= value <= most and math.isfinite(value)):
+            raise BadSchedule(f"{name} of {owner} cannot be {value}")
+
+
+def decode_schedule(data: bytes) -> Schedule:
+    """The schedule in a file. Raises BadSchedule."""
+    try:
+        schedule = msgspec.json.decode(data, type=Schedule)
+    except msgspec.MsgspecError as error:
+        raise BadSchedule(f"this is not a schedule: {error}") from None
+    if schedule.format != FORMAT:
+        raise BadSchedule(f"format {schedule.format} is not known here; this is {FORMAT}")
+    if not 1 <= schedule.nodes <= NODES_MAX:
+        raise BadSchedule(f"nodes must be between 1 and {NODES_MAX}, not {schedule.nodes}")
+    if not 0 < schedule.duration_s <= DURATION_S_MAX:
+        raise BadSchedule(
+            f"a fault phase takes up to {DURATION_S_MAX:g} s, not {schedule.duration_s}"
+        )
+    if len(schedule.faults) > FAULTS_MAX:
+        raise BadSchedule(f"more than {FAULTS_MAX} faults")
+    if sum(not place.stores for place in schedule.places[: schedule.nodes]) == schedule.nodes:
+        raise BadSchedule("no place stores data")
+    return schedule
+
+
+def read_schedule(path: Path) -> Schedule:
+    """The schedule in that file. Raises BadSchedule or OSError."""
+    return decode_schedule(path.read_bytes())

@@ -1,0 +1,88 @@
+"""Jobs while an operator pauses and resumes nodes, up to all but one at a time.
+
+Whatever is paused, every job must come out right. A paused node must request no tasks; at the end,
+all are resumed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+
+from peerdisco.node import Node
+from peerdisco_sim.checkers.taps import before
+from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.workloads.batch import BatchWork
+from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S
+
+PAUSE_S = 4.0
+PATIENCE_S = 10.0
+GRACE_S = 1.0
+"""So long after its pause a node may send a request that it has just prepared."""
+
+
+class PausedWork(BatchWork):
+    """The workload `paused`: word counts, and the operator."""
+
+    def __init__(self, params: Mapping[str, Value]) -> None:
+        super().__init__("wordcount", params)
+        self._since: dict[str, float] = {}
+        """When each node that is paused now was asked to be."""
+
+    async def work(self) -> None:
+        """See Work."""
+        for name in self.arena.up:
+            if (node := self.arena.node(name)) is not None:
+                self._observe(name, node)
+        self.arena.observe(self._observe)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._operate())
+            group.create_task(super().work())
+
+    async def _operate(self) -> None:
+        client, draws = self.client(), self.draws("operator")
+        names = list(self.arena.cluster.names)
+        while not self.stopping:
+            name = draws.choice(names)
+            if name in self._since:
+                await self._resume(client, name, PATIENCE_S)
+            elif len(self._since) < len(names) - 1:
+                await self._pause(client, name)
+            await self.pause(draws, PAUSE_S)
+        await self.recovered()
+        for name in list(self._since):
+            if not await self._resume(client, name, RECOVERY_PATIENCE_S) and name in self.arena.up:
+                self.wrong("L1 node stays paused", name)
+
+    async def _pause(self, client: Client, name: str) -> None:
+        self._since[name] = self.now  # before the answer, which may get lost
+        if await self._ask(client, name, "pause", PATIENCE_S):
+            self._since[name] = self.now
+
+    async def _resume(self, client: Client, name: str, patience_s: float) -> bool:
+        since = self._since.pop(name)
+        if await self._ask(client, name, "resume", patience_s):
+            return True
+        self._since[name] = since
+        return False
+
+    async def _ask(self, client: Client, name: str, action: str, patience_s: float) -> bool:
+        path = f"{API}/nodes/{name}/{action}"
+        try:
+            await client.request("POST", path, patience_s=patience_s, repeatable=True)
+        except Refused:  # two nodes have that name: a machine has lost its disk
+            return action == "resume"
+        except ClientError:
+            return False
+        self.operations += 1
+        return True
+
+    def _observe(self, name: str, node: Node) -> None:
+        def requests(_: object, slots: int) -> None:
+            since = self._since.get(name, self.now)
+            if slots and node.pauses.own is not None and self.now > since + GRACE_S:
+                detail = f"{slots} slots of {name}, paused for {self.now - since:.0f} s"
+                self.wrong("J9 paused node requests tasks", detail, name)
+
+        before(node.coordination.agent, "_heartbeat", requests)

@@ -1,0 +1,108 @@
+"""A worker in another language inside the world: its conversation with the node, without a process.
+
+It counts words. The first stage gets texts, and writes the counts of each to labels; all others add
+up what they get, label by label. The real task is in `peerdisco/worker/process/foreign_task.py`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Generator
+
+from peerdisco.dataflow import read_records
+from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.format import Batch, RecordWriter
+from peerdisco.dataflow.segments import Segment
+from peerdisco.foreign.frames import FrameReader, encode_frame, payload_of
+from peerdisco.foreign.protocol import (
+    VERSION,
+    Conversation,
+    ForeignInput,
+    ForeignOutput,
+    Inputs,
+)
+from peerdisco.messages import Grouping, Stage
+from peerdisco.worker.entries import open_input
+from peerdisco.worker.functions import Functions
+from peerdisco.worker.messages import LocalInput, RunTask
+from peerdisco.worker.tasks import Task
+
+STAGES = (
+    Stage("map", Grouping.SPLIT),
+    Stage("map_shuffle", Grouping.GROUP_NODE),
+    Stage("reduce", Grouping.GROUP_LABEL, concurrent=True),
+)
+LABELS = 3
+
+
+class SimForeignTask(Task):
+    """One attempt at a task of that worker."""
+
+    def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
+        super().__init__(request, functions, files)
+        self._given: list[LocalInput] = []
+
+    def run(self) -> Generator[None, None, list[Segment]]:
+        """See Task."""
+        assignment, segments = self._assignment, list[Segment]()
+
+        def take(output: ForeignOutput) -> None:
+            segments.append(Segment(output.label, output.location, output.size, 0))
+
+        facts, inputs = {"stage": assignment.stage_name}, Inputs()
+        self._give(inputs)
+        conversation = Conversation(facts, inputs, print, take)
+        frames, worker = FrameReader(), self._worker()
+        said = next(worker)
+        while True:
+            frames.feed(said)
+            frame = frames.next()
+            assert frame is not None
+            reply = conversation.answer(frame)
+            if conversation.done:
+                return segments
+            while conversation.is_waiting:
+                yield from self._wait_for_more()
+                self._give(inputs)
+                reply = conversation.release()
+            frames.feed(reply)
+            answer = frames.next()
+            assert answer is not None
+            yield
+            said = worker.send(payload_of(answer))
+
+    def _give(self, inputs: Inputs) -> None:
+        """Let the worker know of the inputs that have arrived."""
+        for label, local in self.arrived:
+            inputs.known.append(ForeignInput(label, (str(len(self._given)),)))
+            self._given.append(local)
+        self.arrived, inputs.complete = [], not self.lacks_inputs
+
+    def _worker(self) -> Generator[bytes, object, None]:
+        """What it writes; it is sent the payloads of the replies."""
+        yield encode_frame("WORKER", {"version": VERSION, "pid": 1})
+        task = yield encode_frame("TASK")
+        assert isinstance(task, dict)
+        counts: dict[int, Counter[str]] = defaultdict(Counter)
+        flag, seen = "more", list[int]()
+        while flag == "more":
+            inputs = yield encode_frame("INPUT", ["exclude", seen])
+            assert isinstance(inputs, list)
+            flag = inputs[0]
+            for id_, _, label, [[_, url]] in inputs[1]:
+                seen.append(id_)
+                with open_input(self._files, self._given[int(url)]) as file:
+                    if task["stage"] == STAGES[0].name:
+                        for word in file.read().decode().split():
+                            counts[len(word) % LABELS][word] += 1
+                    else:
+                        for word, number in read_records(file):
+                            counts[label][word] += number
+        for label, words in sorted(counts.items()):
+            path = f"{self._request.output_directory}/{label}"
+            with self._files.open_write(path) as copy:
+                writer = RecordWriter(copy)
+                writer.write(Batch(list(words), list(words.values()), None))
+                writer.close()
+            yield encode_frame("OUTPUT", [label, path, writer.size])
+        yield encode_frame("DONE")

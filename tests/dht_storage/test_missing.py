@@ -1,0 +1,182 @@
+"""Missing copies: the last good copy of a blob restores the replicas, even a cache."""
+
+import asyncio
+import random
+from dataclasses import replace
+
+import pytest
+
+from peerdisco_dht import Durability
+from peerdisco_dht.blobs.blob_store import ROWS, file_path
+from peerdisco_dht.blobs.messages import Role
+from peerdisco_dht.repair.missing import LOOK
+from tests.dht_storage.conftest import CONFIG, in_cluster
+from tests.dht_storage.test_scrub import corrupt, scrubbed
+
+UNWALKED = replace(CONFIG, repair_interval_s=36_000.0)
+SIZES = (300, 100_000)
+
+
+async def put_with_a_cache(cluster, size):
+    """A fully replicated blob, its writer with a cache, and its replicas."""
+    writer, draws = cluster[0], random.Random(9)
+    while True:
+        blobs = writer.storage.blobs
+        blob = (await blobs.put_bytes(draws.randbytes(size), durability=Durability.ALL)).id
+        replica_set = blobs.replica_set(blob)
+        if writer.id not in replica_set:
+            row = writer.storage._blob_store.row(blob)
+            assert row
+            assert row.role is Role.CACHE
+            return blob, writer, [cluster.by_id(node) for node in replica_set]
+
+
+def is_in_place(blob, replicas):
+    return all(node.storage._blob_store.has_good(blob) for node in replicas)
+
+
+@pytest.mark.parametrize("size", SIZES)
+@in_cluster(6, config=UNWALKED)
+async def test_a_writers_cache_restores_replicas_that_are_all_corrupt(cluster, size):
+    blob, _, replicas = await put_with_a_cache(cluster, size)
+    for node in replicas:
+        corrupt(node, blob)
+    await scrubbed(cluster, replicas[0])
+    await cluster.eventually(lambda: is_in_place(blob, replicas), 30.0)
+
+
+@in_cluster(6, config=UNWALKED)
+async def test_a_corrupt_copy_is_replaced_although_its_reader_was_cancelled(cluster):
+    blob, _, replicas = await put_with_a_cache(cluster, SIZES[1])
+    victim, path = replicas[0], file_path(blob)
+    good = bytearray(victim.disk.files[path])
+    corrupt(victim, blob)
+    read, reads = victim.disk.read, 0
+
+    async def cut_short(path, offset=0, size=None):
+        nonlocal reads
+        reads += 1
+        if reads == 2:
+            raise asyncio.CancelledError
+        return await read(path, offset, size)
+
+    victim.disk.read = cut_short
+    chunks = victim.storage._blob_store.chunk_list(blob)
+    assert chunks
+    with pytest.raises(asyncio.CancelledError):
+        await victim.storage._blob_store.read_chunk(blob, chunks, 0)
+    await cluster.eventually(lambda: victim.disk.files.get(path) == good)
+    assert is_in_place(blob, replicas)
+
+
+@pytest.mark.parametrize("what", ["key", "value"])
+@pytest.mark.parametrize("size", SIZES)
+@in_cluster(6)
+async def test_a_corrupt_row_costs_one_copy_for_a_moment_and_not_the_node(cluster, size, what):
+    blob, _, replicas = await put_with_a_cache(cluster, size)
+    name, key = replicas[0].name, ROWS + blob.encode()
+    await cluster.crash(name)
+    rows = cluster.durable[replicas[0].id][1]
+    if what == "key":
+        rows[key[:-1] + b"\xff"] = rows.pop(key)
+    else:
+        rows[key] = b"\xff" + rows[key][1:]
+    again = cluster.start(name)
+    again.storage.adopt(cluster.layout)
+    await again.storage.wait_started()
+    replicas[0] = again
+    await cluster.eventually(lambda: is_in_place(blob, replicas), 90.0)
+    inventory = await cluster[0].storage.health.inventory()
+    assert inventory.holdings[again.id].replicas == (1, size)
+
+
+@in_cluster(6, config=UNWALKED)
+async def test_a_cache_that_was_out_of_reach_is_found_when_it_is_back(cluster):
+    blob, writer, replicas = await put_with_a_cache(cluster, SIZES[0])
+    cluster.network.island[writer.id] = 1
+    for node in replicas:
+        corrupt(node, blob)
+    await replicas[0].storage.health.scrub()
+    await cluster.eventually(
+        lambda: not any(node.storage._blob_store.holds(blob) for node in replicas), 60.0
+    )
+    await asyncio.sleep(10)
+    cluster.network.island.clear()
+    await cluster.eventually(lambda: is_in_place(blob, replicas), 60.0)
+
+
+@in_cluster(6)
+async def test_a_cache_restores_replicas_that_have_lost_their_disks(cluster):
+    """A node that starts with an empty disk does not know what it lacks."""
+    blob, _, replicas = await put_with_a_cache(cluster, SIZES[0])
+    names = [node.name for node in replicas]
+    for node in replicas:
+        await cluster.crash(node.name)
+    for node in replicas:
+        del cluster.durable[node.id]
+        cluster.start(node.name).storage.adopt(cluster.layout)
+    replicas = [cluster.nodes[name] for name in names]
+    await cluster.eventually(lambda: is_in_place(blob, replicas), 2 * CONFIG.repair_interval_s)
+
+
+@in_cluster(10, config=UNWALKED)
+async def test_while_a_replica_has_a_copy_no_other_node_is_asked_for_one(cluster):
+    blob, _, replicas = await put_with_a_cache(cluster, SIZES[0])
+    corrupt(replicas[0], blob)
+    cluster.network.calls.pop(LOOK.name, None)
+    await scrubbed(cluster, replicas[0])
+    await cluster.eventually(lambda: is_in_place(blob, replicas), 30.0)
+    assert cluster.network.calls[LOOK.name] <= len(replicas), "the others, and the sender"
+
+
+@in_cluster(5, config=UNWALKED)
+async def test_many_missing_copies_share_requests_which_end_when_no_node_has_one(cluster):
+    draws, node = random.Random(2), cluster[0]
+    put = node.storage.blobs.put_bytes
+    blobs = [(await put(draws.randbytes(50), durability=Durability.ALL)).id for _ in range(100)]
+    for blob in blobs:
+        for each in cluster.nodes.values():
+            corrupt(each, blob)
+    cluster.network.calls.pop(LOOK.name, None)
+    await scrubbed(cluster, node)
+    await cluster.eventually(lambda: not any(map(cluster.replicas, blobs)), 60.0)
+    await asyncio.sleep(10)
+    asked = cluster.network.calls[LOOK.name]
+    assert asked < len(blobs), "some for each node, not for each blob"
+    await asyncio.sleep(1000)
+    assert cluster.network.calls[LOOK.name] == asked
+
+
+@in_cluster(3, config=UNWALKED)
+async def test_a_node_tells_that_what_it_has_lost_is_rare_until_it_has_a_copy_again(cluster):
+    """The last holder counted three copies when it looked, and would not look again for hours."""
+    blob = (await cluster[0].storage.blobs.put_bytes(b"x" * 300, durability=Durability.ALL)).id
+    first, second, last = (
+        cluster.by_id(node) for node in cluster[0].storage.blobs.replica_set(blob)
+    )
+    assert fewest(first) == 0
+    cluster.network.island[last.id] = 1
+    for node in (first, second):
+        corrupt(node, blob)
+        node.storage.health.news.clear()
+    await first.storage.health.scrub()
+    await cluster.eventually(lambda: fewest(first) == fewest(second) == 1, 60.0)
+    await first.storage.health.news.wait()
+    cluster.network.island.clear()
+    await cluster.eventually(lambda: is_in_place(blob, [first, second]), 60.0)
+    assert fewest(first) == fewest(second) == 0
+
+
+@in_cluster(3, config=UNWALKED)
+async def test_one_lost_copy_of_three_is_no_danger(cluster):
+    blob = (await cluster[0].storage.blobs.put_bytes(b"x" * 300, durability=Durability.ALL)).id
+    node = cluster[0]
+    corrupt(node, blob)
+    node.storage.health.news.clear()
+    await node.storage.health.scrub()
+    await node.storage.health.news.wait()
+    assert fewest(node) == 0
+
+
+def fewest(node):
+    return node.storage.health.condition().repair.fewest

@@ -1,0 +1,124 @@
+"""Each program in `examples/` prints the right result for the data that it makes."""
+
+import csv
+import re
+import runpy
+from collections import Counter, defaultdict
+from math import dist
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+EXAMPLES = Path(__file__).parents[2] / "examples"
+
+
+def parts_of(name):
+    """The functions and constants of an example, which does not run."""
+    return runpy.run_path(str(EXAMPLES / name))
+
+
+def test_every_example_is_tested():
+    source = Path(__file__).read_text()
+    assert [] == [path.name for path in EXAMPLES.glob("*.py") if f'"{path.name}"' not in source]
+
+
+def test_wordcount(run, tmp_path):
+    (tmp_path / "text").write_text("the cat and the dog\n")
+    assert "and 1\ncat 1\ndog 1\nthe 2\n" == run(EXAMPLES / "wordcount.py", "text")
+
+
+def test_join(run, tmp_path):
+    example = parts_of("join.py")
+    example["make_orders"](tmp_path / "orders.csv", 10_000)
+    sales = Counter()
+    with (tmp_path / "orders.csv").open() as file:
+        for order in csv.DictReader(file):
+            country, product = example["COUNTRIES"][order["customer"]], order["product"]
+            sales[country, product] += int(order["pieces"]) * example["PRICES"][product]
+    header, *rows = map(str.split, run(EXAMPLES / "join.py").splitlines())
+    assert ["Japan", "Norway", "Switzerland"] == [country for country, *_ in rows]
+    for country, *amounts in rows:
+        assert [sales[country, product] for product in header] == [*map(int, amounts)]
+
+
+def test_parquet(run, tmp_path):
+    parquet = pytest.importorskip("pyarrow.parquet")
+    parts_of("parquet.py")["make_tables"](tmp_path, 1000, 40_000)
+    customers = parquet.read_table(tmp_path / "customers.parquet").to_pydict()
+    cities = dict(zip(customers["name"], customers["city"], strict=True))
+    spent = Counter()
+    for path in tmp_path.glob("orders-*"):
+        for order in parquet.read_table(path).to_pylist():
+            spent[cities[order["name"]] or "elsewhere"] += order["price"]
+    printed = map(str.split, run(EXAMPLES / "parquet.py").splitlines())
+    assert spent == {city: int(total) for city, total in printed}
+
+
+def test_log_analytics(run):
+    _, *rows = map(str.split, run(EXAMPLES / "log_analytics.py").splitlines())
+    assert ["/", "/cart", "/pay", "/search"] == [page for page, *_ in rows]
+    assert 20_000 == sum(int(visits) for _, visits, *_ in rows)
+    for page, _, median, errors, worst in rows:
+        assert int(median) == pytest.approx(parts_of("log_analytics.py")["PAGES"][page], rel=0.1)
+        assert (int(errors) > 0, worst) == ((True, "14:00") if page == "/pay" else (False, "-"))
+
+
+def test_spam_filter(run):
+    words = parts_of("spam_filter.py")["WORDS"]
+    printed = run(EXAMPLES / "spam_filter.py")
+    for label, found in re.findall(r"Speaks for (\w+): *(.*)", printed):
+        assert set(found.split()) < set(words[label])
+    verdicts = re.findall(r"(\d+) messages were (\w+) +and judged (\w+)", printed)
+    right = sum(int(count) for count, label, verdict in verdicts if label == verdict)
+    assert 1000 == sum(int(count) for count, _, _ in verdicts)
+    assert right > 900
+
+
+def test_images(run):
+    copies = parts_of("images.py")["COPIES"]
+    printed = [line.split()[1:] for line in run(EXAMPLES / "images.py").splitlines()]
+    expected = [sorted(f"scene{scene}-{copy}.pgm" for copy in copies) for scene in range(6)]
+    assert expected == sorted(printed)
+
+
+def test_search(run, tmp_path):
+    parts_of("search.py")["make_guide"](tmp_path / "guide")
+    castles = {
+        line.partition(":")[0]
+        for line in (tmp_path / "guide").read_text().splitlines()
+        if "castle" in line
+    }
+    first, *found = run(EXAMPLES / "search.py", "Castle").splitlines()
+    assert f"{len(castles)} cities for 'Castle'" == first
+    assert {line.partition(":")[0].strip() for line in found} <= castles
+    _, best, *_ = run(EXAMPLES / "search.py").splitlines()
+    assert "castle" in best
+    assert "harbour" in best
+
+
+def test_pagerank(run, tmp_path):
+    example = parts_of("pagerank.py")
+    example["make_web"](tmp_path / "web")
+    lines = map(str.split, (tmp_path / "web").read_text().splitlines())
+    web = {page: links for page, *links in lines}
+    ranks = dict.fromkeys(web, 1 / len(web))
+    for _ in range(example["ROUNDS"]):
+        following = defaultdict(lambda: 0.15 / len(web))
+        for page, links in web.items():
+            for link in links:
+                following[link] += 0.85 * ranks[page] / len(links)
+        ranks = {page: following[page] for page in web}
+    best = sorted(ranks, key=ranks.get, reverse=True)[:5]
+    assert [[page, f"{ranks[page]:.2%}"] for page in best] == [
+        line.split() for line in run(EXAMPLES / "pagerank.py").splitlines()
+    ]
+
+
+def test_kmeans(run):
+    printed = run(EXAMPLES / "kmeans.py")
+    groups = re.findall(r"(\d+) points around \((.*), (.*)\)", printed)
+    assert 3000 == sum(int(size) for size, _, _ in groups)
+    for place in parts_of("kmeans.py")["PLACES"]:
+        assert any(dist(place, (float(x), float(y))) < 0.3 for _, x, y in groups)

@@ -1,0 +1,86 @@
+"""The recipes of `docs/jobs.md` print what the guide says."""
+
+import json
+import re
+import subprocess
+import sys
+import time
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from peerdisco.host.ports import free_ports
+
+pytestmark = pytest.mark.slow
+
+GUIDE = Path(__file__).parents[2] / "docs/jobs.md"
+LIBRARIES = {
+    "numpy and pandas": ["pandas"],
+    "Whole tables: group and join Parquet": ["pandas", "pyarrow"],
+}
+WAIT_S = 60
+
+
+def blocks(section, language):
+    """The code in a section, without what surrounds it."""
+    return "\n".join(re.findall(rf"^```{language}\n(.*?)^```", section, re.DOTALL | re.MULTILINE))
+
+
+BEGINNING, *SECTIONS = GUIDE.read_text(encoding="utf-8").split("\n## ")
+RECIPES = {section.partition("\n")[0]: section for section in SECTIONS if blocks(section, "python")}
+SERVICE = RECIPES.pop("A web service that submits jobs")
+
+
+@pytest.fixture
+def folder(run, tmp_path):
+    """Has the files that all recipes read."""
+    run("-", stdin=blocks(BEGINNING, "python"))
+    return tmp_path
+
+
+@pytest.mark.parametrize("name", RECIPES)
+def test_a_recipe_prints_what_the_guide_shows(run, folder, name):
+    for library in LIBRARIES.get(name, ()):
+        pytest.importorskip(library)
+    # The programs have no file, like the cells of a notebook.
+    printed = run("-", stdin=blocks(RECIPES[name], "python"))
+    assert printed
+    assert blocks(RECIPES[name], "text") == printed
+
+
+def test_the_web_service_returns_results_by_the_name_of_the_job(environment, folder):
+    (port,) = free_ports("127.0.0.1", 1)
+    (folder / "service.py").write_text(blocks(SERVICE, "python"), encoding="utf-8")
+    shown = json.loads(blocks(SERVICE, "console").splitlines()[-1])
+    with subprocess.Popen(
+        [sys.executable, "service.py"], cwd=folder, env={**environment, "PORT": str(port)}
+    ) as service:
+        try:
+            name = answer(port, "/jobs?user=ada", "POST")["job"]
+            seen = answer(port, f"/jobs/{name}")
+            deadline = time.monotonic() + WAIT_S
+            while seen["state"] == "active" and time.monotonic() < deadline:
+                time.sleep(0.1)
+                seen = answer(port, f"/jobs/{name}")
+            assert shown == seen
+            with pytest.raises(urllib.error.HTTPError, match="404"):
+                answer(port, "/jobs/unknown@1:2:3")
+        finally:
+            service.terminate()
+
+
+def answer(port, path, method="GET"):
+    """What the service answers, once it has started."""
+    deadline = time.monotonic() + WAIT_S
+    while True:
+        try:
+            request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", method=method)
+            with urllib.request.urlopen(request, timeout=WAIT_S) as response:
+                return json.load(response)
+        except urllib.error.HTTPError:
+            raise
+        except urllib.error.URLError:
+            assert time.monotonic() < deadline
+            time.sleep(0.1)

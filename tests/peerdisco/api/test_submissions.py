@@ -1,0 +1,59 @@
+"""Jobs of shell commands as JSON, as `curl` posts them."""
+
+import base64
+from io import BytesIO
+
+import pytest
+
+from peerdisco.api.submissions import Submissions
+from peerdisco.dataflow import read_records
+from peerdisco_webui.errors import TooLarge
+from peerdisco_webui.http.wire import ITEMS_MAX, JSON_BYTES_MAX
+
+
+async def submit(web, **job):
+    async with web.post("/api/v1/jobs", json=job) as response:
+        return response.status, await response.json()
+
+
+async def test_a_job_of_commands_is_plain_json(web):
+    status, answer = await submit(
+        web,
+        name="words",
+        map="grep -o -f letters",
+        reduce="uniq -c",
+        input=["raw://the%20cat", "raw://the%20dog"],
+        ok_exit=[0, 1],
+        files={"letters": base64.b64encode(b"[a-z]*\n").decode()},
+    )
+    assert (status, answer["name"].startswith("words@")) == (201, True)
+    path = f"/api/v1/jobs/{answer['name']}"
+    async with web.get(path, params={"since": str(1 << 53), "wait_s": "30"}) as response:
+        job = await response.json()
+    assert (job["state"], job["error"]) == ("ready", None)
+    async with web.get(f"/api/v1/blobs/{job['results'][0][0].removeprefix('blob:')}") as response:
+        lines = [line.split() for line in read_records(BytesIO(await response.read()))]
+    assert [["1", "cat"], ["1", "dog"], ["2", "the"]] == lines
+
+
+@pytest.mark.parametrize("body", [b"{" + b" " * JSON_BYTES_MAX, b'{"input":[' + b"[]," * ITEMS_MAX])
+def test_json_has_the_limits_of_all_json(body):
+    """Reading more would stop the node's heartbeats, or take its memory."""
+    with pytest.raises(TooLarge):
+        Submissions(float, bytes).pack(body, "ada")
+
+
+@pytest.mark.parametrize(
+    ("job", "reason"),
+    [
+        ({"input": []}, "it needs a `map` or a `reduce` command"),
+        ({"map": "cat"}, "missing required field `input`"),
+        ({"map": "cat", "input": [], "mapp": ""}, "unknown field `mapp`"),
+        ({"map": "cat", "input": [], "name": "a b"}, "invalid job name 'a b'"),
+        ({"map": "cat", "input": [], "owner": "a\nb"}, "invalid job owner"),
+    ],
+)
+async def test_a_job_that_cannot_run_is_refused_in_words(web, job, reason):
+    status, answer = await submit(web, **job)
+    assert status == 400
+    assert reason in answer["detail"]

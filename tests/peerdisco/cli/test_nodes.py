@@ -1,0 +1,36 @@
+"""`peerdisco nodes`: list, pause and resume."""
+
+import json
+
+import pytest
+
+from tests.whole_node import two_nodes
+
+
+@pytest.fixture(scope="module")
+def whole_node():
+    """One of two nodes."""
+    with two_nodes({}) as (first, _):
+        yield first
+
+
+def pauses(run):
+    return {node["name"]: node["paused"] for node in json.loads(run("nodes", "--json").output)}
+
+
+def test_any_node_pauses_and_resumes_another(run_there, whole_node):
+    before = pauses(run_there)
+    other = next(name for name in before if name != whole_node.node.config.name)
+    assert {""} == set(before.values())
+    done = run_there("nodes", "pause", other, "--reason", "new disk")
+    assert (0, f"{other} gets no new tasks; 0 still run\n") == (done.exit_code, done.output)
+    assert {**before, other: "new disk"} == pauses(run_there)
+    assert f"{other} (new disk)" in run_there("status").output
+    assert "alive, paused" in run_there("nodes").output
+    assert 0 == run_there("nodes", "--peer", whole_node.address, "resume", other).exit_code
+    assert before == pauses(run_there)
+
+
+def test_a_node_that_does_not_exist_is_named(run_there):
+    failed = run_there("nodes", "pause", "nobody")
+    assert (1, "node 'nobody' does not exist" in failed.output) == (failed.exit_code, True)

@@ -1,0 +1,39 @@
+"""What a notebook shows of a job."""
+
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from peerdisco.client.progress import display
+from peerdisco_webui.job_messages import JobState, JobView, StageView
+
+
+@pytest.fixture
+def notebook(monkeypatch):
+    """Stands for IPython in a kernel; has what is shown below the cell, each time it changes."""
+    shown = []
+
+    def show(content, **options):
+        shown.append(content)
+        return SimpleNamespace(update=lambda content, raw: shown.append(content))
+
+    part = SimpleNamespace(display=show)
+    kernel = SimpleNamespace(kernel=1)
+    monkeypatch.setitem(sys.modules, "IPython.display", part)
+    monkeypatch.setitem(
+        sys.modules, "IPython", SimpleNamespace(display=part, get_ipython=lambda: kernel)
+    )
+    return shown
+
+
+def test_a_notebook_shows_bars_that_grow(notebook):
+    with display(True) as bars:
+        for done in (1, 3):
+            stage = StageView(name="<map>", done=done, running=3 - done)
+            bars.update(JobView(name="job", owner="", state=JobState.ACTIVE, stages=(stage,)))
+    first, second = (content["text/html"] for content in notebook)
+    assert "&lt;map&gt;" in first
+    assert "value=1 max=3></progress></td><td>1/3, 2 running" in first
+    assert "value=3 max=3></progress></td><td>3/3<" in second
+    assert "job: active" == notebook[0]["text/plain"]

@@ -1,0 +1,247 @@
+"""What people learn of a job's tasks: while it runs, and from the archive."""
+
+import itertools
+
+import pytest
+
+from peerdisco.codec import decode
+from peerdisco.coordination import NoSuchJob
+from peerdisco.coordination.archive import TASKS_BYTES_MAX
+from peerdisco.coordination.details.live import LiveDetails, _in_steps, archived_tasks
+from peerdisco.coordination.details.messages import (
+    SlowTask,
+    Span,
+    TaskArchive,
+    TaskFilter,
+    TasksRequest,
+    TaskState,
+)
+from peerdisco.coordination.details.survey import survey
+from peerdisco.coordination.state.log_events import (
+    Assigned,
+    AttemptEnded,
+    AttemptLost,
+    CoordinatorElected,
+    InputsResolved,
+    JobSubmitted,
+    NodeLost,
+    StageOpened,
+)
+from peerdisco.coordination.state.messages import AttemptState
+from peerdisco.coordination.state.state import JobState
+from peerdisco.messages import (
+    ErrorKind,
+    Failed,
+    Finished,
+    Grouping,
+    Input,
+    JobSpec,
+    Output,
+    Stage,
+    TaskError,
+)
+
+STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+
+
+class Job:
+    """A job of which a test tells what its attempts do, at which second."""
+
+    def __init__(self, tasks, stages=STAGES):
+        self.state = JobState()
+        self.tell(CoordinatorElected("n0", 1, 0.0))
+        self.tell(JobSubmitted(JobSpec("j", "me", stages, (), 1, "3.11"), "pack", 0.0))
+        inputs = tuple(Input((f"raw://{n}",), origin=f"file {n}") for n in range(tasks))
+        self.tell(InputsResolved(inputs, ("",) * tasks, 0.0))
+        self.tell(StageOpened(0, 0.0))
+
+    def tell(self, fact):
+        self.state.apply(fact)
+
+    def begin(self, task, node, at, *, stage=0, backup=False):
+        number = self.state.attempts_given + 1
+        self.tell(Assigned(stage, task, number, node, at, backup))
+        return number
+
+    def finish(self, attempt, at, *, size=10, since=0.0):
+        outputs = (Output(0, "segment://n/x", 7, 1),)
+        outcome = Finished(outputs, 5, 1, 0.5, bytes_in=size)
+        self.tell(AttemptEnded(attempt, outcome, at, since, at if since else 0.0))
+
+    def fail(self, attempt, at):
+        self.tell(AttemptEnded(attempt, Failed(TaskError(ErrorKind.USER, "boom")), at))
+
+    async def survey(self, now):
+        return await LiveDetails().survey(self.state, now)
+
+    async def tasks(self, only=TaskFilter.ALL, *, stage=0, first=0, limit=10):
+        request = TasksRequest("j", stage, only, first, limit)
+        return await LiveDetails().page(self.state, 100.0, request)
+
+
+async def test_a_task_tells_what_it_read_and_wrote_and_how_often_it_was_tried():
+    job = Job(2)
+    job.fail(job.begin(0, "n1", 1.0), 2.0)
+    job.finish(job.begin(0, "n2", 3.0), 9.0, since=4.0)
+    job.begin(1, "n1", 3.0)
+    page = await job.tasks()
+    done, running = page.tasks
+    assert (2, TaskState.DONE, TaskState.RUNNING) == (page.total, done.state, running.state)
+    assert ("file 0", 1, 10, 5, 1, 1, 7, 2) == (
+        done.input, done.inputs, done.bytes_in, done.records_in, done.records_out,
+        done.outputs, done.bytes_out, done.tries,
+    )  # fmt: skip
+    first, second = done.attempts
+    assert ("n1", AttemptState.FAILED, "boom") == (first.node, first.state, first.reason)
+    assert ("n2", AttemptState.DONE, 4.0, 9.0) == tuple(
+        getattr(second, name) for name in ("node", "state", "since", "until")
+    )
+    assert [(AttemptState.RUNNING, 0.0)] == [(one.state, one.until) for one in running.attempts]
+
+
+async def test_tasks_are_found_by_what_became_of_them():
+    job = Job(4)
+    job.finish(job.begin(0, "n1", 0.0), 3.0)
+    job.finish(job.begin(1, "n1", 0.0), 9.0)
+    job.fail(job.begin(2, "n1", 0.0), 1.0)
+    job.begin(3, "n1", 0.0)
+
+    async def numbers(only, **more):
+        return [task.number for task in (await job.tasks(only, **more)).tasks]
+
+    assert [0, 1, 2, 3] == await numbers(TaskFilter.ALL)
+    assert [2, 3] == await numbers(TaskFilter.ALL, first=2, limit=2)
+    assert [1, 0] == await numbers(TaskFilter.SLOWEST)
+    assert [2] == await numbers(TaskFilter.FAILED)
+    assert [3] == await numbers(TaskFilter.RUNNING)
+    assert [] == await numbers(TaskFilter.ALL, stage=1)
+
+
+async def test_a_reduce_task_names_its_partition():
+    job = Job(2)
+    for task in range(2):
+        job.finish(job.begin(task, "n1", 0.0), 1.0)
+    job.tell(StageOpened(1, 1.0))
+    (task,) = (await job.tasks(stage=1)).tasks
+    assert ("partition 0 of map", 2, TaskState.WAITING) == (task.input, task.inputs, task.state)
+
+
+async def test_a_survey_tells_who_ran_what_and_who_coordinated():
+    job = Job(2)
+    job.fail(job.begin(0, "n1", 1.0), 2.0)
+    job.begin(0, "n2", 3.0)
+    job.begin(0, "n3", 5.0, backup=True)
+    job.tell(CoordinatorElected("n2", 2, 4.0))
+    job.tell(CoordinatorElected("n2", 3, 4.5))
+    found = await job.survey(10.0)
+    assert ((0.0, "n0"), (4.0, "n2")) == found.coordinators
+    assert (
+        Span("n1", 1.0, 2.0, 0, 0, AttemptState.FAILED, bad=1, reason="boom"),
+        Span("n2", 3.0, 0.0, 0, 0, AttemptState.RUNNING, retry=True),
+        Span("n3", 5.0, 0.0, 0, 0, AttemptState.RUNNING, backup=True),
+    ) == found.spans
+
+
+async def test_a_stage_that_opens_during_a_survey_is_left_for_the_next():
+    job = Job(1)
+    steps = survey(job.state, 5.0)
+    attempt = job.begin(0, "n1", 1.0)
+    next(steps)
+    job.finish(attempt, 2.0)
+    job.tell(StageOpened(1, 2.0))
+    job.begin(0, "n2", 3.0, stage=1)
+    found = await _in_steps(steps)
+    assert ["map"] == [stage.name for stage in found.stages]
+    assert {0} >= {span.stage for span in found.spans}
+
+
+async def test_a_backup_that_came_too_late_was_stopped():
+    job = Job(1)
+    first = job.begin(0, "n1", 0.0)
+    job.begin(0, "n2", 5.0, backup=True)
+    job.finish(first, 6.0)
+    assert [AttemptState.DONE, AttemptState.STOPPED] == [
+        span.state for span in (await job.survey(10.0)).spans
+    ]
+
+
+async def test_an_attempt_that_was_lost_and_succeeds_after_all_is_listed_once():
+    job = Job(1)
+    attempt = job.begin(0, "n1", 0.0)
+    job.tell(AttemptLost(attempt, "node lost", 1.0))
+    assert [AttemptState.LOST] == [one.state for one in (await job.tasks()).tasks[0].attempts]
+    job.finish(attempt, 2.0)
+    assert [AttemptState.DONE] == [one.state for one in (await job.tasks()).tasks[0].attempts]
+
+
+async def test_slow_tasks_stand_out_from_their_stage():
+    job = Job(6)
+    for task in range(4):
+        job.finish(job.begin(task, "n1", 0.0), 2.0)
+    job.finish(job.begin(4, "n2", 0.0), 30.0, size=500)
+    job.begin(5, "n3", 0.0)
+    job.begin(5, "n1", 20.0, backup=True)
+    assert (
+        SlowTask(0, 5, "n3", 40.0, runs=True, backup="n1"),
+        SlowTask(0, 4, "n2", 30.0, bytes_in=500),
+    ) == (await job.survey(40.0)).slow
+
+
+async def test_what_is_too_much_to_see_is_joined_but_no_failure_is_lost(monkeypatch):
+    monkeypatch.setattr("peerdisco.coordination.details.survey.SPANS_MAX", 100)
+    job = Job(400)
+    for task in range(400):
+        attempt = job.begin(task, f"n{task % 2}", float(task))
+        if task % 100:
+            job.finish(attempt, task + 1.0)
+        else:
+            job.fail(attempt, task + 1.0)
+    spans = (await job.survey(400.0)).spans
+    assert 10 < len(spans) <= 100
+    assert (400, 4) == (sum(span.attempts for span in spans), sum(span.bad for span in spans))
+    for one, other in itertools.pairwise(spans):
+        assert one.node != other.node or one.until <= other.since
+
+
+async def test_the_archive_has_the_same_tasks():
+    job = Job(250)
+    for task in range(250):
+        job.finish(job.begin(task, "n1", 0.0), 1.0)
+    archive = decode(await archived_tasks(job.state), TaskArchive)
+    assert [100, 100, 50] == [len(decode(block, list)) for block in archive.blocks[0]]
+    assert (await job.survey(1.0)).stages == archive.survey.stages
+
+
+async def test_the_archive_lacks_tasks_that_would_make_it_unreadable(monkeypatch):
+    monkeypatch.setattr("peerdisco.coordination.details.live.ARCHIVED_BYTES_MAX", 1000)
+    archive = decode(await archived_tasks(Job(250).state), TaskArchive)
+    assert 250 == archive.survey.stages[0].tasks
+    assert not archive.blocks
+
+
+@pytest.mark.parametrize("inputs", [("raw://a b a", "raw://b c"), ("raw://a b",) * 1000])
+async def test_any_node_knows_the_tasks_of_a_job_that_has_ended(world, pack, inputs):
+    """Those of a large job are archived apart from it."""
+    await world.start("n0", "n1")
+    await world.nodes["n0"].jobs.submit(pack(inputs=inputs))
+    await world.ended("n0", "job@1")
+    await world.until(lambda: "disco:job:job@1" in world.tags.urls)
+    await world.until(lambda: not any(world.stored.values()))
+    details = world.nodes["n1"].room.details
+    page = await details.tasks(TasksRequest("job@1", 0, TaskFilter.ALL, 1, 2000))
+    assert [*range(1, len(inputs))] == [task.number for task in page.tasks]
+    assert all(task.state is TaskState.DONE and task.tries for task in page.tasks)
+    assert len(inputs) == (await details.survey("job@1")).stages[0].tasks
+    record = await world.nodes["n1"].jobs.archived("job@1")
+    assert len(record.tasks) <= TASKS_BYTES_MAX
+    assert bool(record.tasks_blob) == (len(inputs) > 100)
+    with pytest.raises(NoSuchJob):
+        await details.survey("job@2")
+
+
+async def test_attempts_on_a_dead_node_are_lost():
+    job = Job(1)
+    job.begin(0, "n1", 0.0)
+    job.tell(NodeLost("n1", 2.0))
+    (span,) = (await job.survey(3.0)).spans
+    assert (AttemptState.LOST, "node lost", 2.0) == (span.state, span.reason, span.until)

@@ -1,0 +1,103 @@
+"""A job's inputs, piece by piece."""
+
+import pytest
+
+from peerdisco.codec import encode
+from peerdisco.coordination.replica import JobReplica, command
+from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.state.core import CoordinatorCore
+from peerdisco.coordination.state.input_list import InputList
+from peerdisco.coordination.state.messages import Heartbeat, Report
+from peerdisco.coordination.state.view import job_status
+from peerdisco.messages import Finished, Grouping, Input, JobSpec, SideResults, Stage
+
+STAGES = (Stage("map", Grouping.SPLIT),)
+INPUTS = [Input((f"raw://{number}",)) for number in range(7)]
+
+
+def lead(replica):
+    core = CoordinatorCore(
+        "j", replica.state.draft(), lambda item: (), CoordinationConfig(), now=0.0
+    )
+    if not core.submitted:
+        core.start(JobSpec("j", "me", STAGES, (), 0, "3.11"), "b3-pack", 100.0, wire=2)
+    return core
+
+
+def commit(core, replica, *heartbeats):
+    for heartbeat in heartbeats:
+        assert core.heartbeat("n0", heartbeat, 0.0)
+    turn = core.turn(["n0"], 0.0, 100.0)
+    replica.apply(1, command(turn.events))
+    return [given for answer in turn.answers for given in answer.answer.assignments]
+
+
+def test_inputs_are_found_by_their_numbers_whatever_piece_they_are_in():
+    pieces = [(encode(tuple(some)), len(some)) for some in (INPUTS[:3], INPUTS[3:3], INPUTS[3:])]
+    listed = InputList(pieces)
+    assert list(listed) == INPUTS
+    assert [listed[number] for number in reversed(range(7))] == INPUTS[::-1]
+    assert listed[2:5] == INPUTS[2:5]
+    with pytest.raises(IndexError):
+        listed[7]
+
+
+def test_tasks_run_while_the_list_of_inputs_is_still_growing():
+    replica = JobReplica()
+    core = lead(replica)
+    core.listed(INPUTS[:2], (), 100.0, is_last=False)
+    given = commit(core, replica, Heartbeat("j", "s", 1, slots=4, wire=2))
+    assert [one.inputs for one in given] == [(INPUTS[0],), (INPUTS[1],)]
+    core.listed(INPUTS[2:], (), 100.0, is_last=True)
+    running = tuple(one.attempt for one in given)
+    given = commit(core, replica, Heartbeat("j", "s", 2, slots=8, running=running, wire=2))
+    assert [one.inputs for one in given] == [(one,) for one in INPUTS[2:]]
+    assert replica.state.events[-6].message == "Stage map scheduled with 7 tasks"
+
+
+def test_a_stage_is_not_complete_before_all_inputs_are_listed():
+    replica = JobReplica()
+    core = lead(replica)
+    core.listed([], (), 100.0, is_last=False)
+    commit(core, replica)
+    assert not replica.state.ended
+    core.listed([], (), 100.0, is_last=True)
+    commit(core, replica)
+    assert replica.state.ended
+
+
+def test_a_new_coordinator_lists_the_inputs_anew_and_forgets_what_ran():
+    """The tag that they come from may have changed meanwhile."""
+    replica = JobReplica()
+    first = lead(replica)
+    first.listed(INPUTS[:2], (), 100.0, is_last=False)
+    (old,) = commit(first, replica, Heartbeat("j", "s", 1, slots=1, wire=2))
+
+    restored = JobReplica()
+    restored.restore(replica.snapshot())
+    second = lead(restored)
+    assert second.wants_inputs is not None
+    second.listed(INPUTS[4:], (), 100.0, is_last=True)
+    given = commit(
+        second, restored, Heartbeat("j", "s", 2, slots=4, running=(old.attempt,), wire=2)
+    )
+    assert [one.inputs for one in given] == [(one,) for one in INPUTS[4:]]
+    assert min(one.attempt for one in given) > old.attempt
+    assert list(restored.state.attempts) == [one.attempt for one in given]
+    assert second.wants_inputs is None
+
+
+def test_a_job_whose_inputs_are_listed_anew_can_be_described():
+    """What forgotten tasks had `put` broke the status, and the list of all jobs."""
+    replica = JobReplica()
+    first = lead(replica)
+    first.listed(INPUTS[:2], (), 100.0, is_last=False)
+    (old,) = commit(first, replica, Heartbeat("j", "s", 1, slots=1, wire=2))
+    done = Finished((), side_results=SideResults("blob:b3-x", 1, ("key",)))
+    commit(first, replica, Heartbeat("j", "s", 2, 0, reports=(Report(old.attempt, done),), wire=2))
+    first.listed(INPUTS[2:4], (), 100.0, is_last=False)
+    commit(first, replica)
+    assert job_status("j", replica.state, coordinator="", term=1, voters=()).side_results
+
+    commit(lead(replica), replica)
+    assert not job_status("j", replica.state, coordinator="", term=1, voters=()).side_results

@@ -1,0 +1,123 @@
+"""Concurrent stages: their tasks begin early, and wait only where nothing else wants the slot."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.messages import Grouping, RunOptions, Stage
+
+INPUTS = [f"raw://w{number} w" for number in range(6)]
+ANSWER = {"w": 6} | {f"w{number}": 1 for number in range(6)}
+
+
+def stages(grouping=Grouping.GROUP_LABEL):
+    return (Stage("first", Grouping.SPLIT), Stage("along", grouping, concurrent=True))
+
+
+def ran(world, stage):
+    """The attempts at a stage's tasks so far."""
+    nodes = world.nodes.values()
+    return [one for node in nodes for one in node.execution.ran if one.stage_name == stage]
+
+
+async def submit(world, pack, **options):
+    await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS, **options))
+
+
+@pytest.mark.parametrize("grouping", Grouping)
+@pytest.mark.parametrize("options", [RunOptions(), RunOptions(max_cores=2)])
+@pytest.mark.parametrize("nodes", [1, 3])
+async def test_a_job_ends_however_few_slots_its_stages_share(world, pack, grouping, options, nodes):
+    await world.start(*(f"n{number}" for number in range(nodes)), slots=1)
+    last = Stage("last", Grouping.GROUP_ALL, concurrent=True)
+    await submit(world, pack, stages=(*stages(grouping), last), options=options)
+    assert ANSWER == world.counts(await world.ended("n0", "job@1"))
+
+
+async def test_a_task_begins_while_the_last_one_before_it_runs(world, pack):
+    gate = world.gates["first:0"] = asyncio.Event()
+    await world.start("n0", "n1")
+    await submit(world, pack, stages=stages())
+    await world.until(lambda: len(ran(world, "along")) == 2)
+    assert all(0 in one.missing for one in ran(world, "along"))
+    gate.set()
+    assert ANSWER == world.counts(await world.ended("n0", "job@1"))
+
+
+async def test_a_waiting_attempt_does_not_leave_its_slot_to_one_that_would_wait_too(world, pack):
+    """After short tasks, a node was given several for its free slot."""
+    gate = world.gates["first:0"] = asyncio.Event()
+    await world.start("n0", slots=2)
+    await submit(world, pack, stages=stages())
+    await world.until(lambda: ran(world, "along"))
+    await asyncio.sleep(10 * world.config.inputs_wait_s)
+    gate.set()
+    assert ANSWER == world.counts(await world.ended("n0", "job@1"))
+    assert [0, 1] == sorted(one.task for one in ran(world, "along"))
+
+
+async def test_a_waiting_attempt_leaves_its_slot_to_a_copy_of_a_slow_task(world, pack):
+    gate = world.gates["first:20"] = asyncio.Event()
+    inputs = [f"raw://w{number}" for number in range(40)]
+    await world.start("n0", "n1", slots=1)
+    await world.nodes["n0"].jobs.submit(pack(inputs=inputs, stages=stages()))
+    await world.until(lambda: ran(world, "along"))
+    await world.until(lambda: [one.task for one in ran(world, "first")].count(20) == 2)
+    gate.set()
+    assert len(inputs) == len(world.counts(await world.ended("n0", "job@1")))
+
+
+async def test_waiting_attempts_leave_their_slots_to_another_job(world, pack):
+    gate = world.gates["first:0"] = asyncio.Event()
+    await world.start("n0", slots=2)
+    await submit(world, pack, stages=stages())
+    await world.until(lambda: ran(world, "along"))
+    await submit(world, pack, name="other")
+    other = await world.ended("n0", "other")
+    assert (JobPhase.READY, ANSWER) == (other.status, world.counts(other))
+    gate.set()
+    assert ANSWER == world.counts(await world.ended("n0", "job@1"))
+
+
+async def test_a_slot_that_a_waiting_attempt_leaves_is_not_taken_by_the_next_one(world, pack):
+    """A job of a high priority let all its tasks begin in turn, while another one waited."""
+    gate = world.gates["first:0"] = asyncio.Event()
+    await world.start("n0", slots=2)
+    await submit(world, pack, stages=stages(), options=RunOptions(priority=1))
+    await world.until(lambda: ran(world, "along"))
+    await submit(world, pack, name="other")
+    await world.until(lambda: ran(world, "map"))
+    assert 1 == len(ran(world, "along"))
+    gate.set()
+    assert ANSWER == world.counts(await world.ended("n0", "job@1"))
+
+
+async def test_waiting_attempts_leave_their_slots_to_a_task_that_runs_again(world, pack):
+    """Its node dies, and they have all other slots."""
+    gate = world.gates["first:0"] = asyncio.Event()
+    await world.start("n0", "n1", "n2", slots=1)
+    await submit(world, pack, stages=stages())
+    await world.until(lambda: len(ran(world, "along")) == 2)
+    [slow] = [name for name, node in world.nodes.items() if node.execution.ran[-1].stage == 0]
+    await world.crash(slow)
+    gate.set()
+    reader = next(name for name in world.nodes if name != slow)
+    assert ANSWER == world.counts(await world.ended(reader, "job@1"))
+
+
+async def test_waiting_attempts_outlive_their_coordinator(world, pack):
+    gate = world.gates["first:0"] = asyncio.Event()
+    await world.start("n0", "n1", "n2", "n3", slots=2)
+    await submit(world, pack, stages=stages())
+    await world.until(lambda: len(ran(world, "along")) == 2)
+    busy = [name for name, node in world.nodes.items() if node.room.agent.running()]
+    group = world.groups["job/job@1"]
+    leader, attempts = group.leader, len(ran(world, "along"))
+    await world.crash(leader)
+    gate.set()
+    reader = next(name for name in world.nodes if name != leader)
+    assert ANSWER == world.counts(await world.ended(reader, "job@1"))
+    assert leader in busy or attempts == len(ran(world, "along"))

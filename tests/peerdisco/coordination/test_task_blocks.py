@@ -1,0 +1,75 @@
+"""Snapshots of a large job's tasks, block by block."""
+
+import random
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from peerdisco.codec import encode
+from peerdisco.coordination.state import task_blocks as subject
+from peerdisco.coordination.state.log_events import (
+    Assigned,
+    AttemptEnded,
+    InputsListed,
+    JobSubmitted,
+    NodeLost,
+    StageOpened,
+)
+from peerdisco.coordination.state.state import JobState
+from peerdisco.messages import Finished, Grouping, Input, JobSpec, Output, Stage
+
+STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+
+
+def begun(counts=()):
+    state = JobState()
+    state.apply(JobSubmitted(JobSpec("j", "me", STAGES, (), 1, "3.11"), "pack", 0.0, 2))
+    for place, count in enumerate(counts):
+        extend(state, count, is_first=place == 0)
+    return state
+
+
+def extend(state, count, *, is_first=False, is_last=False):
+    inputs = tuple(Input((f"raw://{number}",)) for number in range(count))
+    state.apply(InputsListed(encode(inputs), count, (), is_first, is_last, 0.0))
+
+
+def run(state, task, node="a"):
+    number = state.attempts_given + 1
+    state.apply(Assigned(0, task, number, node, 0.0))
+    output = Output(0, f"segment://{node}/{task}", 1, 1)
+    state.apply(AttemptEnded(number, Finished((output,)), 0.0))
+
+
+@given(seed=st.integers(0, 2**32))
+def test_a_restored_job_is_the_job_whatever_ran_while_its_inputs_came(seed):
+    rng = random.Random(seed)
+    state = begun([rng.randrange(1, 250)])
+    state.apply(StageOpened(0, 0.0))
+    for _ in range(rng.randrange(300)):
+        what = rng.random()
+        if what < 0.9:
+            run(state, rng.randrange(len(state.stages[0].tasks)), rng.choice("ab"))
+        elif what < 0.95:
+            extend(state, rng.randrange(150))
+        elif what < 0.97:
+            state.apply(NodeLost(rng.choice("ab"), 0.0))
+        else:
+            state.snapshot()
+    restored = JobState.restored(state.snapshot())
+    assert restored.stages == state.stages
+    assert list(restored.inputs) == list(state.inputs)
+    assert restored.snapshot() == state.snapshot()
+
+
+def test_a_snapshot_encodes_no_task_that_never_ran_or_finished_with_its_block(monkeypatch):
+    """One of 100,000 tasks held its node's event loop for 2.5 s."""
+    state = begun([1000])
+    state.apply(StageOpened(0, 0.0))
+    for task in range(250):
+        run(state, task)
+    encoded = []
+    original = subject.encode
+    monkeypatch.setattr(subject, "encode", lambda tasks: encoded.append(tasks) or original(tasks))
+    state.snapshot()
+    assert [len(tasks) for tasks in encoded] == [100], "those of the block in use"

@@ -1,0 +1,152 @@
+"""Nodes of different releases side by side: each job runs where its wire version is spoken."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from peerdisco.codec import BadMessage, decode, encode
+from peerdisco.coordination import JobUnreachable
+from peerdisco.coordination.job_records import decode_record, owner_of
+from peerdisco.coordination.state.log_events import Batch, JobSubmitted
+from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, Reply, ReplyCode
+from peerdisco.coordination.state.wire_versions import common_wire, supporting_nodes
+from peerdisco.messages import WIRE
+
+ANSWER = {f"w{n}": 1 for n in range(9)}
+INPUTS = [f"raw://{word}" for word in ANSWER]
+
+
+def wires_of(world):
+    """For each node the wire versions of what it ran."""
+    return {name: {one.wire for one in node.execution.ran} for name, node in world.nodes.items()}
+
+
+def wires_in_logs(world):
+    entries = [entry for group in world.groups.values() for entry in group.log]
+    events = [event for entry in entries for event in decode(entry, Batch).events]
+    return {event.wire for event in events if isinstance(event, JobSubmitted)}
+
+
+def test_a_job_gets_what_all_speak_who_have_told():
+    wires = {"a": (1, 3), "b": (1, 2)}
+    assert 2 == common_wire(wires)
+    assert ["a", "b"] == supporting_nodes(["a", "b", "c"], wires, 2)
+    assert ["a", "b", "c"] == supporting_nodes(["a", "b", "c"], wires, 1)
+    assert ["a"] == supporting_nodes(["a", "b", "c"], wires, 3)
+    assert ["b"] == supporting_nodes(["a", "b"], {"a": (2, 3), "b": (1, 2)}, 1)
+
+
+async def test_where_all_are_upgraded_a_job_has_the_newest_wire(world, pack):
+    await world.start("n0", "n1", "n2", slots=1)
+    await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS))
+    assert ANSWER == world.counts(await world.ended("n1", "job@1"))
+    assert {WIRE} == wires_in_logs(world) == set().union(*wires_of(world).values())
+
+
+async def test_who_is_away_for_a_short_while_counts(world, pack):
+    """It is named as a voter, and what it speaks is what the job gets."""
+    await world.start("n0", "n1", "n2")
+    await world.crash("n2")
+    for name, wire in (("newer@1", 2), ("older@1", 1)):
+        handle = await world.nodes["n0"].jobs.submit(pack(name))
+        assert {"n0", "n1", "n2"} == {*handle.voters}
+        assert wire == decode_record(world.registers.values[f"job/{name}"].value).wire
+        world.wires = {"n2": 1}
+
+
+@pytest.mark.parametrize("taker", ["n0", "n1"])
+async def test_in_the_midst_of_an_upgrade_everybody_takes_part(world, pack, taker):
+    """An old node takes the submission and leads, or a new one does; then another one leads."""
+    world.wires = {"n0": 1, "n2": 1}
+    await world.start("n0", "n1", "n2", "n3", slots=1)
+    world.gates["reduce"] = asyncio.Event()
+    handle = await world.nodes[taker].jobs.submit(pack(inputs=INPUTS))
+    await world.until(lambda: len(world.nodes["n3"].execution.ran) > 1)
+    await world.crash(handle.coordinator)
+    world.gates["reduce"].set()
+    assert ANSWER == world.counts(await world.ended("n3", "job@1"))
+    assert {1} == wires_in_logs(world)
+    assert all({1} == wires for wires in wires_of(world).values())
+
+
+async def test_a_job_that_needs_the_newest_wire_leaves_old_nodes_out(world, pack):
+    world.wires = {"n1": 1}
+    await world.start("n0", "n1", "n2", "n3", slots=1)
+    handle = await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS, wire=2))
+    assert {"n0", "n2", "n3"} == {*handle.voters}
+    assert ANSWER == world.counts(await world.ended("n2", "job@1"))
+    assert {"n0": {2}, "n1": set(), "n2": {2}, "n3": {2}} == wires_of(world)
+
+
+async def test_an_old_node_that_joins_later_has_nothing_to_do_with_a_newer_job(world, pack):
+    await world.start("n0", "n1", slots=1)
+    world.gates["map"] = asyncio.Event()
+    await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS))
+    world.wires = {"n2": 1}
+    await world.start("n2")
+    await asyncio.sleep(5 * world.config.offer_interval_s)
+    world.gates["map"].set()
+    assert ANSWER == world.counts(await world.ended("n1", "job@1"))
+    assert set() == wires_of(world)["n2"]
+
+
+async def test_a_node_that_goes_back_to_an_old_release_is_replaced_as_a_voter(world, pack):
+    """It must not lead: it would hand out tasks by its own rules. Yet it keeps the log."""
+    await world.start("n0", "n1", "n2", slots=1)
+    world.gates["map"] = asyncio.Event()
+    handle = await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS))
+    back = handle.voters[1]
+    await world.until(lambda: "job/job@1" in world.stored[back])
+    await world.crash(back)
+    world.wires, world.config = {back: 1}, replace(world.config, status_timeout_s=0.05)
+    await world.restart(back)
+    await world.start("n3")
+    group = world.groups["job/job@1"]
+    await world.until(lambda: {*group.voters} == {*handle.voters, "n3"} - {back})
+    assert back not in group.members
+    with pytest.raises(JobUnreachable):
+        await world.nodes[back].jobs.status("job@1")
+    world.gates["map"].set()
+    assert ANSWER == world.counts(await world.ended("n3", "job@1"))
+    assert set() == wires_of(world)[back]
+    assert "ready" == (await world.nodes[back].jobs.status("job@1")).status
+    await world.until(lambda: not world.stored[back])
+
+
+def test_the_first_release_reads_no_pointer_of_an_active_newer_job():
+    """What it reads as `JobRecord` it takes part in. Once the job is over, it may know."""
+    record = JobRecord(RecordState.ACTIVE, ("n0",), b"digest", wire=2)
+    register = encode([2, record])
+    with pytest.raises(BadMessage):
+        decode(register, JobRecord)
+    assert record == decode_record(register)
+    assert "x" == owner_of("job/x", register), "and garbage collection leaves its blobs alone"
+    assert "x" == owner_of("job/x", encode([99, "whatever comes"]))
+
+
+async def test_a_node_does_not_join_a_group_whose_wire_it_does_not_speak(world):
+    world.wires = {"n0": 2}
+    await world.start("n0")
+    form = encode(Form("job@1", ("n0",), campaign=True, wire=3))
+    answer = await world.nodes["n0"].rpc.call("n0", "job/join", form, timeout=1.0)
+    assert ReplyCode.DAMAGED is decode(answer, Reply).code
+    assert not world.groups
+
+
+async def test_the_first_node_after_a_power_cut_waits_for_others_to_say_what_they_speak(
+    world, pack
+):
+    """It was upgraded, they were not: a group that they cannot join would never form."""
+    await world.start("n0", "n1", "n2")
+    await world.crash("n1")
+    await world.crash("n2")
+    world.are_strangers = True
+    submission = world.spawn(world.nodes["n0"].jobs.submit(pack(inputs=INPUTS)))
+    await asyncio.sleep(0.05)
+    assert not world.registers.values
+    world.wires = {"n1": 1, "n2": 1}
+    await world.restart("n1")
+    assert "n0" == (await submission).voters[0]
+    assert ANSWER == world.counts(await world.ended("n1", "job@1"))
+    assert {1} == wires_in_logs(world)

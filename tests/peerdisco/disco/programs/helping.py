@@ -1,0 +1,5 @@
+"""A module that only `required_modules` names."""
+
+
+def double(text):
+    return text * 2

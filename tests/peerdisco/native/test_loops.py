@@ -1,0 +1,233 @@
+"""The compiled loops do what Python does, with any records, and keep no reference to them."""
+
+from __future__ import annotations
+
+import sys
+from collections import UserString
+from typing import Any, NamedTuple
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from peerdisco import native
+from peerdisco.dataflow.collect import RunCollector, labeller, split
+from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
+from peerdisco.dataflow.format import Batch
+from peerdisco.dataflow.keys import labels_of
+from peerdisco.dataflow.runs import RunLengths
+from peerdisco.dataflow.segments import SegmentWriter
+from peerdisco.dataflow.snapshot_records import take_chunk
+from peerdisco.dataflow.sorting import sorted_columns
+from tests.peerdisco.dataflow.conftest import MemoryFiles
+
+pytestmark = pytest.mark.skipif(native.loops is None, reason=native.missing)
+
+
+class Text(str):
+    """Equals plain text."""
+
+    __slots__ = ()
+
+
+class Number(int):
+    """Equals a plain number."""
+
+    __slots__ = ()
+
+
+class Pair(NamedTuple):
+    """A record with names."""
+
+    key: Any
+    value: Any
+
+
+PLAIN = st.one_of(
+    st.text(max_size=3),
+    st.sampled_from(["\ud800", "a\0", "a", "long and longer", "long and longer still"]),
+    st.binary(max_size=3),
+    st.integers(-3, 3),
+    st.integers(),
+    st.floats(),
+    st.sampled_from([0.0, -0.0, 1.0, True, False, None, 2**63, -(2**63), Text("a"), Number(1)]),
+)
+PARTS = st.recursive(
+    PLAIN,
+    lambda part: st.one_of(
+        st.lists(part, max_size=3),
+        st.lists(part, max_size=3).map(tuple),
+        st.tuples(part, part).map(lambda fields: Pair(*fields)),
+        st.dictionaries(st.text(max_size=1), part, max_size=2),
+    ),
+    max_leaves=4,
+)
+RECORDS = st.one_of(
+    st.tuples(PARTS, PARTS),
+    st.tuples(PARTS, PARTS),
+    st.tuples(PARTS, PARTS).map(lambda pair: Pair(*pair)),
+    st.tuples(PARTS, PARTS).map(list),
+    PARTS,
+)
+COLUMNS = st.one_of(
+    st.lists(st.text(max_size=12)),
+    st.lists(st.sampled_from(["http://a/", "http://a/b", "http://a/b\0", "http://", "\u00e9", ""])),
+    st.lists(st.binary(max_size=12)),
+    st.lists(st.integers(-(2**64), 2**64)),
+    st.lists(st.floats()),
+    st.lists(st.tuples(st.text(max_size=2), st.integers(0, 2))),
+    st.lists(PARTS),
+)
+
+
+def in_both(function, *arguments):
+    """What a function returns or raises with the compiled loops, which is the same without."""
+    results = []
+    for loops in (native.loops, None):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(native, "loops", loops)
+            try:
+                # As text, for which 1, 1.0 and True differ, and nan is nan.
+                results.append(repr(function(*arguments)))
+            except Exception as error:
+                results.append(repr(error))
+    assert results[0] == results[1]
+    return results[0]
+
+
+@given(st.lists(RECORDS), st.integers(0, 9), st.booleans())
+def test_the_same_records_are_taken(records, count, is_failing):
+    def function():
+        yield from records
+        if is_failing:
+            raise KeyError(len(records))
+
+    def take_all():
+        source, taken = function(), []
+        while records := list(take_chunk(source, count)):
+            taken.append(records)
+        return taken
+
+    in_both(take_all)
+
+
+@given(st.lists(st.lists(st.tuples(PARTS, PARTS), min_size=1)))
+def test_the_same_records_are_counted_in_the_same_order(chunks):
+    def count_all():
+        runs = RunLengths()
+        counted = [runs.add([k for k, _ in chunk], [v for _, v in chunk]) for chunk in chunks]
+        return counted, runs.entries, list(runs.drain()), runs.entries
+
+    in_both(count_all)
+
+
+@given(COLUMNS)
+def test_columns_are_sorted_alike(column):
+    in_both(sorted_columns, column, list(range(len(column))))
+
+
+@given(COLUMNS, st.integers(1, 5), st.sampled_from([1, 2]))
+def test_keys_have_the_same_partitions(column, partitions, wire):
+    in_both(labels_of, column, partitions, wire)
+
+
+@given(st.lists(st.integers(-1, 5), min_size=1))
+def test_columns_are_split_alike(labels):
+    def parts():
+        into: dict[int, list[Batch]] = {}
+        column = list(range(len(labels)))
+        split(Batch(column, column, None), labels, into)
+        return sorted(into.items())
+
+    in_both(parts)
+
+
+@given(st.lists(st.lists(st.tuples(PARTS, PARTS), min_size=1)))
+def test_segments_have_the_same_bytes(chunks):
+    """So that a simulated cluster does the same with and without the module."""
+
+    def combiner(key, value, buffer, done, params):
+        buffer[str(key)] = value
+        return list(buffer.items()) if done or len(buffer) == 3 else None
+
+    def write(kind, *arguments):
+        files = MemoryFiles()
+        collector = kind(SegmentWriter(files, "out"), labeller(3, None, None), 2000, *arguments)
+        for chunk in chunks:
+            collector.add(chunk)
+        return collector.finish(), files.contents
+
+    in_both(write, RunCollector)
+    in_both(write, SummingCollector)
+    in_both(write, CombiningCollector, combiner, None)
+
+
+class Hostile:
+    """Changes what holds it, and fails, whenever it is asked for anything."""
+
+    def __init__(self, held):
+        self.held = held
+
+    def _refuse(self, *_):
+        self.held.clear()
+        raise ZeroDivisionError
+
+    __eq__ = __hash__ = __lt__ = _refuse
+
+    def __copy__(self):
+        return UserString("copied")
+
+
+def test_objects_that_fail_and_change_lists_do_no_harm():
+    def hostile():
+        held: list[Any] = []
+        held += [("a", [1]), (Hostile(held), "b"), ("c", Hostile(held)), ("d", 1)]
+        return held
+
+    taken = in_both(lambda: list(take_chunk(iter(list(hostile())), 9)))
+    assert "[('a', [1]), ('copied', 'b'), ('c', 'copied'), ('d', 1)]" == taken
+    assert "[('a', [1]), ('copied', 'b')]" == in_both(lambda: list(take_chunk(hostile(), 9)))
+    keys = [Hostile([]), Hostile([])]
+    assert "False" == in_both(lambda: RunLengths().add(keys, keys))
+    assert "ZeroDivisionError()" == in_both(lambda: sorted_columns(keys, keys))
+
+
+def test_no_reference_is_kept_or_lost():
+    part, other = "".join(["some", "thing"]), "".join(["so", "me"])
+    loops, parts = native.loops, (part, other, [part])
+    before = list(map(sys.getrefcount, parts))
+    for rest in (None, part, (part,), (part, {}), (part, parts[2])):
+        loops.take(iter([(part, other), rest]), 5, dict)
+    counts = loops.Counts()
+    for _ in range(2):
+        counts.add([part, other, part], [1, 1, 1])
+        counts.add([part, other, part], [other, part, part])
+        counts.drain()
+        counts.add([part, other, part], [1, 1, part], [1, -1, 1 << 60])
+    loops.sort([part, other], [other, part])
+    loops.split([1, 0], ([part, other], None))
+    loops.labels([part, (other, part), parts[2]], 3)
+    loops.is_small([(part, other)], 3)
+    loops.combine(lambda *_: part, {}, [1], [part], [other], part, lambda *_: other)
+    counts.drain()
+    for function, *arguments in (
+        (loops.take, iter([(part, other), ({}, part)]), 5, int),
+        (loops.take, map(len, [1]), 5, int),
+        (loops.take, iter([(part, other)]), 1 << 62, int),
+        (loops.take, part, -1, int),
+        (counts.add, [part, other], [part]),
+        (counts.add, [part], [part], [1, 1]),
+        (loops.combine, int, {}, [1], [part], [other], parts[2], print),
+        (loops.combine, max, {}, [1], [part, part], [other], other, print),
+        (loops.split, [0, 1, 0], ([part, other],)),
+        (loops.split, [0, part], ([part, other],)),
+        (loops.split, [0, 1], (part,)),
+        (loops.sort, [part, other], [part]),
+        (loops.sort, part),
+        (loops.sort,),
+        (loops.labels, [part], 0),
+    ):
+        with pytest.raises((TypeError, IndexError, ValueError, MemoryError, ZeroDivisionError)):
+            function(*arguments)
+    del rest, function, arguments
+    assert before == list(map(sys.getrefcount, parts))

@@ -1,0 +1,80 @@
+"""How busy the nodes are, as one of them shows it."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from peerdisco.codec import encode
+from peerdisco.status.facts import LOAD_KEY, NodeLoad, NodeUse
+from peerdisco.status.load import CHANNEL, Answer, Loads
+from peerdisco_gossip import Member, MemberState
+
+NAMES = ("ada", "bob", "eve", "old")
+
+
+class Network:
+    """Delivers at once."""
+
+    def __init__(self):
+        self.handlers = {}
+        self.sent = 0
+
+    def of(self, name):
+        def send(address, channel, payload):
+            self.sent += 1
+            if handler := self.handlers.get(address[0]):
+                handler(name, (name, 1), payload)
+
+        def subscribe(channel, handler):
+            assert channel == CHANNEL
+            self.handlers[name] = handler
+
+        return SimpleNamespace(send=send, subscribe=subscribe)
+
+
+@pytest.fixture
+def network():
+    return Network()
+
+
+def announced(slots_busy):
+    return {LOAD_KEY: encode(NodeLoad(slots_busy=slots_busy, since=5))}
+
+
+@pytest.fixture
+def members():
+    return [Member(name, (name, 1), MemberState.ALIVE, 1, 0, announced(7)) for name in NAMES]
+
+
+@pytest.fixture
+def loads(network, members):
+    """Three nodes; one of a release that only gossips is a member too."""
+    membership = SimpleNamespace(members=lambda: members, subscribe=None)
+    return {name: Loads(name, membership, network.of(name), None, None, None) for name in NAMES[:3]}
+
+
+async def test_a_node_shows_how_busy_the_others_are_now(loads):
+    loads["bob"]._answers["bob"] = Answer(NodeUse(slots_busy=2), None)
+    await loads["ada"].refresh()
+    shown = {member.id: loads["ada"].of(member) for member in loads["ada"].members()}
+    assert {"ada": 7, "bob": 2, "eve": 0, "old": 7} == {
+        name: load.slots_busy for name, load in shown.items()
+    }
+    assert all(load.since == 5 for load in shown.values())
+
+
+async def test_what_a_node_announces_after_its_last_answer_is_shown(loads, members):
+    loads["bob"]._answers["bob"] = Answer(NodeUse(ended=(3, 1, 0)), None)
+    await loads["ada"].refresh()
+    assert loads["ada"].of(members[1]).slots_busy == 0
+    members[1] = replace(members[1], metadata=announced(9))
+    shown = loads["ada"].of(members[1])
+    assert (9, (3, 1, 0)) == (shown.slots_busy, shown.ended)
+
+
+async def test_however_many_look_a_node_is_asked_once_in_a_while(loads, network):
+    await loads["ada"].refresh()
+    sent = network.sent
+    await loads["ada"].refresh()
+    assert sent == network.sent

@@ -1,0 +1,120 @@
+"""Shell commands as the map and the reduce of a job."""
+
+from __future__ import annotations
+
+import pytest
+
+from peerdisco import BadJob, Command
+from peerdisco.client.submitting.packing import planned
+from peerdisco.functions.task import Task
+from peerdisco.messages import ErrorKind
+from peerdisco.worker.messages import InputKind, LocalInput
+from peerdisco.worker.process.programs import pipe
+
+WORDS = Command('grep -o "[a-z]*"', ok_exit=(0, 1))
+TEXT = "the cat and\nthe dog\n"
+
+
+@pytest.fixture(autouse=True)
+def _programs(monkeypatch, tmp_path):
+    """Tasks of these tests run in this process, which starts no programs otherwise."""
+    monkeypatch.setattr(Task, "pipe", pipe)
+    monkeypatch.chdir(tmp_path)
+
+
+def functions(**arguments):
+    return planned({"map": None, "reduce": None, "partitions": 1, **arguments}).functions
+
+
+def run(bench, text, *, partitions=1, **commands):
+    """The lines of all results."""
+    given = functions(partitions=partitions, **commands)
+    mapped = bench.map(given, bench.text(text), partitions=partitions)
+    inputs = [
+        LocalInput(f"segment://node/{part.url}", InputKind.RECORDS, part.url)
+        for part in mapped.outputs
+    ]
+    return bench.records(bench.reduce(given, *inputs, final=True))
+
+
+def test_commands_count_words(bench):
+    lines = run(bench, TEXT, map=WORDS, reduce=Command("uniq -c"))
+    assert ["1 and", "1 cat", "1 dog", "2 the"] == [line.strip() for line in lines]
+
+
+def test_a_line_is_its_key_up_to_the_first_tab_and_lines_survive_byte_by_byte(bench):
+    text = b"b\t2\tx\na\n\xff\t1\nb\t1\n\nlast"
+    lines = run(bench, text, map=Command("cat"), reduce=Command("cat"), partitions=1)
+    keys = [line.split("\t")[0].strip() for line in lines]
+    assert sorted(["b\t2\tx\n", "a\n", "\\xff\t1\n", "b\t1\n", "\n", "last\n"]) == sorted(lines)
+    assert keys.index("b") + 1 == len(keys) - 1 - keys[::-1].index("b"), "equal keys are together"
+
+
+def test_a_command_and_a_function_understand_each_other(bench):
+    def words(line, params):
+        for word in line.split():
+            yield word, 1
+
+    def count(pairs, params):
+        for key, value in pairs:
+            yield key, f"<{value}>"
+
+    lines = run(bench, TEXT, map=words, reduce=Command("grep the"))
+    assert ["the\t1\n", "the\t1\n"] == lines
+    assert ("the", "<None>") in run(bench, TEXT, map=WORDS, reduce=count)
+
+
+def test_a_reduce_alone_sorts_the_lines_of_a_text(bench):
+    given = functions(reduce=Command("cat"))
+    outcome = bench.reduce(given, bench.text("b\t1\na\n"), final=True)
+    assert ["a\n", "b\t1\n"] == bench.records(outcome)
+
+
+def test_a_command_may_read_only_the_beginning_of_a_large_input(bench):
+    given = functions(map=Command("head -n 1"))
+    assert ["0\n"] == bench.records(bench.map(given, bench.text("0\n" * 200_000), final=True))
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("cat >/dev/null; echo no such column >&2; exit 3", "exited with status 3: no such column"),
+        ("kill -9 $$", "was killed by SIGKILL: it printed no error"),
+        ("no-such-program-here", "exited with status 127: "),
+        ("grep nothing", "exited with status 1: it printed no error; if that is no failure"),
+    ],
+)
+def test_a_failing_command_is_named_with_its_exit_code_and_its_last_words(bench, line, expected):
+    error = bench.fail("map", functions(map=Command(line)), bench.text(TEXT)).error
+    assert f"`{line}` {expected}" in error.message
+
+
+def test_a_command_sees_its_task_and_nothing_of_the_nodes_environment(bench, monkeypatch):
+    monkeypatch.setenv("PEERDISCO", "http://:secret@node")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+    given = functions(map=Command("env; ls /proc/self/fd | wc -l"))
+    seen = "".join(bench.records(bench.map(given, bench.text(""), final=True)))
+    assert "PEERDISCO_JOB=job\n" in seen
+    assert "PEERDISCO_INPUT=blob:text\n" in seen
+    assert "secret" not in seen
+    assert seen.endswith("\n4\n"), "standard streams, and the directory that ls reads"
+
+
+def test_a_command_with_a_reader_of_its_own_is_refused():
+    with pytest.raises(BadJob, match="it cannot have a map_reader"):
+        functions(map=WORDS, map_reader=lambda file, size, url: file)
+
+
+def test_a_command_reads_a_long_text_that_is_its_own_url(bench):
+    text = "x" * 200_000
+    given = LocalInput(f"raw://{text}", InputKind.TEXT, text=text)
+    counted = bench.map(functions(map=Command("wc -c")), given, final=True)
+    assert ["200000"] == [line.strip() for line in bench.records(counted)]
+
+
+def test_a_command_too_long_for_the_system_is_the_jobs_fault(bench):
+    given = functions(map=Command(f"cat # {'x' * 200_000}"))
+    error = bench.fail("map", given, bench.text(TEXT)).error
+    assert error.kind is ErrorKind.USER
+    assert "is too long" in error.message
+    assert "required_files" in error.message

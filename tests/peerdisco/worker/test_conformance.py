@@ -1,0 +1,50 @@
+"""`peerdisco worker check` finds what is wrong with a worker."""
+
+import pytest
+
+from peerdisco.worker.process.conformance import CASES, CONCURRENT, check
+
+HELLO = """read_reply() { read -r reply; }
+say() { printf '%s %d %s\\n' "$1" "${#2}" "$2"; }
+say WORKER '{"version":"1.1","pid":'$$'}'; read_reply
+"""
+
+
+def verdicts(tmp_path, script, *cases, timeout_s=20):
+    program = tmp_path / "worker"
+    program.write_text(f"#!/bin/sh\n{HELLO}{script}\n")
+    program.chmod(0o755)
+    found = check(str(program), cases, {"stage": "map"}, b"text", timeout_s)
+    return [verdict.problem for verdict in found]
+
+
+@pytest.mark.parametrize(
+    ("script", "case", "problem"),
+    [
+        ("say DONE '\"\"'", CASES[0], ""),
+        ("say DONE '\"\"'", CASES[3], "it said DONE, but could not read its input"),
+        ("say ERROR '\"no\"'", CASES[3], ""),
+        ("say ERROR '\"no\"'", CASES[0], "no (the node would try the task again)"),
+        ("say FATAL '\"no\"'", CASES[0], "no (the job would end)"),
+        ("say OUTPUT '[0,\"a\",1]'; read_reply", CASES[0], "frame 2 of the worker (OUTPUT)"),
+        ("echo oops", CASES[0], "frame 2 of the worker is invalid"),
+    ],
+)
+def test_a_verdict_names_the_frame_and_what_follows(tmp_path, script, case, problem):
+    (found,) = verdicts(tmp_path, script, case)
+    assert problem in found
+    assert bool(problem) == bool(found)
+
+
+def test_a_worker_that_waits_for_its_inputs_gets_them_one_by_one(tmp_path):
+    script = """
+say INPUT '""'; read_reply; case $reply in INPUT*more*) ;; *) exit 4;; esac
+say INPUT '["exclude",[0]]'; read_reply; case $reply in INPUT*done*) ;; *) exit 5;; esac
+say DONE '""'"""
+    assert [""] == verdicts(tmp_path, script, CONCURRENT)
+
+
+def test_a_worker_that_hangs_is_ended(tmp_path):
+    assert ["it has not finished after 1 seconds"] == verdicts(
+        tmp_path, "sleep 60", CASES[0], timeout_s=1
+    )

@@ -1,0 +1,58 @@
+"""The scenarios run without a violation, and a seed is the same run in every process."""
+
+import pytest
+
+from peerdisco_gossip.detector import Detector
+from peerdisco_sim.campaign.campaign import scenario_jobs
+from peerdisco_sim.campaign.execute import execute
+from peerdisco_sim.campaign.runner import digest_elsewhere
+
+
+def schedule(name, seed, nodes=None):
+    (job,) = scenario_jobs(name, seed, 1, nodes)
+    return job.schedule
+
+
+@pytest.mark.parametrize("seed", range(1, 6))
+def test_a_job_is_exact_although_its_coordinator_is_killed(seed):
+    outcome = execute(schedule("mapreduce", seed))
+    assert () == outcome.failures
+    assert {"kill": 1} == outcome.fired
+    assert outcome.operations
+
+
+def test_tags_survive_a_kill_a_power_cut_a_partition_and_a_pause():
+    outcome = execute(schedule("echo", 1))
+    assert () == outcome.failures
+    assert {"kill": 1, "power_cut": 1, "partition": 1, "pause": 1} == outcome.fired
+
+
+def test_all_peers_take_part_in_a_rebuild_and_use_most_of_their_links():
+    outcome = execute(schedule("rebuild", 1))
+    assert () == outcome.failures
+    assert 1000 == outcome.operations
+
+
+def test_all_members_notice_a_crash_and_suspect_no_other():
+    outcome = execute(schedule("swim", 1, 60))
+    assert () == outcome.failures
+    assert (59, 1) == (outcome.operations, outcome.fired["power cut"])
+
+
+def test_a_wrong_view_of_the_members_is_noticed(monkeypatch):
+    monkeypatch.setattr(Detector, "_fail", lambda *_: None)
+    outcome = execute(schedule("swim", 1, 10))
+    assert ["wrong view"] == [failure.name for failure in outcome.failures]
+
+
+@pytest.mark.parametrize(
+    ("name", "nodes"), [("mapreduce", None), ("echo", 3), ("raft", None), ("swim", 60)]
+)
+def test_a_seed_is_the_same_run_again_and_in_another_process(name, nodes, monkeypatch):
+    """Under another hash seed, and with Python's development mode."""
+    mine = schedule(name, 3, nodes)
+    digest = execute(mine).digest
+    assert digest == execute(mine).digest
+    assert digest != execute(schedule(name, 4, nodes)).digest
+    monkeypatch.setenv("PYTHONDEVMODE", "1")
+    assert digest == digest_elsewhere(mine)

@@ -1,0 +1,211 @@
+"""The pages about one job: its timeline, its tasks, and what people can do with it."""
+
+import json
+import re
+
+import msgspec
+import pytest
+
+from peerdisco.api.jobs import JobsApi
+from peerdisco.api.tasks import TasksApi
+from peerdisco_webui import Access, by_token
+from peerdisco_webui.job_messages import EventView, JobState, JobView, StageView
+from peerdisco_webui.present import slowness
+from peerdisco_webui.tasks.messages import (
+    AttemptRecord,
+    AttemptState,
+    CoordinatorChange,
+    JobTimeline,
+    SlowTaskView,
+    SpanView,
+    StageTimes,
+    TaskList,
+    TaskState,
+    TaskView,
+)
+from peerdisco_webui.tasks.timeline import timeline_of
+from peerdisco_webui.timeline import Bar, Look, Mark
+
+HOSTILE = "</script><img src=x onerror=alert(2)>\"'"
+SLOW = SlowTaskView(stage="map", task=1, node="ada", duration_s=60, median_s=2, running=True)
+JOB = JobView(
+    name="j",
+    owner="ann",
+    state=JobState.ACTIVE,
+    submitted_at=100.0,
+    stages=(StageView(name="map", done=199, running=1, failed=1), StageView(name="reduce")),
+)
+TIMES = JobTimeline(
+    at=110.0,
+    stages=(StageTimes(name="map", started_at=101.0, tasks=200, median_s=2.0),),
+    spans=(
+        SpanView(
+            node="ada", started_at=101.0, finished_at=103.0, stage="map", task=1,
+            state=AttemptState.FAILED, failed=1, reason=HOSTILE,
+        ),
+        SpanView(
+            node="bob", started_at=104.0, finished_at=0.0, stage="map", task=1,
+            state=AttemptState.RUNNING, retry=True,
+        ),
+        SpanView(
+            node="bob", started_at=101.0, finished_at=104.0, stage="map", task=2,
+            state=AttemptState.DONE, attempts=5,
+        ),
+    ),
+    coordinators=(CoordinatorChange(at=100.0, node="ada"), CoordinatorChange(at=105.0, node="eve")),
+    slow=(SLOW,),
+)  # fmt: skip
+
+
+def task(number, **more):
+    return TaskView(task=number, state=TaskState.DONE, input=f"file {number}", **more)
+
+
+class Job:
+    """What the node says of the one job that it knows."""
+
+    def __init__(self):
+        self.view, self.times, self.asked = JOB, TIMES, {}
+        self.history = [EventView(number=n, at=1.0, node="", text=f"<{n}>") for n in range(1, 151)]
+        self.page = TaskList(tasks=tuple(map(task, range(100))), total=50_000, next=100)
+
+    async def status(self, name):
+        del name
+        return self.view
+
+    async def events(self, name, **_):
+        del name
+        return self.history
+
+    async def timeline(self, name):
+        del name
+        if self.times is None:
+            raise OSError
+        return self.times
+
+    async def tasks(self, name, stage, **query):
+        self.asked = {"name": name, "stage": stage, **query}
+        return self.page
+
+
+@pytest.fixture
+def job(monkeypatch):
+    known = Job()
+    for api, names in ((JobsApi, ("status", "events")), (TasksApi, ("timeline", "tasks"))):
+        for name in names:
+            monkeypatch.setattr(api, name, staticmethod(getattr(known, name)))
+    return known
+
+
+async def read(web, path, status=200):
+    async with web.get(path, headers={"Accept": "text/html"}) as response:
+        assert response.status == status
+        return await response.text()
+
+
+def test_a_timeline_has_a_row_for_each_node_and_marks_what_went_wrong():
+    found = timeline_of(TIMES, JOB)
+    ada, bob, eve = found.rows
+    assert ["ada", "bob", "eve"] == [row.name for row in found.rows]
+    assert (Bar(1.0, 3.0, Look.FAILED, f"map 1 failed: {HOSTILE}"),) == ada.bars
+    assert [(1.0, 4.0, "map 2 and 4 more"), (4.0, 10.0, "map 1")] == [
+        (bar.start, bar.end, bar.text) for bar in bob.bars
+    ]
+    assert (Mark(4.0, Look.WARNING, "retry of map 1"),) == bob.marks
+    assert (Mark(5.0, Look.CHANGE, "took over as coordinator"),) == eve.marks
+    assert ((1.0, "map"),) == found.phases
+    assert 10.0 == found.end
+    assert {Look.FAILED, Look.GOOD, Look.ACTIVE} == set(found.legend)
+
+
+def test_a_slow_task_is_described_in_words():
+    running = "map 1 has been running for 1 min 0 s on ada, 30 times the median"
+    assert running == slowness(SLOW)
+    large = msgspec.structs.replace(
+        SLOW, running=False, bytes_in=900, median_bytes=100, backup="bob"
+    )
+    assert (
+        "map 1 took 1 min 0 s on ada, 30 times the median; it read 9 times the median; "
+        "a second copy runs on bob"
+    ) == slowness(large)
+
+
+async def test_the_page_of_a_job_has_its_timeline_and_names_slow_tasks(job, web):
+    html = await read(web, "/jobs/j")
+    assert slowness(SLOW) in html
+    found = re.search(r'<script type="application/json">(.*?)</script>', html, re.DOTALL)
+    assert found is not None
+    assert "ada" == json.loads(found[1])["rows"][0]["name"]
+    assert HOSTILE in json.loads(found[1])["rows"][0]["bars"][0][3]
+    assert '<a class="bad" href="/jobs/j/stages/0?only=failed">1</a>' in html
+
+
+async def test_the_page_of_a_job_shows_the_newest_events_and_all_on_demand(job, web):
+    newest, every = await read(web, "/jobs/j"), await read(web, "/jobs/j?events=all")
+    assert [False, True, True] == [f"&lt;{n}&gt;" in newest for n in (50, 51, 150)]
+    assert "&lt;1&gt;" in every
+    assert "?events=all" in newest
+    assert "?events=all" not in every
+
+
+async def test_the_page_of_a_job_does_without_a_timeline_that_is_not_to_be_had(job, web):
+    job.times = None
+    html = await read(web, "/jobs/j")
+    assert "time-line" not in html
+    assert "Stages" in html
+
+
+@pytest.mark.parametrize(
+    ("state", "can"),
+    [(JobState.ACTIVE, ["Kill"]), (JobState.READY, ["Run again", "Purge"])],
+)
+async def test_people_can_do_what_their_token_allows(job, whole_node, state, can):
+    job.view = JobView(name="j", owner="", state=state)
+    policy = by_token({"reads": Access.READ, "writes": Access.WRITE}.__getitem__)
+    async with whole_node.client(whole_node.app(authorize=policy)) as web:
+        for token, expected in (("reads", []), ("writes", can)):
+            headers = {"Authorization": f"Bearer {token}"}
+            async with web.get("/jobs/j", headers=headers) as response:
+                html = await response.text()
+            assert expected == re.findall(r'class="action"[^>]*>([^<]*)<', html)
+
+
+async def test_the_tasks_of_a_large_stage_come_in_pages(job, web):
+    html = await read(web, "/jobs/j/stages/0?first=200&only=slowest")
+    assert {"name": "j", "stage": 0, "only": "slowest", "first": 200, "limit": 100} == job.asked
+    assert "201 to 300 of 50,000" in html
+    assert 'rel="prev" href="/jobs/j/stages/0?only=slowest&amp;first=100"' in html
+    assert 'rel="next" href="/jobs/j/stages/0?only=slowest&amp;first=100"' in html
+
+
+async def test_a_task_lists_the_attempts_that_did_not_help(job, web):
+    history = (
+        AttemptRecord(
+            attempt=7, node="ada", started_at=1.0, finished_at=4.0,
+            state=AttemptState.FAILED, reason=HOSTILE,
+        ),
+    )  # fmt: skip
+    result = task(0, bytes_out=2000, outputs=1, results=("blob:b3-1",), history=history)
+    job.page = TaskList(tasks=(result,), total=1)
+    html = await read(web, "/jobs/j/stages/0")
+    assert "failed</span> on ada after 3.0 s: &lt;/script&gt;" in html
+    assert '<a href="/api/v1/blobs/b3-1">2.0 kB</a>' in html
+
+
+@pytest.mark.parametrize(
+    ("path", "words"),
+    [
+        ("/jobs/j/stages/1", "this stage has not begun"),
+        ("/jobs/j/stages/0?only=running", "No task of this stage is running."),
+        ("/jobs/j/stages/0?only=failed", "No attempt of this stage has failed."),
+        ("/jobs/j/stages/0?first=70000", "There is no task 70,000."),
+    ],
+)
+async def test_a_page_without_tasks_says_why(job, web, path, words):
+    job.page = TaskList(tasks=(), total=0)
+    assert words in await read(web, path)
+
+
+@pytest.mark.parametrize("stage", ["2", "x", "99999999999999999999", "0000000009"])
+async def test_a_stage_that_a_job_does_not_have_is_not_found(job, web, stage):
+    assert "has no stage" in await read(web, f"/jobs/j/stages/{stage}", 404)

@@ -1,0 +1,85 @@
+"""The timeline of a job's attempts, node by node, from the views of the REST API. Pure."""
+
+from __future__ import annotations
+
+from peerdisco_webui.job_messages import JobSummary
+from peerdisco_webui.tasks.messages import AttemptState, JobTimeline, SpanView
+from peerdisco_webui.timeline import Bar, Look, Mark, Row, Timeline
+
+LOOKS = {
+    AttemptState.DONE: Look.GOOD,
+    AttemptState.RUNNING: Look.ACTIVE,
+    AttemptState.FAILED: Look.FAILED,
+    AttemptState.LOST: Look.WARNING,
+    AttemptState.STOPPED: Look.QUIET,
+}
+LEGEND = {
+    Look.GOOD: "done",
+    Look.ACTIVE: "running",
+    Look.FAILED: "failed",
+    Look.WARNING: "lost",
+    Look.QUIET: "stopped",
+}
+SIGNS = {
+    Look.FAILED: "failure",
+    Look.WARNING: "retry",
+    Look.QUIET: "backup",
+    Look.CHANGE: "new coordinator",
+}
+
+
+def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
+    """A row for each node that ran something or coordinated the job."""
+    start = job.submitted_at
+    end = max((job.finished_at or times.at) - start, 0.0)
+    nodes = {span.node for span in times.spans} | {change.node for change in times.coordinators}
+    bars: dict[str, list[Bar]] = {node: [] for node in sorted(nodes)}
+    marks: dict[str, list[Mark]] = {node: [] for node in bars}
+    for span in times.spans:
+        began = max(span.started_at - start, 0.0)
+        ended = span.finished_at - start if span.finished_at else end
+        bars[span.node].append(Bar(_at(began), _at(ended), LOOKS[span.state], _words(span)))
+        marks[span.node] += _marks(span, _at(began), _at(ended))
+    for number, change in enumerate(times.coordinators):
+        words = "took over as coordinator" if number else "coordinates the job"
+        marks[change.node].append(Mark(_at(max(change.at - start, 0.0)), Look.CHANGE, words))
+    shown = {bar.look for row in bars.values() for bar in row}
+    signs = {mark.look for row in marks.values() for mark in row}
+    return Timeline(
+        end=_at(end),
+        rows=tuple(
+            Row(node, tuple(sorted(bars[node], key=lambda bar: bar.start)), tuple(marks[node]))
+            for node in bars
+        ),
+        legend={look: words for look, words in LEGEND.items() if look in shown},
+        signs={look: words for look, words in SIGNS.items() if look in signs},
+        phases=tuple((_at(max(one.started_at - start, 0.0)), one.name) for one in times.stages),
+    )
+
+
+def _at(seconds: float) -> float:
+    return round(seconds, 3)
+
+
+def _words(span: SpanView) -> str:
+    """What a bar stands for: `map 3`, or `map 3 and 45 more, 2 failed: ValueError: ...`."""
+    words = f"{span.stage} {span.task}"
+    if span.attempts > 1:
+        words += f" and {span.attempts - 1} more"
+        return f"{words}, {span.failed} failed: {span.reason}" if span.failed else words
+    if span.backup:
+        words = f"backup of {words}"
+    return f"{words} {span.state.value}: {span.reason}" if span.reason else words
+
+
+def _marks(span: SpanView, began: float, ended: float) -> list[Mark]:
+    """What is worth a look in a bar."""
+    name = f"{span.stage} {span.task}" if span.attempts == 1 else f"{span.attempts} attempts"
+    found = []
+    if span.retry:
+        found.append(Mark(began, Look.WARNING, f"retry of {name}"))
+    if span.backup:
+        found.append(Mark(began, Look.QUIET, f"backup of {name}"))
+    if span.failed:
+        found.append(Mark(ended, Look.FAILED, _words(span)))
+    return found
