@@ -80,4 +80,5 @@ def test_people_pause_a_node_and_resume_it(whole_node, browser):
     press(browser, "Pause")
     wait_for(browser, "by an operator")
     press(browser, "Resume")
-    press(browser, "Pause")
+    while "by an operator" in browser.text:
+        time.sleep(0.05)

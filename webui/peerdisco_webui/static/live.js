@@ -131,10 +131,11 @@ function confirmed(question, label) {
   const dialog = document.getElementById("confirm");
   document.getElementById("question").textContent = question;
   dialog.querySelector("[value=yes]").textContent = label;
-  dialog.returnValue = "";
   dialog.showModal();
+  // Not "close": it comes with the next frame, and may then answer the next question.
   return new Promise((resolve) => {
-    dialog.addEventListener("close", () => resolve(dialog.returnValue === "yes"), { once: true });
+    dialog.onsubmit = (event) => resolve(event.submitter.value === "yes");
+    dialog.oncancel = () => resolve(false);
   });
 }
 
