@@ -22,8 +22,8 @@ from aiohttp import web
 
 from peerdisco.api.cluster import ClusterApi
 from peerdisco.config import LocalUsers, NodeConfig
+from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
-from peerdisco.host.ports import free_ports
 from peerdisco.joining.identity import save_secret
 from peerdisco.node import Node, run_node
 from peerdisco_webui import Logins, make_app, serving

@@ -18,7 +18,7 @@ from typing import Any
 from peerdisco.client.transport.connection import Connection
 from peerdisco.errors import PeerdiscoError, TimedOut
 from peerdisco.host.configuration import VARIABLE as CONFIGURATION
-from peerdisco.host.ports import free_ports
+from peerdisco.host.free_ports import free_ports
 
 HOST = "127.0.0.1"
 START_TIMEOUT_S = 60.0

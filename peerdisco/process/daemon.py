@@ -29,6 +29,7 @@ from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.client_access import local_users
 from peerdisco.config import LOOPBACK, DiscoClients, LocalUsers, NodeConfig, UdpLibrary
 from peerdisco.errors import ConfigurationError, PeerdiscoError
+from peerdisco.host.free_ports import free_ports
 from peerdisco.host.local_tokens import kept
 from peerdisco.host.machine import host_machine
 from peerdisco.host.memory import collect_seldom, keep_freed_memory
@@ -40,7 +41,6 @@ from peerdisco.host.own_address import (
     own_host,
     way_out,
 )
-from peerdisco.host.ports import free_ports
 from peerdisco.host.worker_user import worker_user
 from peerdisco.joining.adoption import adopt, finish_adoption
 from peerdisco.joining.entrance import UDP_TIMEOUT_S, known_addresses, no_datagrams

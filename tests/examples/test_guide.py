@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.host.ports import free_ports
+from peerdisco.host.free_ports import free_ports
 
 pytestmark = pytest.mark.slow
 

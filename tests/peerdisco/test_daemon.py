@@ -12,8 +12,8 @@ from peerdisco.codec import encode as encode_gossip
 from peerdisco.config import LOOPBACK, NodeConfig
 from peerdisco.errors import ConfigurationError
 from peerdisco.host import own_address
+from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
-from peerdisco.host.ports import free_ports
 from peerdisco.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.node import run_node
 from peerdisco.process.daemon import Options, _network

@@ -13,7 +13,7 @@ import pytest
 from aiohttp.http_exceptions import BadHttpMessage
 
 from peerdisco.errors import ConfigurationError
-from peerdisco.host.ports import free_ports
+from peerdisco.host.free_ports import free_ports
 from peerdisco.host.tls import MutualTls
 from peerdisco.process import startup
 from peerdisco.process.daemon import Options, _configure

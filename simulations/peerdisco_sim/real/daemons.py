@@ -25,8 +25,8 @@ import msgspec
 
 from peerdisco.addresses import Address, format_address
 from peerdisco.client.transport.connection import NETWORK_ERRORS, Connection
+from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
-from peerdisco.host.ports import free_ports
 from peerdisco.joining.identity import save_secret
 from peerdisco.process.daemon import STOP_CUT_SHORT
 from peerdisco.process.startup import claimed

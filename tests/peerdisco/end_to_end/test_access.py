@@ -16,7 +16,7 @@ from peerdisco.client.errors import WrongCluster
 from peerdisco.client.session import Session
 from peerdisco.client.target import parse_target
 from peerdisco.demo.nodes import DaemonProcess
-from peerdisco.host.ports import free_ports
+from peerdisco.host.free_ports import free_ports
 
 pytestmark = pytest.mark.slow
 
