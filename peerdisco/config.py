@@ -90,4 +90,4 @@ class NodeConfig:
         """The interface of the UDP port; all of them when none was named."""
         if self.listen_host:
             return self.listen_host
-        return "::" if ":" in self.advertise[0] else "0.0.0.0"  # noqa: S104 - sealed, see README
+        return "::" if ":" in self.advertise[0] else "0.0.0.0"  # noqa: S104 - it is encrypted

@@ -60,7 +60,7 @@ def measure_rebuild(
 
     with ThreadPoolExecutor(UPLOADS) as pool:
         list(pool.map(put, range(blobs)))
-    _wait(lambda: _copies(cluster) >= REPLICAS * blobs)  # a slow home may have a stand-in
+    _wait(lambda: _copies(cluster) >= REPLICAS * blobs)  # a slow replica may have a substitute
     lost, survivors = nodes[-1], nodes[:-1]
     before = {node.pid: _file_bytes(node.pid) for node in survivors}
     lost.kill()
@@ -81,7 +81,7 @@ def measure_rebuild(
 
 
 def _copies(cluster: Cluster) -> int:
-    """Replicas on living nodes that belong there; 0 as long as somebody does not say."""
+    """Replicas on living nodes that belong there; 0 until all nodes report."""
     nodes = [node for node in cluster.layout().nodes if node.state == "up"]
     if any(node.blobs < 0 for node in nodes):
         return 0

@@ -422,18 +422,18 @@ class StorageApi:
         digest = _key_of(request.query.get("key", ""))
         storage = self._storage
         told_by, nearest = "", tuple[str, ...]()
-        epoch, home = storage.layout.epoch, storage.replica_set(digest)
+        epoch, replicas = storage.layout.epoch, storage.replica_set(digest)
         if storage.kademlia is not None:
             with contextlib.suppress(Unavailable):
                 found = await storage.kademlia.find(digest)
                 told_by, nearest = self._name_of(found.told_by), found.nearest
                 if found.epoch > epoch:
-                    epoch, home = found.epoch, found.replicas
+                    epoch, replicas = found.epoch, found.replicas
         view = FoundView(
             key=digest.hex(),
             partition=partition_of_key(digest),
             epoch=epoch,
-            home=self._places(home),
+            home=self._places(replicas),
             told_by=told_by,
             nearest=self._places(nearest),
         )

@@ -63,7 +63,7 @@ Observe = Callable[[str, object | None], None]
 """Called with the content of a register after each chosen batch."""
 
 
-class _NobodyRefused(Exception):
+class _TooFewReachable(Exception):
     """A round failed without a refusal: too few acceptors can be reached."""
 
 
@@ -210,7 +210,7 @@ class Proposer:
                         continue
             except StaleEpoch:
                 continue
-            except _NobodyRefused:
+            except _TooFewReachable:
                 pause_s = min(SILENCE_BACKOFF_S * (attempt + 1), SILENCE_BACKOFF_S_MAX)
                 await asyncio.sleep(self._site.rng.uniform(0.5, 1) * pause_s)
             else:
@@ -247,7 +247,7 @@ class Proposer:
         granted = {node: held for node, held in answers.items() if held.granted}
         if not quorum.reached(granted, sets):
             if len(granted) == len(answers):
-                raise _NobodyRefused
+                raise _TooFewReachable
             return highest, None
         if quorum.is_disputed(granted):
             others = await self._acceptors.peek(sets, Peek(name))
@@ -291,7 +291,7 @@ class Proposer:
         if quorum.reached(granted, sets):
             return True
         if len(granted) == len(answers):
-            raise _NobodyRefused
+            raise _TooFewReachable
         return False
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 CHANNEL = 2
-"""Of sealed datagrams: node-pair heartbeats."""
+"""Of encrypted datagrams: node-pair heartbeats."""
 
 Address = tuple[str, int]
 
@@ -33,7 +33,7 @@ class Links(Protocol):
 
 
 class Datagrams(Protocol):
-    """Sealed datagrams, each on a numbered channel."""
+    """Encrypted datagrams, each on a numbered channel."""
 
     def send(self, address: Address, channel: int, payload: bytes) -> bool:
         """Send one. False when it was dropped; it may be lost later too."""

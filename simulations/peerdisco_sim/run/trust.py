@@ -111,5 +111,5 @@ def told(node: Node) -> tuple[ClusterFacts, Verdict]:
 def allowed(node: Node, living: Sequence[str]) -> int:
     """How many more nodes may be lost when all replicas are in place."""
     layout = node.storage.layout
-    lost = sum(home.id not in living for home in layout.placement.candidates())
+    lost = sum(one.id not in living for one in layout.placement.candidates())
     return max(0, layout.bearable - lost)
