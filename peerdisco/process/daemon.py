@@ -368,15 +368,16 @@ def _kept(path: Path, client: str) -> str:
 
 
 class _StopSignals:
-    """The first signal stops the node, another SIGTERM or SIGINT ends the process at once.
+    """The first signal stops the node, a second SIGTERM or SIGINT ends the process at once.
 
     SIGHUP means that the terminal is gone, unless `nohup` ignores it. It is often sent twice, by
-    the system and by the shell, and service managers may send it after SIGTERM, so a repeated one
-    is ignored. A stopped node exits with 0, or service managers would report a failure.
+    the system and by the shell, and service managers send it with SIGTERM, which it may overtake.
+    So it is not counted. A stopped node exits with 0, or service managers would report a failure.
     """
 
     def __init__(self, stop: Callable[[], object]) -> None:
         self.asked = False
+        self._was_terminated = False
         self._stop = stop
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
@@ -384,9 +385,11 @@ class _StopSignals:
                 loop.add_signal_handler(number, self._on_signal, number)
 
     def _on_signal(self, number: signal.Signals) -> None:
-        if self.asked:
-            if number is not signal.SIGHUP:
+        if number is not signal.SIGHUP:
+            if self._was_terminated:
                 os._exit(0)
+            self._was_terminated = True
+        if self.asked:
             return
         self.asked = True
         logger.info("stopping signal=%s", number.name)

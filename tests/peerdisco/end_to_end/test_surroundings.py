@@ -137,7 +137,7 @@ def test_a_closed_terminal_stops_its_node_cleanly(node):
     assert [] == list(node.root.glob("metadata/*-wal")), "the stores were not closed"
 
 
-@pytest.mark.parametrize("signals", ["TERM HUP", "HUP HUP"])
+@pytest.mark.parametrize("signals", ["TERM HUP", "HUP TERM", "HUP HUP"])
 def test_a_hang_up_does_not_interrupt_a_stop(node, signals):
     node.start_by("{}")
     node.wait_ready()
