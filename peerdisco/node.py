@@ -49,6 +49,7 @@ from peerdisco.peers import Peers
 from peerdisco.status.facts import FACTS_KEY, NodeFacts, name_of
 from peerdisco.status.load import Loads
 from peerdisco.status.pauses import Pauses
+from peerdisco.status.slots import Slots
 from peerdisco_dht import PlannerConfig, Site, Storage, StorageConfig, StorageError, StorageNode
 from peerdisco_election import (
     CorruptLog,
@@ -177,6 +178,7 @@ class Node:
         self.entrance = Entrance(machine.disk, self.membership, self.reachability)
 
         self.pauses = Pauses(me, machine.disk, self.peers, self.membership, machine.wall_time)
+        self.slots = Slots(config.slots, machine.disk, self.peers, self.membership, self._on_slots)
         self._clock = Clock(me, self.peers, self.membership, machine.wall_time)
         self.runner = self._make_runner()
         coordination = self._tuned("coordination", CoordinationConfig(policy=Policy(config.policy)))
@@ -274,7 +276,7 @@ class Node:
         cluster = self._make_cluster_api()
         return Api(
             self.storage,
-            (cluster, NodesApi(cluster, self.pauses)),
+            (cluster, NodesApi(cluster, self.pauses, self.slots)),
             (
                 views,
                 TasksApi(jobs.details, self._name_of),
@@ -294,6 +296,7 @@ class Node:
         me = self.identity.node_id
         await self._tell_facts()
         await self.pauses.load()
+        await self.slots.load()
         async with (
             self.peers.listening(self.config.listen_host, self.config.peer_port, routes),
             asyncio.TaskGroup() as tasks,
@@ -400,7 +403,7 @@ class Node:
             version=__version__,
             python=PYTHON,
             http=format_address(self.http_address),
-            slots=self.config.slots,
+            slots=self.slots.count,
             stores=self.config.stores,
             zone=self.config.zone,
             capacity=self.config.capacity,
@@ -410,6 +413,11 @@ class Node:
             trusts_network=self.config.disco_clients is DiscoClients.TRUSTED_NETWORK,
         )
         self.membership.set_metadata(FACTS_KEY, encode(facts))
+
+    async def _on_slots(self) -> None:
+        self.runner.resize(self.slots.count)
+        self.coordination.agent.adapt()
+        await self._tell_facts()
 
     async def _on_moved(self) -> None:
         """Accept the new address in requests, and announce it."""

@@ -1,4 +1,4 @@
-"""REST of single nodes: pause and resume."""
+"""REST of single nodes: pause and resume, and their slots."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from aiohttp import web
 
 from peerdisco.api.cluster import ClusterApi
 from peerdisco.status.pauses import Pauses
+from peerdisco.status.slots import Slots
 from peerdisco_webui.errors import BadRequest, NotFound, Unavailable
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -19,9 +20,10 @@ BY_HAND = "paused by an operator"
 class NodesApi:
     """The nodes of the cluster, which any of them can pause."""
 
-    def __init__(self, cluster: ClusterApi, pauses: Pauses) -> None:
+    def __init__(self, cluster: ClusterApi, pauses: Pauses, slots: Slots) -> None:
         self._cluster = cluster
         self._pauses = pauses
+        self._slots = slots
 
     def routes(self) -> tuple[Route, ...]:
         """The routes."""
@@ -46,15 +48,30 @@ class NodesApi:
         """Give a node tasks again."""
         return await self._order(name, "")
 
+    async def set_slots(self, name: str, slots: int) -> None:
+        """Have a node run so many tasks at once; those that it runs continue."""
+        node = self._living(name)
+        try:
+            await self._slots.order(node.id, slots)
+        except OSError as error:
+            raise Unavailable(
+                f"the slots of node {node.name} could not be set: {error or 'no response'}; "
+                f"restart it with `peerdisco --slots {slots}`"
+            ) from error
+
     async def _order(self, name: str, reason: str) -> MemberView:
-        node = self._node(name)
-        if node.state not in (MemberState.ALIVE, MemberState.SUSPECT):
-            raise Unavailable(f"node {node.name} is not responding, and runs no tasks")
+        node = self._living(name)
         try:
             await self._pauses.order(node.id, reason)
         except OSError as error:
             raise Unavailable(f"node {node.name}: {error or 'no response'}") from error
         return msgspec.structs.replace(node, paused=reason)
+
+    def _living(self, name: str) -> MemberView:
+        node = self._node(name)
+        if node.state not in (MemberState.ALIVE, MemberState.SUSPECT):
+            raise Unavailable(f"node {node.name} is not responding, and runs no tasks")
+        return node
 
     def _node(self, name: str) -> MemberView:
         """A node by its name or id."""

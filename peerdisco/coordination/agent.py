@@ -125,7 +125,7 @@ class Agent:
         self._jobs: dict[str, _Job] = {}
         self._over: OrderedDict[str, None] = OrderedDict()
         self._spawn: Spawn | None = None
-        ports.pauses.subscribe(self._resumed)
+        ports.pauses.subscribe(self.adapt)
 
     async def run(self) -> None:
         """Take offers and run attempts until cancelled."""
@@ -268,8 +268,10 @@ class Agent:
         for claim in self._shares.next():
             self._jobs[claim.name].wake.set()
 
-    def _resumed(self) -> None:
-        """This node was resumed or paused."""
+    def adapt(self) -> None:
+        """This node was resumed or paused, or has another number of slots."""
+        self._slot_queue.resize(self._ports.execution.slots)
+        self._shares.resize(self._ports.execution.slots, self._jobs.values())
         for job in self._jobs.values():
             job.wake.set()
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
 
@@ -88,6 +89,13 @@ class Shares:
         """Remove a job and its claims."""
         self._count(claim, 0)
         self._place(claim, is_waiting=False)
+
+    def resize(self, slots: int, claims: Iterable[Claim]) -> None:
+        """Share another number of slots among these claims, which are all."""
+        self._slots = slots
+        counted = [claim.counted for claim in claims]
+        self._crowding = sum(count > slots for count in counted)
+        self._taken = sum(min(count, slots) for count in counted)
 
     def free_for(self, claim: Claim) -> int:
         """How many further slots a job may have now, so that all that want some get some."""

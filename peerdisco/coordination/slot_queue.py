@@ -16,7 +16,7 @@ class SlotQueue:
     """The slots of a node. Attempts wait for one, by job: equal jobs get them in turn."""
 
     def __init__(self, slots: int, policy: Policy) -> None:
-        self._free = slots
+        self._slots = self._free = slots
         self._policy = policy
         self._waiting: dict[tuple[float, str], deque[asyncio.Future[None]]] = {}
         """Attempts that wait for a slot, by the place and the name of their job."""
@@ -25,6 +25,13 @@ class SlotQueue:
     def is_empty(self) -> bool:
         """Whether no attempt waits for a slot."""
         return not self._waiting
+
+    def resize(self, slots: int) -> None:
+        """Have another number of slots. Attempts keep theirs, so less than none may be free."""
+        more, self._slots = slots - self._slots, slots
+        self._free += min(more, 0)
+        for _ in range(more):
+            self._pass_on()
 
     @asynccontextmanager
     async def slot(self, job: Claim) -> AsyncIterator[None]:
@@ -48,7 +55,7 @@ class SlotQueue:
 
     def _pass_on(self) -> None:
         """Give the slot to the next job, and move that job to the end of the queue."""
-        while self._waiting:
+        while self._waiting and self._free >= 0:
             job = min(self._waiting, key=itemgetter(0))  # of equals, the one that waits longest
             attempts = self._waiting.pop(job)
             while attempts:

@@ -94,7 +94,7 @@ class Disco:
         return ask(self.cluster, "load_config_table")  # type: ignore[no-any-return]
 
     def set_config(self, config: Any) -> None:
-        """Take nodes out of the cluster, or back in. Raises CommError for new nodes and slots."""
+        """Set the slots of nodes, and take them out or back in. Raises CommError for new nodes."""
         tell(self.cluster, "save_config_table", config)
 
     config = property(get_config, set_config)

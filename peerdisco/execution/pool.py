@@ -69,6 +69,7 @@ class Pool:
         self._processes = processes
         self._config = config
         self._slots = asyncio.Semaphore(config.slots)
+        self._slots_max = config.slots
         self._idle: list[_Worker] = []
         self._busy: list[_Worker] = []
         self._ended: list[_Worker] = []
@@ -112,6 +113,12 @@ class Pool:
         try:
             return await self._execute(request, output, respond)
         finally:
+            self._slots.release()
+
+    def allow(self, slots: int) -> None:
+        """Have at least so many slots; to use fewer is up to the caller."""
+        while self._slots_max < slots:
+            self._slots_max += 1
             self._slots.release()
 
     def has_idle(self, pack: str) -> bool:

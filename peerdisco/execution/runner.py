@@ -151,6 +151,7 @@ class Runner:
         self._disk = disk
         self._blobs = blobs
         self._config = config
+        self._slots = config.slots
         self._pool = Pool(processes, config)
         self._stager = Stager(me, disk, rpc, blobs, config)
         self._running: dict[int, Running] = {}
@@ -171,7 +172,12 @@ class Runner:
     @property
     def slots(self) -> int:
         """How many attempts may run at the same time."""
-        return self._config.slots
+        return self._slots
+
+    def resize(self, slots: int) -> None:
+        """Have another number of slots."""
+        self._slots = slots
+        self._pool.allow(slots)
 
     async def serve(self) -> None:
         """Maintain workers and clean up, until cancelled. Attempts wait until it has started."""

@@ -17,7 +17,7 @@ FACTS_MAX = 4096
 
 
 class NodeFacts(Message, frozen=True, array_like=True):
-    """What stays the same while a node runs.
+    """What hardly ever changes while a node runs.
 
     Attributes:
         name: For people.
@@ -105,7 +105,7 @@ class NodeClock(Message, frozen=True, array_like=True):
     ahead_s: int = 0
 
 
-@functools.lru_cache(FACTS_MAX)  # they stay the same, and are looked at all the time
+@functools.lru_cache(FACTS_MAX)  # they seldom change, and are looked at all the time
 def facts_of(value: bytes | None) -> NodeFacts:
     """The facts in a metadata value; empty ones when there are none or they are not understood."""
     try:

@@ -134,11 +134,7 @@ class Pauses:
         Raises OSError: the node did not respond, or cannot save it.
         """
         await self._peers.call(node, PAUSE_METHOD, encode(Order(reason)), timeout=CALL_TIMEOUT_S)
-        deadline = asyncio.get_running_loop().time() + GOSSIP_TIMEOUT_S
-        while self.is_paused(node) != bool(reason):
-            if asyncio.get_running_loop().time() >= deadline:
-                return
-            await asyncio.sleep(CHECK_INTERVAL_S / 40)
+        await gossiped(lambda: self.is_paused(node) == bool(reason))
 
     def is_paused(self, node: str) -> bool:
         """Whether a node takes no new tasks, as far as this one knows."""
@@ -205,6 +201,15 @@ class Pauses:
             if other is not None and other.is_own and (other.at, node) < (mine.at, self._me)
         ]
         return len(earlier) < len(living) // FAULTY_SHARE
+
+
+async def gossiped(is_known: Callable[[], bool]) -> None:
+    """Wait a moment, at most, until gossip confirms a change that this node has forwarded."""
+    deadline = asyncio.get_running_loop().time() + GOSSIP_TIMEOUT_S
+    while not is_known():
+        if asyncio.get_running_loop().time() >= deadline:
+            return
+        await asyncio.sleep(CHECK_INTERVAL_S / 40)
 
 
 def pause_of(member: Member) -> Pause | None:

@@ -6,7 +6,9 @@ import pytest
 
 from peerdisco.codec import encode
 from peerdisco.status import pauses as subject
+from peerdisco.status.facts import FACTS_KEY, NodeFacts
 from peerdisco.status.pauses import FAULT_METHOD, FAULTY_JOBS, Fault, Pauses, paused
+from peerdisco.status.slots import Slots
 from peerdisco_gossip import Member, MemberState
 
 
@@ -88,6 +90,24 @@ async def test_a_pause_survives_restarts_until_any_node_ends_it():
     await cluster.restart("b")
     assert [] == cluster.paused()
     assert () == paused(cluster.members())
+
+
+async def test_slots_that_were_set_last_until_the_node_starts_with_another_number():
+    cluster = Cluster("a", "b")
+
+    async def start(name, count):
+        async def announce():
+            part.set_metadata(FACTS_KEY, encode(NodeFacts(slots=slots.count)))
+
+        part = Part(cluster, name)
+        slots = Slots(count, part, part, part, announce)
+        await slots.load()
+        return slots
+
+    a, b = await start("a", 2), await start("b", 2)
+    await a.order("b", 5)
+    assert (2, 5) == (a.count, b.count)
+    assert [5, 3, 2] == [(await start("b", count)).count for count in (2, 3, 2)]
 
 
 @pytest.fixture

@@ -1,7 +1,7 @@
 """Disco's REST of nodes, mostly under `/disco/ctrl/`.
 
-Nodes join and report their slots by themselves. So a new table of nodes can only take some out,
-which then get no tasks and give their data away, and put them back in.
+Nodes join by themselves. So a new table of nodes can only set their slots, take some out, which
+then get no tasks and give their data away, and put them back in.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from peerdisco.api.disco.wire import read_value
 from peerdisco.api.jobs import JobsApi
 from peerdisco.api.nodes import NodesApi
 from peerdisco.api.storage import StorageApi
+from peerdisco.status.slots import SLOTS_MAX
 from peerdisco_dht import NodeState, Storage
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.errors import ApiError
@@ -35,6 +36,8 @@ JOBS_MAX = 50
 """Active jobs whose tasks are looked up for `nodeinfo`."""
 DRAINING = "draining"
 OUT = "taken out of the table of nodes"
+NO_SLOTS = "has no slots in the table of nodes"
+"""Such a node is paused, since jobs know how to wait for those."""
 KIB = 1024
 TABLE_MAX = 10_000
 """Nodes in a table with ranges."""
@@ -99,7 +102,7 @@ class DiscoNodes:
         return json_response(self._table())
 
     async def save_table(self, request: web.Request) -> web.StreamResponse:
-        """Take out the nodes that a table lacks, and put back those that it has again."""
+        """Set the slots of the nodes in a table, and take out those that it lacks."""
         lines = _expanded(await read_value(request, Table))
         given, members = dict(lines), {member.name: member for member in self._members()}
         if len(given) < len(lines):
@@ -113,16 +116,28 @@ class DiscoNodes:
                     f"invalid config: {name:.100} is not a node of this cluster; `peerdisco token "
                     "join` prints the command to run there",
                 )
-            if slots != str(members[name].slots):
+            if not re.fullmatch("[0-9]{1,9}", slots) or int(slots) > SLOTS_MAX:
                 raise Refused(
-                    400,
-                    f"invalid config: {name} runs {members[name].slots} tasks at once; to change "
-                    f"that, restart it with `peerdisco --slots {slots:.20}`",
+                    400, f"invalid config: {name} may have 0 to {SLOTS_MAX} slots; got {slots!r:.20}"
                 )
         for name, member in members.items():
             if self._is_out(member) == (name in given):
                 await self._move(member, LayoutAction.ADD if name in given else LayoutAction.DRAIN)
+        for member in self._members():  # anew: those that were put back are resumed
+            if member.name in given and member.id == members[member.name].id:
+                await self._set_slots(member, int(given[member.name]))
         return json_response("table saved!")
+
+    async def _set_slots(self, member: MemberView, slots: int) -> None:
+        if slots == _slots(member):
+            return
+        if slots == 0:
+            await self._nodes.pause(member.id, NO_SLOTS)
+            return
+        if slots != member.slots:
+            await self._nodes.set_slots(member.id, slots)
+        if member.paused == NO_SLOTS:
+            await self._nodes.resume(member.id)
 
     async def _move(self, member: MemberView, action: LayoutAction) -> None:
         """Put a node into the table or take it out."""
@@ -137,12 +152,12 @@ class DiscoNodes:
         """Whether a node gets neither tasks nor data."""
         stored = self._files.layout.node(member.id)
         is_storing = stored is not None and stored.state is NodeState.UP
-        return not is_storing and (bool(member.paused) or member.state is MemberState.DEAD)
+        return not is_storing and (_is_blacklisted(member) or member.state is MemberState.DEAD)
 
     async def paused(self, request: web.Request) -> web.StreamResponse:
         """Names of the nodes that get no new tasks."""
         del request
-        return json_response([member.name for member in self._members() if member.paused])
+        return json_response([one.name for one in self._members() if _is_blacklisted(one)])
 
     async def pause(self, request: web.Request) -> web.StreamResponse:
         """Give a node no new tasks."""
@@ -199,7 +214,7 @@ class DiscoNodes:
 
     def _table(self) -> list[tuple[str, str]]:
         members = [member for member in self._members() if not self._is_out(member)]
-        return [(member.name, str(member.slots)) for member in members]
+        return [(member.name, str(_slots(member))) for member in members]
 
     async def _tasks(self) -> dict[str, list[str]]:
         """The jobs of the tasks that run on each node, by its name."""
@@ -213,6 +228,14 @@ class DiscoNodes:
         return tasks
 
 
+def _slots(member: MemberView) -> int:
+    return 0 if member.paused == NO_SLOTS else member.slots
+
+
+def _is_blacklisted(member: MemberView) -> bool:
+    return member.paused not in ("", NO_SLOTS)
+
+
 def _info(member: MemberView, tasks: Sequence[str]) -> dict[str, object]:
     used = member.total_bytes - member.free_bytes if member.total_bytes > 0 else 0
     succeeded, passing, failed = member.ended
@@ -220,9 +243,9 @@ def _info(member: MemberView, tasks: Sequence[str]) -> dict[str, object]:
         "job_ok": succeeded,
         "data_error": passing,
         "error": failed,
-        "max_workers": member.slots,
+        "max_workers": _slots(member),
         "connected": member.state is MemberState.ALIVE,
-        "blacklisted": bool(member.paused),
+        "blacklisted": _is_blacklisted(member),
         "diskfree": max(0, member.free_bytes) // KIB,
         "diskused": used // KIB,
     }

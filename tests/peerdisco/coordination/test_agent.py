@@ -370,6 +370,27 @@ async def test_a_paused_node_finishes_its_tasks_and_requests_no_others(world):
     await world.until(lambda: len(ran(world)) == 6)
 
 
+async def test_a_node_gains_and_loses_slots_amid_a_job(world):
+    await world.start("n0", slots=1)
+    node, boss = world.nodes["n0"], await play(world)
+    first = world.gates["map"] = asyncio.Event()
+    boss.work = {"a": 6}
+    await boss.offer("n0", "a")
+    await world.until(lambda: len(ran(world)) == 1)
+    node.execution.slots = 3
+    node.room.agent.adapt()
+    await world.until(lambda: len(ran(world)) == 3)
+    node.execution.slots = 1
+    node.room.agent.adapt()
+    second = world.gates["map"] = asyncio.Event()
+    first.set()
+    await world.until(lambda: len(ran(world)) == 4)
+    await asyncio.sleep(0.1)
+    assert 4 == len(ran(world))
+    second.set()
+    await world.until(lambda: len(ran(world)) == 6)
+
+
 async def test_a_job_uses_the_nodes_that_are_not_paused(world, pack):
     await world.start("n0", "n1", "n2")
     for name in ("n0", "n1"):

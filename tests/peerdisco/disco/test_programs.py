@@ -54,11 +54,11 @@ def test_workers_of_ones_own_decide_how_jobs_are_sent_and_run(disco):
     ]
 
 
-def test_the_table_of_nodes_takes_some_out_and_puts_them_back(disco):
+def test_the_table_of_nodes_takes_some_out_puts_them_back_and_sets_slots(disco):
     *done, unknown, slots = disco("table.py").stdout.splitlines()
-    assert done == ["True True", "True", "True False"]
+    assert done == ["True True", "True", "True False", "True True", "True", "True"]
     assert "new is not a node of this cluster; `peerdisco token join`" in unknown
-    assert "restart it with `peerdisco --slots" in slots
+    assert "may have 0 to 1024 slots; got '-1'" in slots
 
 
 def test_pipelines_read_files_of_ddfs(disco):

@@ -1,0 +1,101 @@
+"""Another number of slots for a node that runs, as Disco's table of nodes sets it.
+
+The node keeps the number on its disk, like a pause (`pauses.py`), together with the one that it was
+started with: a start with yet another one is the newer wish. Others see it among the node's facts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+
+from peerdisco.codec import BadMessage, Message, decode, encode
+from peerdisco.machine import Disk
+from peerdisco.peers import Peers
+from peerdisco.status.facts import FACTS_KEY, facts_of
+from peerdisco.status.pauses import CALL_TIMEOUT_S, gossiped
+from peerdisco_gossip import Membership
+
+logger = logging.getLogger(__name__)
+
+PATH = "identity/slots"
+METHOD = "node/slots"
+SLOTS_MAX = 1024
+
+
+class Order(Message, frozen=True, array_like=True):
+    """Asks a node to run so many tasks at once."""
+
+    slots: int
+
+
+class Kept(Message, frozen=True, array_like=True):
+    """The slots of a node for as long as it is started with the same number."""
+
+    slots: int
+    started_with: int
+
+
+class Slots:
+    """How many tasks this node runs at once.
+
+    Args:
+        apply: Puts a changed `count` into effect, and announces it.
+    """
+
+    def __init__(
+        self,
+        started_with: int,
+        disk: Disk,
+        peers: Peers,
+        membership: Membership,
+        apply: Callable[[], Awaitable[None]],
+    ) -> None:
+        self.count = self._started_with = started_with
+        self._disk = disk
+        self._peers = peers
+        self._membership = membership
+        self._apply = apply
+        self._saving = asyncio.Lock()
+        peers.serve(METHOD, self._on_order)
+
+    async def load(self) -> None:
+        """Continue with the number from before the restart."""
+        if await self._disk.size(PATH) is None:
+            return
+        try:
+            kept = decode(await self._disk.read(PATH), Kept)
+        except BadMessage as error:
+            logger.warning("slots_unreadable path=%s error=%s", PATH, error)
+            return
+        if kept.started_with == self._started_with:
+            await self._become(kept.slots)
+        else:
+            await self._disk.remove(PATH)
+
+    async def order(self, node: str, slots: int) -> None:
+        """Set the slots of a node; returns when this node knows of it.
+
+        Raises OSError: the node did not respond, is of an earlier release, or cannot save it.
+        """
+        await self._peers.call(node, METHOD, encode(Order(slots)), timeout=CALL_TIMEOUT_S)
+        await gossiped(lambda: self._announced(node) == slots)
+
+    def _announced(self, node: str) -> int:
+        member = self._membership.member(node)
+        return 0 if member is None else facts_of(member.metadata.get(FACTS_KEY)).slots
+
+    async def _on_order(self, _peer: str, body: bytes) -> bytes:
+        slots = decode(body, Order).slots
+        if not 1 <= slots <= SLOTS_MAX:
+            raise BadMessage(f"a node has 1 to {SLOTS_MAX} slots; got {slots}")
+        async with self._saving:  # of several changes at once, the last one stays
+            await self._disk.write(PATH, encode(Kept(slots, self._started_with)))
+            await self._become(slots)
+        return b""
+
+    async def _become(self, slots: int) -> None:
+        logger.info("slots_set slots=%d started_with=%d", slots, self._started_with)
+        self.count = slots
+        await self._apply()
