@@ -13,9 +13,11 @@ from typing import Any, BinaryIO
 
 from peerdisco.dataflow.columns import table_of
 from peerdisco.dataflow.columns.columns import Columns
+from peerdisco.dataflow.columns.sizes import decompressed_bytes
 from peerdisco.dataflow.columns.tables import pa
-from peerdisco.dataflow.errors import CorruptRecords
+from peerdisco.dataflow.errors import BadRecord, CorruptRecords
 from peerdisco.dataflow.format import (
+    BATCH_BYTES_MAX,
     TABLE,
     Frame,
     Framed,
@@ -38,18 +40,27 @@ def encoded(columns: Columns) -> Framed:
     buffer = pa.BufferOutputStream()
     with ipc.new_stream(buffer, table.schema, options=_WRITING) as stream:
         stream.write_table(table)
-    return framed(TABLE, buffer.getvalue(), table.num_rows)
+    stored = buffer.getvalue()
+    is_large = table.nbytes > BATCH_BYTES_MAX // 2  # padding alone makes no other too large
+    if is_large and (size := decompressed_bytes(stored)) > BATCH_BYTES_MAX:
+        raise BadRecord(
+            f"{table.num_rows} rows of a table take {size} bytes; the limit is {BATCH_BYTES_MAX}: "
+            "yield smaller tables"
+        )
+    return framed(TABLE, stored, table.num_rows)
 
 
 def decoded(frame: Frame, *, trusted: bool) -> Columns:
     """The table in a frame. Without trust, Arrow's claims about its memory are checked."""
     try:
+        if not trusted and decompressed_bytes(frame.stored) > BATCH_BYTES_MAX:
+            raise CorruptRecords("the record stream is damaged: a table has an invalid size")
         table = ipc.open_stream(frame.stored, options=_READING).read_all()
         if not trusted:
             table.validate(full=True)
         name, keys = json.loads(table.schema.metadata[NAMES])
         columns = Columns(table, keys, name)
-    except (pa.ArrowException, ValueError, TypeError, KeyError) as error:
+    except (pa.ArrowException, OSError, ValueError, TypeError, KeyError) as error:
         raise CorruptRecords(f"the record stream is damaged: {error}") from error
     if table.num_rows != frame.records:
         raise CorruptRecords("the record stream is damaged: a table has a wrong number of rows")

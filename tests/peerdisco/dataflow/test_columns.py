@@ -166,6 +166,33 @@ def test_damaged_and_truncated_tables_are_errors(files, store):
             list(tables_in(io.BytesIO(bad), trusted=False))
 
 
+ZEROS = bytes(1 << 20)
+
+
+@pytest.mark.parametrize(
+    "column",
+    [
+        pa.array([ZEROS]),
+        pa.ListArray.from_arrays([0, 1], pa.array([ZEROS]).dictionary_encode()),
+    ],
+)
+def test_a_table_that_is_too_large_once_decompressed_is_neither_read_nor_written(
+    files, store, monkeypatch, column
+):
+    table = Columns(pa.table({"a": [1], "b": column}), "a")
+    [part] = store(table, partitions=1)
+    data = files.contents[part.path]
+    assert len(data) < len(ZEROS) // 10
+    limit = "peerdisco.dataflow.columns.stored.BATCH_BYTES_MAX"
+    monkeypatch.setattr(limit, len(ZEROS) + 100)
+    assert 1 == len(list(tables_in(io.BytesIO(data), trusted=False)))
+    monkeypatch.setattr(limit, len(ZEROS))
+    with pytest.raises(CorruptRecords, match="a table has an invalid size"):
+        list(tables_in(io.BytesIO(data), trusted=False))
+    with pytest.raises(BadRecord, match="the limit is 1048576: yield smaller tables"):
+        store(table, partitions=1)
+
+
 def test_errors_say_what_to_do():
     table = pa.table({"user": ["ada"], "tags": [["x"]]})
     with pytest.raises(ValueError, match="no column 'usr': the table has user, tags"):
