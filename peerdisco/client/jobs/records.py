@@ -66,13 +66,16 @@ class Records:
         return pd.DataFrame(list(self.rows(columns)), columns=list(columns))
 
     def to_arrow(self, columns: Sequence[str] = COLUMNS) -> pa.Table:
-        """All records as a table; pyarrow must be installed (`pip install 'peerdisco[arrow]'`)."""
+        """All records as a table; pyarrow must be installed (`pip install 'peerdisco[arrow]'`).
+
+        Raises BadInput if the values of a column have no common type.
+        """
         import pyarrow as pa
 
         if (table := self.table(columns)) is not None:
             return table
         values = list(zip(*self.rows(columns), strict=True)) or [()] * len(columns)
-        return pa.table(dict(zip(columns, map(list, values), strict=True)))
+        return pa.table(dict(zip(columns, map(_array, columns, values), strict=True)))
 
     def save(
         self,
@@ -153,6 +156,21 @@ class _TableRecords(Records):
         del columns
         for batch in self._table.to_batches(max_chunksize=FETCHED_RECORDS):
             yield from zip(*(column.to_pylist() for column in batch.columns), strict=True)
+
+
+def _array(column: str, values: Sequence[Any]) -> pa.Array:
+    import pyarrow as pa
+
+    from peerdisco.client.errors import BadInput
+
+    try:
+        return pa.array(list(values))
+    except (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError) as error:
+        raise BadInput(
+            f"the column {column!r}, which begins with {values[0]!r:.100}, has no type in Arrow: "
+            f"{error}. Yield values of one simple type; the parts of tuples get columns of their "
+            "own if `columns` names them all"
+        ) from error
 
 
 def _fields(part: Any) -> Sequence[Any]:

@@ -7,9 +7,11 @@ complete.
 from __future__ import annotations
 
 import csv
+import dataclasses
 import gzip
 import io
 import json
+import math
 import os
 import re
 import tempfile
@@ -41,6 +43,7 @@ ENDINGS = {
     "parquet": "parquet",
 }
 """Of file names; in names of tags an @ stands for the dot."""
+_JSON = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
 
 
 def save(records: Records, target: str | Path, form: str | None, columns: Sequence[str]) -> None:
@@ -126,13 +129,17 @@ def _text(records: Records, file: TextIO, columns: Sequence[str]) -> None:
 def _csv(records: Records, file: TextIO, columns: Sequence[str]) -> None:
     table = csv.writer(file, lineterminator="\n")
     table.writerow(columns)
-    table.writerows(map(_as_text, row) for row in records.rows(columns))
+    table.writerows(map(_as_cell, row) for row in records.rows(columns))
 
 
 def _json_lines(records: Records, file: TextIO, columns: Sequence[str]) -> None:
     for row in records.rows(columns):
         fields = dict(zip(columns, row, strict=True))
-        file.write(json.dumps(fields, ensure_ascii=False, default=_as_json) + "\n")
+        try:
+            line = _JSON.encode(fields)
+        except (TypeError, ValueError):  # few records need the slower way
+            line = _JSON.encode(_as_json(fields))
+        file.write(line + "\n")
 
 
 def _parquet(records: Records, path: str, columns: Sequence[str]) -> None:
@@ -141,13 +148,38 @@ def _parquet(records: Records, path: str, columns: Sequence[str]) -> None:
     parquet.write_table(records.to_arrow(columns), path)
 
 
-def _as_text(value: object) -> str:
+def _as_cell(value: object) -> str:
+    """Readers of CSV take an empty field for a missing value."""
+    return "" if value is None else _as_text(value)
+
+
+def _as_text(value: Any) -> str:
+    if getattr(value, "ndim", 0) and hasattr(value, "tolist"):
+        return str(value.tolist())  # the text of a long array leaves most of it out
     return value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)
 
 
 def _as_json(value: Any) -> Any:
-    """What JSON has for a value that it does not know: a number of numpy's, or a text."""
-    return value.item() if hasattr(value, "item") else _as_text(value)
+    """The nearest that JSON has for a value: null for NaN and infinity, text if nothing else."""
+    if dataclasses.is_dataclass(value):
+        value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    elif hasattr(value, "tolist"):  # arrays and numbers of numpy
+        value = value.tolist()
+    match value:
+        case dict():
+            return {_as_name(key): _as_json(one) for key, one in value.items()}
+        case list() | tuple() | set() | frozenset():
+            return [_as_json(one) for one in value]
+        case float():
+            return value if math.isfinite(value) else None
+        case None | int() | str():
+            return value
+        case _:
+            return _as_text(value)
+
+
+def _as_name(key: object) -> object:
+    return key if key is None or isinstance(key, str | int) else _as_text(key)
 
 
 WRITERS: dict[str, Callable[[Records, Any, Sequence[str]], None]] = {

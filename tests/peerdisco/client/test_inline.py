@@ -5,8 +5,10 @@ from __future__ import annotations
 import gzip
 import io
 import json
+import math
 import os
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -166,6 +168,36 @@ def test_a_record_is_a_line_of_json(sales, tmp_path):
     sales.save(tmp_path / "sales", format="jsonl")
     first, _ = (tmp_path / "sales").read_text("utf-8").splitlines()
     assert {"key": "ada", "value": [42, "Zürich"]} == json.loads(first)
+
+
+@dataclass
+class Point:
+    x: int
+
+
+def records_of(*values):
+    pairs = list(enumerate(values))
+    return Job().run(runner="inline", input=["raw://"], map=lambda line, params: pairs).result()
+
+
+def test_json_has_the_nearest_of_what_it_lacks(tmp_path):
+    numpy = pytest.importorskip("numpy")
+    given = (numpy.arange(2), numpy.float32(0.5), {7}, Point(1), [math.nan], {b"a": 1, (1, 2): 2})
+    records_of(*given).save(tmp_path / "a.jsonl")
+    values = [json.loads(line)["value"] for line in (tmp_path / "a.jsonl").read_text().splitlines()]
+    assert [[0, 1], 0.5, [7], {"x": 1}, [None], {"a": 1, "(1, 2)": 2}] == values
+
+
+def test_csv_has_whole_arrays_and_leaves_missing_values_empty(tmp_path):
+    numpy = pytest.importorskip("numpy")
+    records_of(None, numpy.arange(2000)).save(tmp_path / "a.csv")
+    assert f'key,value\n0,\n1,"{[*range(2000)]}"\n' == (tmp_path / "a.csv").read_text()
+
+
+def test_a_column_without_a_type_is_named():
+    pytest.importorskip("pyarrow")
+    with pytest.raises(BadInput, match=r"column 'value', which begins with \('a', 1\), has no"):
+        records_of(("a", 1)).to_arrow()
 
 
 def test_any_url_of_fsspec_can_be_written(sales):
