@@ -65,6 +65,10 @@ class JobError(PeerdiscoError):
         return lines
 
 
+class StillRunning(TimedOut, TimeoutError):
+    """The time to wait for a job is over: a TimeoutError too, as that of any future is."""
+
+
 class Refused(CommError):
     """A node understood the request and refused it; repeating it elsewhere will not help.
 
@@ -121,6 +125,7 @@ __all__ = [
     "PeerdiscoError",
     "NoCluster",
     "TimedOut",
+    "StillRunning",
     "JobError",
     "Refused",
     "NotFound",

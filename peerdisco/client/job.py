@@ -23,7 +23,7 @@ from peerdisco.client.errors import (
     NotFound,
     PeerdiscoError,
     Refused,
-    TimedOut,
+    StillRunning,
     Unavailable,
 )
 from peerdisco.client.inputs import Input
@@ -288,7 +288,7 @@ class Job(Future):
                 left = deadline - time.monotonic()
                 if left <= 0:
                     waited = f" after {timeout} s" if timeout else ""
-                    raise TimedOut(f"job {self.name} is still running{waited}")
+                    raise StillRunning(f"job {self.name} is still running{waited}")
                 if shown is not None:
                     time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
                 wait_s = max(min(left, poll_interval, POLL_MAX_S), PAUSE_S)

@@ -17,7 +17,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, Self, TypeVar
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import JobError, NoCluster, PeerdiscoError, TimedOut, Unavailable
+from peerdisco.client.errors import JobError, NoCluster, PeerdiscoError, StillRunning, Unavailable
 from peerdisco.client.jobs.failure import original
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.jobs.waiting import Waitable
@@ -182,7 +182,7 @@ def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]
             yield ended.get(timeout=left)
         except Empty:
             running = len(waiting) - number
-            raise TimedOut(
+            raise StillRunning(
                 f"{running} of {len(waiting)} jobs are still running after {timeout} s"
             ) from None
 

@@ -42,6 +42,8 @@ def test_jobs_are_awaited_and_come_as_they_end(cluster, waiting, tmp_path):
     assert not second.done()
     with pytest.raises(TimedOut, match="2 of 2 jobs are still running"):
         next(as_completed([first, second], timeout=0.1))
+    with pytest.raises(TimeoutError, match="is still running"):
+        first.result(timeout=0)
     (tmp_path / "second").touch()
     ended = as_completed([first, second, third])
     assert next(ended) is second
