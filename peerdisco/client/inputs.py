@@ -128,10 +128,15 @@ def _chunked(
 ) -> Pushed:
     from peerdisco.client.storing.chunk_contents import Chunking  # these load what compresses
     from peerdisco.client.storing.chunking import store
+    from peerdisco.jobpack import BYTES
 
     total = sum(path.stat().st_size for path in paths)
     chunking = Chunking(
-        chunk_bytes=cluster.chunk_bytes(total), encoding=encoding, rows=rows, for_job=True
+        chunk_bytes=cluster.chunk_bytes(total),
+        encoding=None if encoding == BYTES else encoding,
+        rows=rows,
+        for_job=True,
+        is_raw=encoding == BYTES,
     )
     stored = store(cluster, sources_of(paths), chunking, owner=job)
     return [[(chunk.blob, chunk.part) for chunk in chunks] for chunks in stored]

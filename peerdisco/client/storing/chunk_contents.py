@@ -66,6 +66,7 @@ class Chunking:
         for_job: Whether the chunks are the input of one job, which reads lines, not rows, and
             reports invalid UTF-8 itself.
         former: Whether to make the chunks that the first release made, to know them again.
+        is_raw: Whether the lines stay the bytes that they are, whatever mark they begin with.
     """
 
     format: Format = Format.ZSTD
@@ -76,6 +77,7 @@ class Chunking:
     rows: bool | None = None
     for_job: bool = False
     former: bool = False
+    is_raw: bool = False
 
     def __post_init__(self) -> None:
         """Raises BadInput for what does not go together."""
@@ -130,7 +132,7 @@ def contents(source: Source, file: BinaryIO, chunking: Chunking, flaws: Flaws) -
         return ([record] for record, _ in records), _disco(chunking)
     if chunking.has_rows(source):
         return _rows(source, file, chunking, flaws)
-    if not chunking.former:
+    if not (chunking.former or chunking.is_raw):
         file = utf8(file, chunking.encoding, name=source.name, warn=flaws.tell)
     return lines(source, file, chunking, flaws)
 
@@ -142,7 +144,7 @@ def lines(
     limit, size = chunking.record_bytes_max, chunking.block_bytes
     blocks = line_blocks(text, source.name, limit, start, size)
     if not chunking.former:
-        blocks = _ended(flaws.without_zeros(blocks, source.name))
+        blocks = _ended(blocks if chunking.is_raw else flaws.without_zeros(blocks, source.name))
     if not chunking.for_job:
         blocks = flaws.checked(blocks, source.name, start, source.path)
     if chunking.format is Format.DISCO:

@@ -282,7 +282,7 @@ def _start_of_text(source: Source, chunking: Chunking) -> int | None:
         return None
     with source.path.open("rb") as file:
         head = file.read(MARK_BYTES)
-    if chunking.former:
+    if chunking.former or chunking.is_raw:
         return 0
     if encoding_of(head, chunking.encoding) != "utf-8":
         return None

@@ -123,14 +123,13 @@ def packed(
         if any(isinstance(entry, Path) for entry in found):
             pack = _build(spec, plan.functions)
             _check(cluster, pack, count_inputs(found, split=plan.splits))
-        encoding = arguments["encoding"]
         pushed = push_inputs(
             cluster,
             name,
             found,
             split=plan.splits,
             rows=plan.rows,
-            encoding=None if encoding == jobpack.BYTES else encoding,
+            encoding=arguments["encoding"],
         )
         spec = msgspec.structs.replace(
             spec,

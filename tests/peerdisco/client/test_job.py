@@ -513,3 +513,12 @@ def test_a_job_is_pickled_without_its_connections(cluster):
     job = WordCount(peer=cluster)
     assert job.cluster is cluster
     assert cloudpickle.loads(cloudpickle.dumps(job))._peer is None
+
+
+@pytest.mark.parametrize("content", [b"\xef\xbb\xbfa\n", b"\xff\xfea\x00\n"])
+def test_lines_of_bytes_are_not_converted_whatever_they_begin_with(cluster, tmp_path, content):
+    (tmp_path / "marked").write_bytes(content)
+    job = Job(peer=cluster).run(
+        input=[tmp_path / "marked"], map=lambda line, params: [(line, 1)], encoding="bytes"
+    )
+    assert [(content, 1)] == list(job.result())
