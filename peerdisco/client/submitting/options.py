@@ -6,6 +6,7 @@ Every function raises BadJob for a bad value, and names the parameter.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -26,6 +27,7 @@ PRIORITY_MAX = 1000
 MEMORY_BYTES_MIN = 64 << 20
 """Python and its libraries alone take about as much."""
 UNITS = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
+_SIZE = re.compile(r"(?P<number>[0-9]{1,12}(\.[0-9]+)?) ?(?P<unit>[KMGT])(I?B)?")
 
 
 def run_options(arguments: Mapping[str, Any]) -> RunOptions:
@@ -74,17 +76,17 @@ def _share(name: str, value: Any) -> float | None:
     if value is None:
         return None
     if not _is_number(value) or not 0 <= value < 1:
-        raise BadJob(f"{name} must be a share from 0 to 1, such as 0.01; got {value!r:.100}")
+        raise BadJob(f"{name} must be a share from 0 to below 1, such as 0.01; got {value!r:.100}")
     return float(value)
 
 
 def _bytes(name: str, value: Any) -> int | None:
-    """Bytes, or a text such as `512M`."""
+    """Bytes, or a text such as `512M` or `1.5 GB`."""
     if value is None:
         return None
     found: Any = value
-    if isinstance(value, str) and value[-1:].upper() in UNITS and value[:-1].isdecimal():
-        found = int(value[:-1]) * UNITS[value[-1:].upper()]
+    if isinstance(value, str) and (size := _SIZE.fullmatch(value.upper())):
+        found = int(float(size["number"]) * UNITS[size["unit"]])
     if found == math.inf:
         return 0
     if not isinstance(found, int) or isinstance(found, bool) or found < MEMORY_BYTES_MIN:

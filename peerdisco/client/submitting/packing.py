@@ -103,6 +103,8 @@ def packed(
     saves = bool(arguments["save_results"] or arguments["save"])
     if saves and arguments["temporary"]:
         raise BadJob("temporary results cannot be saved under a tag: choose one of the two")
+    if not isinstance(arguments["owner"] or "", str):
+        raise BadJob(f"owner must be a text; got {arguments['owner']!r:.100}")
     spec = JobSpec(
         name=name,
         owner=arguments["owner"] or os.environ.get("DISCO_JOB_OWNER") or owner(),

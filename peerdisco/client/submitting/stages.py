@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from inspect import isgeneratorfunction
+from inspect import isgeneratorfunction, signature
 from typing import Any
 
 from peerdisco import messages
@@ -12,7 +12,13 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.submitting.settings import checked_streams
 from peerdisco.messages import Grouping
 
-FUNCTIONS = ("init", "process", "done", "input_hook")
+FUNCTIONS = {
+    "init": ("interface", "params"),
+    "process": ("interface", "state", "label", "records"),
+    "done": ("interface", "state"),
+    "input_hook": ("state", "labels"),
+}
+"""With what they are called."""
 SWITCHES = ("combine", "sort")
 STREAMS = {"input_chain": "input_stream", "output_chain": "output_stream"}
 """What the workers call the chains of streams."""
@@ -97,9 +103,11 @@ def _grouping(stage: str, name: Any) -> Grouping:
 
 def _functions(name: str, stage: Stage) -> dict[str, Any]:
     given = {key: getattr(stage, key) for key in (*FUNCTIONS, *SWITCHES)}
-    for key in FUNCTIONS:
+    for key, arguments in FUNCTIONS.items():
         if given[key] is not None and not callable(given[key]):
             raise BadJob(f"{key} of stage {name!r} must be a function; got {given[key]!r:.100}")
+        if given[key] is not None and not _takes(given[key], arguments):
+            raise BadJob(f"{key} of stage {name!r} must take ({', '.join(arguments)})")
         if key != "input_hook" and isgeneratorfunction(given[key]):
             raise BadJob(
                 f"{key} of stage {name!r} yields records, which would be lost: write them with "
@@ -110,3 +118,13 @@ def _functions(name: str, stage: Stage) -> dict[str, Any]:
     for key, sent in STREAMS.items():
         given[sent] = checked_streams(f"{key} of stage {name!r}", getattr(stage, key))
     return {key: value for key, value in given.items() if value}
+
+
+def _takes(function: Callable[..., Any], arguments: Sequence[str]) -> bool:
+    try:
+        signature(function, follow_wrapped=False).bind(*arguments)
+    except TypeError:
+        return False
+    except ValueError:  # some functions in C do not tell
+        pass
+    return True

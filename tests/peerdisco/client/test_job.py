@@ -522,3 +522,8 @@ def test_lines_of_bytes_are_not_converted_whatever_they_begin_with(cluster, tmp_
         input=[tmp_path / "marked"], map=lambda line, params: [(line, 1)], encoding="bytes"
     )
     assert [(content, 1)] == list(job.result())
+
+
+def test_an_owner_that_is_no_text_is_refused(cluster):
+    with pytest.raises(BadJob, match="owner must be a text; got 1000"):
+        Job(peer=cluster).run(input=["raw://a"], map=lambda line, params: [], owner=1000)

@@ -46,8 +46,8 @@ def words(line, params):
         ("timeout", "1h", "timeout must be a number of seconds above 0"),
         ("memory", "1M", "memory must be a number of bytes or a size such as '2G', at least 64M"),
         ("memory", "much", "memory must be a number of bytes or a size"),
-        ("max_failed_inputs", 1, "max_failed_inputs must be a share from 0 to 1"),
-        ("max_failed_inputs", "1%", "max_failed_inputs must be a share from 0 to 1"),
+        ("max_failed_inputs", 1, "max_failed_inputs must be a share from 0 to below 1"),
+        ("max_failed_inputs", "1%", "max_failed_inputs must be a share from 0 to below 1"),
         ("max_cores", 0, "max_cores must be an integer of 1 or more; got 0"),
         ("priority", 10_000, "priority must be an integer from -1000 to 1000"),
     ],
@@ -55,6 +55,11 @@ def words(line, params):
 def test_a_bad_setting_is_refused_by_name(name, value, reason):
     with pytest.raises(BadJob, match=reason):
         planned({"map": words, name: value})
+
+
+@pytest.mark.parametrize("size", ["1536M", "1.5G", "1.5 GB", "1536MiB"])
+def test_memory_is_written_as_people_do(size):
+    assert 1536 << 20 == planned({"map": words, "memory": size}).options.memory_bytes
 
 
 def test_files_travel_under_the_paths_where_tasks_find_them(tmp_path):

@@ -42,6 +42,7 @@ def test_a_pipeline_names_its_stages_and_groupings():
         ([("split", Stage("a"))], "stage 'a' has no process function"),
         ([("split", Stage("a", process=7))], "process of stage 'a' must be a function; got 7"),
         ([("split", Stage("a", process=yields))], "process of stage 'a' yields records, which"),
+        ([("split", Stage("a", process, process))], r"init of stage 'a' must take \(interface, p"),
         ([("split", Stage("a\n", process=process))], "invalid name of stage 1"),
     ],
 )
