@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from ast import literal_eval
 from typing import TYPE_CHECKING, Any
@@ -324,16 +325,23 @@ def pstats(name: str, keys: tuple[str, ...], stage: str, cluster: Cluster, outpu
 
 @job.command()
 @click.argument("inputs", nargs=-1, metavar="[INPUT]...")
+@click.option("-j", "--job-mode", is_flag=True, help="The inputs are jobs: print their results.")
 @client_command
-def deref(inputs: tuple[str, ...], cluster: Cluster, output: Output) -> None:
+def deref(inputs: tuple[str, ...], job_mode: bool, cluster: Cluster, output: Output) -> None:
     """Print the URLs that inputs stand for.
 
     Those in tags, and others as they are. Without INPUT, standard input lists them.
     """
+    from peerdisco.client.job import Job
+    from peerdisco.client.names import has_scheme
     from peerdisco.client.tagging.tagnames import default_token
     from peerdisco.client.tagging.walking import expand
 
-    given = [[url if "://" in url else f"tag://{url}"] for url in inputs] or _listed_inputs()
+    if job_mode:
+        names = [resolve_job(cluster, name) for name in inputs or sys.stdin.read().split()]
+        given: list[Any] = [urls for name in names for urls in Job(name, cluster).results()[1]]
+    else:
+        given = [[url if has_scheme(url) else f"tag://{url}"] for url in inputs] or _listed_inputs()
     _print_urls(list(expand(cluster, given, token=default_token(write=False))), output)
 
 
@@ -406,8 +414,10 @@ def resolve_job(cluster: Cluster, name: str) -> str:
 
 def _listed_inputs() -> list[Any]:
     """The inputs that standard input lists, if it is no terminal."""
-    lines = [] if sys.stdin.isatty() else [line.split() for line in sys.stdin]
-    return [urls[0] if len(urls) == 1 else urls for urls in lines if urls]
+    lines = [] if sys.stdin.isatty() else [line.rstrip("\r\n") for line in sys.stdin]
+    # Blanks stand between replicas, or in the name of a file.
+    listed = [[line] if os.path.isfile(line) else line.split() for line in lines]
+    return [urls[0] if len(urls) == 1 else urls for urls in listed if urls]
 
 
 def _value(name: str, text: str) -> Any:

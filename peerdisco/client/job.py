@@ -330,11 +330,14 @@ class Job(Future):
 
         Raises NotFound: The stage is not finished, or its outputs are gone with the job's end.
         """
-        names = [one.name for one in self.status().stages]
+        job = self.status()
+        names = [one.name for one in job.stages]
         if stage not in names:
             raise NotFound(
                 NO_SUCH_THING, f"job {self.name} has no stage {stage!r}: it has {', '.join(names)}"
             )
+        if job.state is JobState.READY and stage == names[-1]:
+            return ResultUrls(job.results, self.cluster)
         urls = self.cluster.stage_outputs(self.name, names.index(stage))
         return ResultUrls([[url] for url in urls], self.cluster)
 

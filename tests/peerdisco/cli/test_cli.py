@@ -196,6 +196,9 @@ def test_commands_of_disco_work(run, tmp_path, monkeypatch):
     assert "blob:b3-" in run("wait", "@").output
     assert run("jobs").output.startswith(f"{name}\tready\t")
     assert run("job", "results", "@", "--records").output == "a\t7\n"
+    results = run("results", "@").output
+    assert results == run("stageresults", "@").output == run("deref", "-j", "@").output
+    assert results == run("deref", results.strip()).output
     described = run("jobdict", "@").output.splitlines()
     assert described[:2] == [name, "\tprefix\tCount"]
     assert "\tinputs\t['raw://a']" in described
@@ -211,6 +214,8 @@ def test_commands_of_disco_work(run, tmp_path, monkeypatch):
     assert run("ddfs", "-t", "secret", "urls", "listed").exit_code == 0
     run("ddfs", "-t", "secret", "chtok", "listed", "--remove")
     assert run("deref", "listed", "raw://3").output == "raw://1\traw://2\nraw://3\n"
+    Path("a b.txt").touch()
+    assert run("deref", input="a b.txt\nraw://1 raw://2\n").output == "a b.txt\nraw://1\traw://2\n"
 
 
 @pytest.mark.parametrize(
