@@ -54,7 +54,8 @@ def make_range_partition(low: float, high: float) -> Callable[[Any, int, Any], i
 
     def partition(key: Any, partitions: int, params: Any) -> int:
         del params
-        part = int((key - low) * partitions / (high - low))
+        number = float(key) if isinstance(key, str | bytes) else key
+        part = int((number - low) * partitions / (high - low))
         return min(max(part, 0), partitions - 1)
 
     return partition

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from importlib.util import module_from_spec, spec_from_file_location
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -58,7 +59,8 @@ def adapted(
             arguments[role] = getattr(Program(role, extra("ext_params")), role)
     required = list(map(_module, arguments["required_modules"] or ()))
     named = (*required, *named_modules(_functions(arguments)))
-    partitions, scheduler = arguments["partitions"], extra("scheduler") or {}
+    partitions = arguments["partitions"]
+    cores = arguments["max_cores"] or (extra("scheduler") or {}).get("max_cores")
     return {
         **arguments,
         "encoding": arguments["encoding"] or BYTES,
@@ -67,7 +69,7 @@ def adapted(
         "required_modules": named,
         "retry_on": (*RETRIED, *iterify(arguments["retry_on"])),
         "retries": RETRIES if arguments["retries"] is None else arguments["retries"],
-        "max_cores": arguments["max_cores"] or scheduler.get("max_cores"),
+        "max_cores": int(cores) if isinstance(cores, str) and cores.isdecimal() else cores,
         "surroundings": Surroundings(named, environment),
     }
 
@@ -99,8 +101,9 @@ def _module(required: str | Iterable[str]) -> str:
         return required
     name, path = required
     if name not in sys.modules:
-        spec = spec_from_file_location(name, path)
-        if spec is None or spec.loader is None:
+        file = Path(path, "__init__.py") if Path(path).is_dir() else Path(path)
+        spec = spec_from_file_location(name, file)
+        if spec is None or spec.loader is None or not file.is_file():
             raise BadJob(f"{path}, one of required_modules, is not a Python module")
         sys.modules[name] = module_from_spec(spec)
         spec.loader.exec_module(sys.modules[name])

@@ -20,7 +20,7 @@ from peerdisco.disco.fileutils import (
     DiscoZipFile,
     unzipped,
 )
-from peerdisco.disco.job import Job
+from peerdisco.disco.job import PARAMETERS, Job
 from peerdisco.disco.jobpack import JobPack
 from peerdisco.disco.nodes import named_modules
 from peerdisco.disco.settings import DEFAULTS, DiscoSettings
@@ -225,6 +225,18 @@ def test_saving_elsewhere_is_refused_with_what_replaces_it():
         adapted({}, {"save_info": "hdfs,node:1,user,/dir/"}.get)
     with pytest.raises(DiscoError, match="let the functions of the job connect to it"):
         adapted({"input": ["raw://x", ["redis://host:1:0"]]}, {}.get)
+
+
+def test_a_required_package_may_come_with_its_directory_and_cores_as_text(tmp_path):
+    (tmp_path / "__init__.py").write_text("LIMIT = 7")
+    given = dict.fromkeys(PARAMETERS) | {"input": [], "required_files": {}, "retry_on": ()}
+    given["required_modules"] = [("far_away", str(tmp_path))]
+    arguments = adapted(given, {"scheduler": {"max_cores": "2"}}.get)
+    assert 7 == sys.modules.pop("far_away").LIMIT
+    assert (("far_away",), 2) == (arguments["required_modules"], arguments["max_cores"])
+    given["required_modules"] = [("gone", "gone.py")]
+    with pytest.raises(DiscoError, match="one of required_modules, is not a Python module"):
+        adapted(given, {}.get)
 
 
 def test_inputs_with_replicas_may_be_partitioned():

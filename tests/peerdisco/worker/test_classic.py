@@ -139,6 +139,7 @@ def test_an_output_stream_without_add_is_refused_in_words(bench):
 def test_a_range_partition_keeps_the_order_of_keys():
     place = make_range_partition(0, 100)
     assert [0, 0, 1, 3, 3] == [place(key, 4, None) for key in (-5, 0, 25, 99.9, 100)]
+    assert [1, 2] == [place(key, 4, None) for key in ("25", b"50")]
 
 
 def about(line, params):
