@@ -35,6 +35,7 @@ class NodesApi:
 
     async def _pause(self, request: web.Request) -> web.Response:
         wanted = await read_json(request, PauseRequest) if request.can_read_body else PauseRequest()
+        await self._cluster.refresh()  # operators go by the number of tasks that still run
         return json_response(await self.pause(request.match_info["name"], wanted.reason))
 
     async def _resume(self, request: web.Request) -> web.Response:

@@ -1,9 +1,11 @@
 """`peerdisco nodes`: list, pause and resume."""
 
 import json
+import math
 
 import pytest
 
+from peerdisco.status.facts import NodeUse
 from tests.whole_node import two_nodes
 
 
@@ -29,6 +31,17 @@ def test_any_node_pauses_and_resumes_another(run_there, whole_node):
     assert "alive, paused" in run_there("nodes").output
     assert 0 == run_there("nodes", "--peer", whole_node.address, "resume", other).exit_code
     assert before == pauses(run_there)
+
+
+def test_a_pause_tells_what_the_node_runs_now(run_there, whole_node, monkeypatch):
+    loads = whole_node.node.loads
+    before = pauses(run_there)
+    other = next(name for name in before if name != whole_node.node.config.name)
+    for node, answer in list(loads._answers.items()):  # as when somebody looked, long ago
+        loads._answers[node] = answer._replace(use=NodeUse(slots_busy=7))
+    monkeypatch.setattr(loads, "_asked_at", -math.inf)
+    assert run_there("nodes", "pause", other).output.endswith("; 0 still run\n")
+    run_there("nodes", "resume", other)
 
 
 def test_a_node_that_does_not_exist_is_named(run_there):
