@@ -83,7 +83,10 @@ class Future(Waitable):
         try:
             self.wait(timeout=timeout)
         except JobError as error:
-            return original(error) or error
+            if (own := original(error)) is None:
+                return error
+            own.__cause__ = error  # it has the frames on the node
+            return own
         return None
 
     def done(self) -> bool:

@@ -125,6 +125,7 @@ def test_an_exception_comes_back_as_it_was(cluster, tmp_path):
         note.replace("node-b", "node-a")
     )
     assert isinstance(job.exception(), Mistake)
+    assert "raise Mistake(7, line)" in str(job.exception().__cause__)
     with pytest.raises(JobError, match="Mistake: code 7"):
         job.wait()
     with pytest.raises(Mistake):
