@@ -118,7 +118,8 @@ class DiscoNodes:
                 )
             if not re.fullmatch("[0-9]{1,9}", slots) or int(slots) > SLOTS_MAX:
                 raise Refused(
-                    400, f"invalid config: {name} may have 0 to {SLOTS_MAX} slots; got {slots!r:.20}"
+                    400,
+                    f"invalid config: {name} may have 0 to {SLOTS_MAX} slots; got {slots!r:.20}",
                 )
         for name, member in members.items():
             if self._is_out(member) == (name in given):
