@@ -37,7 +37,7 @@ def environment(monkeypatch):
     return monkeypatch
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture(autouse=True, scope="module")
 def tidy():
     """Limits to this module what `pytestmark` ignores."""
     yield

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from aiohttp import web_app
 
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.world import World
@@ -45,6 +46,8 @@ def _bury():
 
     Later, the complaints of their sessions and coroutines would fail another test.
     """
+    # It keeps a thousand handlers, each with its whole node: every collection would take seconds.
+    web_app._cached_build_middleware.cache_clear()
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         gc.collect()
