@@ -42,7 +42,8 @@ class TaskBlocks:
         """A task is done: encode its block if it was the last one there."""
         block = task // BLOCK_TASKS
         start = block * BLOCK_TASKS
-        if all(tasks[number].done for number in range(start, min(start + BLOCK_TASKS, len(tasks)))):
+        # From the end, since tasks finish roughly in order.
+        if all(one.done for one in reversed(tasks[start : start + BLOCK_TASKS])):
             self._blocks[stage, block] = _encoded(tasks, start)
 
     def encode(self, stage: int, tasks: Sequence[Task], *, of_inputs: bool) -> list[bytes]:
