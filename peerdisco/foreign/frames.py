@@ -43,7 +43,8 @@ class BadFrame(ValueError):
 
 def encode_frame(name: str, payload: object = "") -> bytes:
     """A whole frame."""
-    data = json.dumps(payload, separators=(",", ":")).encode()
+    # Blanks are left in strings only, such as paths; some workers split a reply at each.
+    data = json.dumps(payload, separators=(",", ":")).replace(" ", r"\u0020").encode()
     return b"%s %d %s\n" % (name.encode(), len(data), data)
 
 
@@ -112,6 +113,20 @@ class FrameReader:
     def _bad(self, reason: str) -> BadFrame:
         shown = bytes(self._data[:SHOWN_BYTES])
         return BadFrame(f"frame {self.count + 1} of the worker is invalid: {reason}; got {shown!r}")
+
+
+def text_of(frame: Frame) -> Any:
+    """Like `payload_of`, of words for people: any encoding, and control characters unescaped."""
+    try:
+        value = json.loads(frame.payload.decode(errors="surrogateescape"), strict=False)
+    except (ValueError, RecursionError) as error:
+        raise ValueError(f"Payload is not valid JSON: {error}") from None
+    if not isinstance(value, str):
+        return value
+    try:
+        return value.encode(errors="surrogateescape").decode(errors="backslashreplace")
+    except UnicodeEncodeError:  # half a character, escaped
+        return value.encode(errors="backslashreplace").decode()
 
 
 def payload_of(frame: Frame) -> Any:

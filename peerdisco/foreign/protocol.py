@@ -10,10 +10,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from peerdisco.foreign.frames import Frame, encode_frame, payload_of
+from peerdisco.foreign.frames import Frame, encode_frame, payload_of, text_of
 
 VERSION = "1.1"
 SHOWN_CHARACTERS = 200
+TEXTS = ("MSG", "ERROR", "FATAL")
+"""Messages whose payload is a string for people."""
 
 
 class WorkerError(Exception):
@@ -82,7 +84,7 @@ class Conversation:
         self._wrote = wrote
         self._failed: dict[tuple[int, int], int] = {}
         """When each replica failed last, by the number of the frame."""
-        self._waiting: list[int] | None = None
+        self._waiting: set[int] | None = None
         """The ids that a withheld reply shall leave out."""
         self.pid = 0
         self.done = False
@@ -112,12 +114,12 @@ class Conversation:
         handler = handlers.get(frame.name)
         if handler is None:
             raise _fatal(frame, f"Unknown message type '{frame.name}'; use {', '.join(handlers)}")
-        if frame.name == "MSG":  # people may write anything
-            return self._on_message(frame, frame.payload)
         try:
-            payload = payload_of(frame)
+            payload = text_of(frame) if frame.name in TEXTS else payload_of(frame)
         except ValueError as error:
             raise _fatal(frame, str(error)) from None
+        if frame.name in TEXTS and not isinstance(payload, str):
+            raise _invalid(frame, '"a string"')
         return handler(frame, payload)
 
     def release(self) -> bytes:
@@ -142,19 +144,22 @@ class Conversation:
     def _on_input(self, frame: Frame, payload: Any) -> bytes:
         match payload:
             case "":
-                return self._report([])
+                return self._report(set())
             case ["exclude", [*ids]] if all(map(_is_natural, ids)):
-                return self._report(ids)
+                return self._report(set(ids))
             case ["include", [*ids]] if all(map(_is_natural, ids)):
-                return encode_frame("INPUT", ["done", [self._described(id_) for id_ in ids]])
+                return self._listed(ids)
         raise _invalid(frame, '"", ["include",[0]] or ["exclude",[0]]')
 
-    def _report(self, excluded: list[int]) -> bytes:
+    def _report(self, excluded: set[int]) -> bytes:
         ids = [id_ for id_ in range(len(self._inputs.known)) if id_ not in excluded]
         if not ids and not self._inputs.complete:
             self._waiting = excluded
             return b""
         self._waiting = None
+        return self._listed(ids)
+
+    def _listed(self, ids: list[int]) -> bytes:
         flag = "done" if self._inputs.complete else "more"
         return encode_frame("INPUT", [flag, [self._described(id_) for id_ in ids]])
 
@@ -176,12 +181,9 @@ class Conversation:
                 return encode_frame("RETRY", others) if others else encode_frame("FAIL")
         raise _invalid(frame, "[0,[0]]: the id of an input, and those of its replicas that failed")
 
-    def _on_message(self, frame: Frame, payload: bytes) -> bytes:
-        try:
-            text = payload_of(frame)
-        except ValueError:
-            text = payload.decode(errors="backslashreplace")
-        self._told(text if isinstance(text, str) else payload.decode(errors="backslashreplace"))
+    def _on_message(self, frame: Frame, payload: Any) -> bytes:
+        del frame
+        self._told(payload)
         return _OK
 
     def _on_output(self, frame: Frame, payload: Any) -> bytes:
@@ -201,11 +203,11 @@ class Conversation:
 
     def _on_error(self, frame: Frame, payload: Any) -> bytes:
         del frame
-        raise WorkerError(str(payload))
+        raise WorkerError(payload)
 
     def _on_fatal(self, frame: Frame, payload: Any) -> bytes:
         del frame
-        raise WorkerFatal(str(payload))
+        raise WorkerFatal(payload)
 
 
 _OK = encode_frame("OK", "ok")

@@ -86,6 +86,7 @@ def test_the_minimal_conversation_of_disco_byte_by_byte():
 def test_replies_are_ascii_without_white_space():
     """Some workers split them at blanks, and read them in the encoding of their locale."""
     assert encode_frame("RETRY", [[1, "file:///é"]]) == b'RETRY 22 [[1,"file:///\\u00e9"]]\n'
+    assert encode_frame("TASK", {"stage": "a b"}) == b'TASK 20 {"stage":"a\\u0020b"}\n'
 
 
 def test_frames_may_come_in_any_pieces_and_several_at_once():
@@ -124,10 +125,16 @@ def test_a_reply_without_news_is_withheld_until_there_is_an_input_or_the_end():
     assert worker.node.release() == b""
 
 
-def test_ping_and_messages_of_any_kind_are_answered():
+def test_inputs_that_are_asked_for_by_id_do_not_claim_to_be_the_last():
+    worker = Worker(REPLICAS, complete=False)
+    assert b'["more",' in worker.says(b'INPUT 15 ["include",[0]]\n')
+
+
+def test_ping_and_messages_in_any_encoding_are_answered():
     worker = Worker()
-    assert worker.says(b'PING 2 ""\nMSG 2 \xff\xfe\nMSG 2 12\n') == 3 * b'OK 4 "ok"\n'
-    assert worker.told == ["\\xff\\xfe", "12"]
+    said = b'PING 2 ""\nMSG 4 "\xff\xfe"\nMSG 6 "\xc3\xa9\ta"\nMSG 8 "\\ud800"\n'
+    assert worker.says(said) == 4 * b'OK 4 "ok"\n'
+    assert worker.told == ["\\xff\\xfe", "é\ta", "\\ud800"]
 
 
 @pytest.mark.parametrize(
@@ -160,6 +167,8 @@ def test_what_is_no_frame_is_named(said, reason):
         (b'INPUT 6 ["all"]\n', "Invalid message body"),
         (b"INPUT_ERR 3 [0]\n", "Invalid message body"),
         (b'OUTPUT 11 ["0","a",1]\n', "Invalid message body"),
+        (b"MSG 5 hello\n", "Payload is not valid JSON"),
+        (b"MSG 2 12\n", "Invalid message body"),
         (b'FATAL 6 "oops"\n', "oops"),
     ],
 )
@@ -169,7 +178,7 @@ def test_what_no_attempt_can_mend_is_fatal(said, reason):
         Worker().says(b"%s %d %s" % (name, len(payload) - 1, payload))
 
 
-@pytest.mark.parametrize("said", [b'ERROR 6 "oops"\n', b'OUTPUT 12 [0,"/etc",1]\n'])
+@pytest.mark.parametrize("said", [b'ERROR 7 "oops\xe9"\n', b'OUTPUT 12 [0,"/etc",1]\n'])
 def test_other_failures_end_only_the_attempt(said):
     with pytest.raises(WorkerError, match=r"oops|invalid_output in frame 1.*absolute path"):
         Worker().says(said)
