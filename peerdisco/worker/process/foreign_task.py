@@ -12,6 +12,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import shlex
 import shutil
 import stat
 import zipfile
@@ -98,7 +99,7 @@ class ForeignTask(Task):
         """See Task."""
         if self._user is not None:
             self._data.chmod(0o700)
-        unpack(self._pack.home, self._home, self._pack.worker)
+        command = unpack(self._pack.home, self._home, self._pack.worker)
         with self._files.open_write(str(self._home / "jobfile")) as jobfile:
             jobfile.write(self._pack_bytes)
         inputs = self._data / "inputs"
@@ -113,7 +114,7 @@ class ForeignTask(Task):
             if self._user is not None:
                 withhold_privileges()
                 self._user.let_in(self._home, inputs)
-            worker = ForeignWorker(f"./{self._pack.worker}", variables, self._user)
+            worker = ForeignWorker(command, variables, self._user)
             try:
                 for _ in worker.converse(conversation):
                     while conversation.is_waiting:
@@ -238,8 +239,8 @@ def surroundings(data: Path, home: Path, master: str) -> dict[str, object]:
     }
 
 
-def unpack(data: bytes, home: Path, worker: str) -> None:
-    """Unpack a job's files. Raises BadFunctions."""
+def unpack(data: bytes, home: Path, worker: str) -> str:
+    """Unpack a job's files; the command that starts its worker there. Raises BadFunctions."""
     home.mkdir(parents=True)
     try:
         with zipfile.ZipFile(BytesIO(data)) as files:
@@ -254,7 +255,10 @@ def unpack(data: bytes, home: Path, worker: str) -> None:
                     place.chmod(0o755)
     except UNREADABLE as error:
         raise BadFunctions(f"the job home of the pack is not a readable zip: {error}") from None
-    program = home / worker.split()[0] if worker.split() else home
-    if not program.is_file():
-        raise BadFunctions(f"the job pack does not contain its worker {worker!r}")
-    program.chmod(0o755)
+    # The name of a file, or else that of a file and its arguments.
+    for name, _, arguments in ((worker, "", ""), worker.strip().partition(" ")):
+        program = Path(os.path.normpath(home / name))
+        if program.is_relative_to(home) and os.path.isfile(program):
+            program.chmod(0o755)
+            return f"{shlex.quote(f'./{program.relative_to(home)}')} {arguments}".strip()
+    raise BadFunctions(f"the job pack does not contain its worker {worker!r:.200}")

@@ -24,7 +24,7 @@ from peerdisco.worker.process import foreign_task, foreign_worker
 from peerdisco.worker.process.foreign_task import ForeignTask
 from peerdisco.worker.process.programs import pipe
 from peerdisco.worker.service import Service
-from tests.peerdisco.foreign.packs import PIPELINE, disco_pack
+from tests.peerdisco.foreign.packs import PIPELINE, disco_pack, home
 
 SPEAKER = f"""#!{sys.executable} -I
 import json, os, sys, urllib.request
@@ -60,10 +60,10 @@ class Workers:
 
     def run(self, script, *inputs, labels=(), later=(), jobenvs=None, **files):
         """The outcome of a task."""
-        home = self._bench.root / f"work-{self._runs}"
-        home.mkdir()
+        directory = self._bench.root / f"work-{self._runs}"
+        directory.mkdir()
         self._runs += 1
-        self._patch.chdir(home)
+        self._patch.chdir(directory)
         pack = disco_pack(JOBDICT, script, version=2, jobenvs=jobenvs, **files)
         request = self._bench.request(self._bench.pack({"disco_pack": pack}), "count", inputs)
         given = tuple(Input((), label) for label in labels)
@@ -295,6 +295,24 @@ def test_files_of_a_job_that_cannot_be_unpacked_are_the_jobs_fault(tmp_path, dam
 def test_a_pack_without_its_worker_is_refused(workers, monkeypatch):
     monkeypatch.setitem(JOBDICT, "worker", "bin/missing")
     assert "does not contain its worker 'bin/missing'" in workers.error("").message
+
+
+@pytest.mark.parametrize("worker", ["../secret", "{}/secret", "../secret an argument"])
+def test_a_pack_cannot_open_a_file_of_the_node_to_others_by_naming_it_its_worker(tmp_path, worker):
+    secret = tmp_path / "secret"
+    secret.touch(0o600)
+    with pytest.raises(BadFunctions, match="does not contain its worker"):
+        foreign_task.unpack(home(job=""), tmp_path / "home", worker.format(tmp_path))
+    assert secret.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize(
+    ("worker", "said"), [("./my job (1)", "./my job (1)"), ("job a b", "./job a b")]
+)
+def test_a_worker_has_any_name_or_arguments(workers, monkeypatch, worker, said):
+    monkeypatch.setitem(JOBDICT, "worker", worker)
+    script = SPEAKER + 'say("FATAL", " ".join(sys.argv))'
+    assert said == workers.run(script, **{"my job (1)": script}).error.message
 
 
 @pytest.mark.parametrize("is_last", [False, True])
