@@ -56,6 +56,10 @@ class ForeignOutput:
     size: int
     frame: int
 
+    def invalid(self, reason: object) -> WorkerError:
+        """The error of a worker whose output is not what it said."""
+        return WorkerError(f"invalid_output in frame {self.frame} of the worker (OUTPUT): {reason}")
+
 
 class Conversation:
     """Answers one worker.
@@ -189,10 +193,11 @@ class Conversation:
     def _on_output(self, frame: Frame, payload: Any) -> bytes:
         match payload:
             case [int(label), str(location), int(size)] if location and not isinstance(label, bool):
+                output = ForeignOutput(label, location, size, frame.number)
                 try:
-                    self._wrote(ForeignOutput(label, location, size, frame.number))
+                    self._wrote(output)
                 except ValueError as error:
-                    raise WorkerError(f"invalid_output in {_named(frame)}: {error}") from None
+                    raise output.invalid(error) from None
                 return _OK
         raise _invalid(frame, '[0,"path",123]: label, location and size')
 
@@ -217,13 +222,10 @@ def _is_natural(value: object) -> bool:
     return isinstance(value, int) and not isinstance(value, bool) and value >= 0
 
 
-def _named(frame: Frame) -> str:
-    return f"frame {frame.number} of the worker ({frame.name})"
-
-
 def _fatal(frame: Frame, reason: str) -> WorkerFatal:
     shown = frame.payload[:SHOWN_CHARACTERS].decode(errors="backslashreplace")
-    return WorkerFatal(f"{_named(frame)} is invalid: {reason}; got {shown}")
+    named = f"frame {frame.number} of the worker ({frame.name})"
+    return WorkerFatal(f"{named} is invalid: {reason}; got {shown}")
 
 
 def _invalid(frame: Frame, expected: str) -> WorkerFatal:

@@ -23,12 +23,14 @@ from peerdisco.foreign.protocol import (
     WorkerError,
     WorkerFatal,
 )
+from peerdisco.worker.process.foreign_outputs import Places
 from peerdisco.worker.process.foreign_task import surroundings
 from peerdisco.worker.process.foreign_worker import ForeignWorker
 from peerdisco.worker.process.input_server import file_url, serving
 from peerdisco.worker.process.programs import INHERITED
 
 TEXT = b"the cat and the dog\n"
+HOST = "localhost"
 SHOWN_CHARACTERS = 300
 
 
@@ -92,7 +94,7 @@ class _Trial:
     def __init__(self, case: Case, data: Path) -> None:
         self._case = case
         self._data = data
-        self._home = data / "localhost/00/check@0:0:0"
+        self._home = data / HOST / "00/check@0:0:0"
         self.transcript: list[str] = []
 
     def run(self, command: str, task: dict[str, object], text: bytes, timeout_s: float) -> str:
@@ -115,8 +117,9 @@ class _Trial:
                 for replicas in self._case.inputs
             ]
             inputs = Inputs([] if self._case.later else given, complete=not self._case.later)
-            facts = {**surroundings(self._data, self._home, f"127.0.0.1:{server.port}"), **task}
-            conversation = _Recorded(facts, inputs, lambda _: None, self._check_output)
+            master, outputs = f"127.0.0.1:{server.port}", list[ForeignOutput]()
+            facts = {**surroundings(self._data, self._home, master), **task}
+            conversation = _Recorded(facts, inputs, lambda _: None, outputs.append)
             self.transcript = conversation.transcript
             os.chdir(self._home)
             environment = {name: os.environ[name] for name in INHERITED if name in os.environ}
@@ -130,6 +133,8 @@ class _Trial:
                         worker.send(conversation.release())
                     if time.monotonic() > end:
                         return f"it has not finished after {timeout_s:.0f} seconds"
+                found = Places(self._data, self._home, HOST, master, server.address)
+                _check_outputs(outputs, found)
             except WorkerError as error:
                 return self._failed(str(error), "the node would try the task again")
             except WorkerFatal as error:
@@ -144,11 +149,15 @@ class _Trial:
         is_said = bool(self.transcript) and self.transcript[-1].startswith(("> ERROR", "> FATAL"))
         return "" if is_said and self._case.may_fail else f"{reason} ({consequence})"
 
-    def _check_output(self, output: ForeignOutput) -> None:
-        if "://" not in output.location and not (self._home / output.location).is_file():
-            raise ValueError(f"{output.location!r} is not a file in the worker's directory")
-        if output.location.startswith("/"):
-            raise ValueError(f"{output.location!r} is an absolute path")
+
+def _check_outputs(outputs: Sequence[ForeignOutput], places: Places) -> None:
+    """Raises WorkerError for a file that a node could not read; URLs are not fetched."""
+    for output in outputs:
+        try:
+            if isinstance(places.find(output.location), Path):
+                places.open(output.location).close()
+        except (ValueError, OSError) as error:
+            raise output.invalid(error) from None
 
 
 class _Recorded(Conversation):

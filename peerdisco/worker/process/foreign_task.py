@@ -14,17 +14,12 @@ import os
 import re
 import shlex
 import shutil
-import stat
 import zipfile
 import zlib
 from collections.abc import Generator, Iterator
-from contextlib import nullcontext
 from http.client import HTTPException
 from io import BytesIO
 from pathlib import Path
-from typing import Any
-from urllib.parse import unquote, urlsplit
-from urllib.request import urlopen
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.format import is_record_stream
@@ -46,6 +41,7 @@ from peerdisco.worker.entries import open_input
 from peerdisco.worker.functions import BadFunctions, Functions, WorkerFailed
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.process.children import withhold_privileges
+from peerdisco.worker.process.foreign_outputs import Places
 from peerdisco.worker.process.foreign_user import chosen_user
 from peerdisco.worker.process.foreign_worker import ForeignWorker
 from peerdisco.worker.process.input_server import InputServer, file_url, serving
@@ -66,9 +62,6 @@ UNREADABLE = (
     NotADirectoryError,
 )
 """What unpacking raises for a zip that is of no use on any node."""
-FETCH_S = 60.0
-"""So long the host of an output elsewhere may be silent."""
-REMOTE = ("http://", "https://")
 UNREAD = (
     "a worker was done before it had all its inputs, so the results may lack records: while the "
     'reply to INPUT begins with "more", it has to ask again'
@@ -92,8 +85,9 @@ class ForeignTask(Task):
         job = request.assignment.job
         digest = hashlib.md5(job.encode(), usedforsecurity=False).hexdigest()
         self._home = self._data / self._host / digest[:2] / job
-        self._segments_written: list[Segment] = []
+        self._outputs: list[ForeignOutput] = []
         self._server: InputServer
+        self._places: Places
 
     def run(self) -> Generator[None, None, list[Segment]]:
         """See Task."""
@@ -106,9 +100,12 @@ class ForeignTask(Task):
         inputs.mkdir()
         friends = (self._user.user,) if self._user else ()
         with serving(inputs, *friends) as self._server:
-            known = Inputs(complete=False)
+            self._places = Places(
+                self._data, self._home, self._host, self._master(), self._server.address, self._user
+            )
+            known, segments = Inputs(complete=False), list[Segment]()
             yield from self._give(known)
-            conversation = Conversation(self._facts(), known, print, self._take)
+            conversation = Conversation(self._facts(), known, print, self._note)
             os.chdir(self._home)
             variables = environment(self._pack.environment)
             if self._user is not None:
@@ -122,6 +119,10 @@ class ForeignTask(Task):
                         yield from self._give(known)
                         worker.send(conversation.release())
                     yield
+                for number, output in enumerate(self._outputs):
+                    path = f"{self._request.output_directory}/{number}"
+                    segments.append(self._keep(output, path))
+                    yield
             except WorkerError as error:
                 raise WorkerFailed(str(error)) from None
             except WorkerFatal as error:
@@ -131,7 +132,7 @@ class ForeignTask(Task):
                 os.chdir(self._data)
         if self.lacks_inputs:
             self.entries.warnings[UNREAD] = None
-        return sorted(self._segments_written, key=lambda segment: segment.label)
+        return sorted(segments, key=lambda segment: segment.label)
 
     def _give(self, inputs: Inputs) -> Iterator[None]:
         """Let the worker know of the inputs that have arrived."""
@@ -172,14 +173,19 @@ class ForeignTask(Task):
         is_answered = self._user is None and self._request.client.startswith("127.")
         return self._request.client if is_answered else f"127.0.0.1:{self._server.port}"
 
-    def _take(self, output: ForeignOutput) -> None:
-        """Keep a copy of an output. Raises ValueError."""
-        number = len(self._segments_written)
-        path = f"{self._request.output_directory}/{number}"
+    def _note(self, output: ForeignOutput) -> None:
+        """Remember an output for when the worker is done. Raises ValueError."""
+        self._places.find(output.location)
+        self._outputs.append(output)
+
+    def _keep(self, output: ForeignOutput, path: str) -> Segment:
+        """A copy of an output. Raises WorkerError."""
         try:
-            source = self._opened(output.location)
+            source = self._places.open(output.location)
         except (OSError, HTTPException) as error:
             raise _unreadable(output, error) from None
+        except ValueError as error:
+            raise output.invalid(error) from None
         try:
             with source, self._files.open_write(path) as copy:
                 shutil.copyfileobj(source, copy)
@@ -188,42 +194,11 @@ class ForeignTask(Task):
             raise _unreadable(output, error) from None
         if missing := getattr(source, "length", 0):  # a server's answer that ended early
             raise _unreadable(output, f"{missing} bytes are missing")
-        self._segments_written.append(
-            Segment(output.label, path, size, 0, by_url="://" in output.location)
-        )
-
-    def _opened(self, location: str) -> Any:
-        """What a worker names: a file below its directory, an input, or a URL elsewhere."""
-        own = f"disco://{self._host}/disco/"
-        if location.startswith(own):
-            file = self._data / unquote(location.removeprefix(own))
-        elif location.startswith(self._server.address):
-            file = self._data / "inputs" / location.removeprefix(self._server.address)
-        elif location.startswith("file://"):
-            file = Path(unquote(urlsplit(location).path))
-        elif location.startswith(REMOTE):
-            with self._user.connecting() if self._user else nullcontext():
-                return urlopen(location, timeout=FETCH_S)  # noqa: S310 - one of two schemes
-        elif "://" in location:
-            raise ValueError(f"outputs at {location:.200} cannot be read here")
-        elif location.startswith("/"):
-            raise ValueError(f"{location:.200} is an absolute path; name it from your directory on")
-        else:
-            file = self._home / location
-        real = file.resolve()
-        if real.is_relative_to(self._data.resolve()) and real.is_file():
-            # The worker may exchange it for a pipe, or for a link to what it cannot read.
-            descriptor = os.open(real, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-            status = os.fstat(descriptor)
-            is_own = self._user is None or self._user.user == status.st_uid
-            if is_own and stat.S_ISREG(status.st_mode):
-                return os.fdopen(descriptor, "rb")
-            os.close(descriptor)
-        raise ValueError(f"{location:.200} is not a file in the worker's directory")
+        return Segment(output.label, path, size, 0, by_url="://" in output.location)
 
 
-def _unreadable(output: ForeignOutput, reason: object) -> ValueError:
-    return ValueError(f"cannot read {output.location:.200}: {reason}")
+def _unreadable(output: ForeignOutput, reason: object) -> WorkerError:
+    return output.invalid(f"cannot read {output.location:.200}: {reason}")
 
 
 def surroundings(data: Path, home: Path, master: str) -> dict[str, object]:

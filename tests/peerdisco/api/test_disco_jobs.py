@@ -162,6 +162,18 @@ async def test_a_worker_finds_ddfs_at_its_master(disco):
     assert 'MSG: [map:0] [\\"known:one\\"]' in await get(disco, "/disco/ctrl/rawevents", name=name)
 
 
+async def test_a_blob_that_a_worker_has_stored_may_be_its_output(disco):
+    store = """[place] = json.load(urllib.request.urlopen(task["master"] + "/ddfs/new_blob/mine"))
+put = urllib.request.Request(place, b"stored", method="PUT")
+say("OUTPUT", [0, json.load(urllib.request.urlopen(put)), 6])
+say("DONE")"""
+    jobdict = {**PIPELINE, "pipeline": [["only", "group_all"]]}
+    pack = disco_pack(jobdict, BY_URL.replace('say("DONE")', store), version=2)
+    _, [[url]] = await finished(disco, pack)
+    async with disco.get(re.sub("^disco://[^/]+", "", url)) as answer:
+        assert await answer.text() == "stored"
+
+
 async def test_saved_results_are_a_tag(disco):
     pack = disco_pack({**MAPREDUCE, "input": ["raw://a"], "save_results": True}, WORKER)
     name, results = await finished(disco, pack)

@@ -8,6 +8,7 @@ HELLO = """read_reply() { read -r reply; }
 say() { printf '%s %d %s\\n' "$1" "${#2}" "$2"; }
 say WORKER '{"version":"1.1","pid":'$$'}'; read_reply
 """
+OUTPUT = """say OUTPUT '[0,"%s",1]'; read_reply; say DONE '""'"""
 
 
 def verdicts(tmp_path, script, *cases, timeout_s=20):
@@ -26,7 +27,10 @@ def verdicts(tmp_path, script, *cases, timeout_s=20):
         ("say ERROR '\"no\"'", CASES[3], ""),
         ("say ERROR '\"no\"'", CASES[0], "no (the node would try the task again)"),
         ("say FATAL '\"no\"'", CASES[0], "no (the job would end)"),
-        ("say OUTPUT '[0,\"a\",1]'; read_reply", CASES[0], "frame 2 of the worker (OUTPUT)"),
+        (OUTPUT % "a", CASES[0], "frame 2 of the worker (OUTPUT)"),
+        (OUTPUT % "disco://localhost/disco/a", CASES[0], "not a file in the worker's directory"),
+        (OUTPUT % "ftp://localhost/a", CASES[0], "cannot be read here"),
+        (OUTPUT % "jobfile", CASES[0], ""),
         ("echo oops", CASES[0], "frame 2 of the worker is invalid"),
     ],
 )

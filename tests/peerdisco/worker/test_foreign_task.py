@@ -47,6 +47,7 @@ def read(url):
 
 hello = {{"version": "1.1", "pid": os.getpid()}}
 """
+OUTPUT_A = """printf 'OUTPUT 9 [0,"a",1]\\nDONE 2 ""\\n'; read x"""
 JOBDICT = {**PIPELINE, "pipeline": [["count", "split"]]}
 
 
@@ -107,9 +108,9 @@ flag, inputs = ask("INPUT", "", out)[1]
 for id_, status, label, replicas in inputs:
     texts = [read(url) for _, url in replicas]
     assert texts[0] == texts[1]
-    with open("out", "wb") as file:
+    with open(f"out{{id_}}", "wb") as file:
         file.write(texts[0].upper())
-    ask("OUTPUT", [label, "out", len(texts[0])], out)
+    ask("OUTPUT", [label, f"out{{id_}}", len(texts[0])], out)
 path = os.getcwd()[len(task["disco_data"]):]
 with open("last", "w") as file:
     file.write(" ".join([flag, task["host"], task["stage"], str(task["group"]), os.environ["A"]]))
@@ -183,6 +184,21 @@ say("DONE")
     assert workers.written(script, bench.text("one")) == [(0, b"one"), (0, b"one")]
 
 
+def test_a_file_may_be_named_as_an_output_before_it_is_complete(workers):
+    """What was still in the worker's buffer was lost without a word."""
+    script = f"""{SPEAKER}
+ask("WORKER", hello)
+ask("OUTPUT", [0, "later", 0])
+with open("later", "w") as later, open("buffered", "w") as buffered:
+    buffered.write("two")
+    ask("OUTPUT", [1, "buffered", 3])
+    later.write("one")
+ask("OUTPUT", [2, "raw://three", 5])
+say("DONE")
+"""
+    assert [(0, b"one"), (1, b"two"), (2, b"three")] == workers.written(script)
+
+
 def test_the_server_of_inputs_sends_ranges_and_only_inputs(bench, workers):
     script = (
         SPEAKER
@@ -237,9 +253,9 @@ say("DONE")
         ('printf \'PING 2 ""\\nHELLO 2 ""\\n\'', ErrorKind.USER, r"frame 2 .*\(HELLO\).*Unknown"),
         ("printf 'ERROR 6 \"oops\"\\n'", ErrorKind.WORKER_LOST, "^oops$"),
         ("printf 'FATAL 6 \"oops\"\\n'", ErrorKind.USER, "^oops$"),
-        ("printf 'OUTPUT 9 [0,\"a\",1]\\n'; read x", ErrorKind.WORKER_LOST, "frame 1.*not a file"),
+        (OUTPUT_A, ErrorKind.WORKER_LOST, "frame 1.*not a file"),
         (
-            "ln -s /etc/passwd a; printf 'OUTPUT 9 [0,\"a\",1]\\n'; read x",
+            f"ln -s /etc/passwd a; {OUTPUT_A}",
             ErrorKind.WORKER_LOST,
             "frame 1.*not a file in the worker's directory",
         ),
@@ -358,6 +374,7 @@ def test_an_output_that_cannot_be_read_is_the_workers_fault_not_the_nodes(worker
     script = f"""{SPEAKER}
 ask("WORKER", hello)
 ask("OUTPUT", [0, "{location}", 3])
+say("DONE")
 """
     error = workers.error(script)
     assert error.kind is ErrorKind.WORKER_LOST

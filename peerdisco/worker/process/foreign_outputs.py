@@ -1,0 +1,84 @@
+"""What a foreign worker names as its outputs, and where their bytes are.
+
+Nothing is read before the worker is done: it may name a file that it still writes, as in Disco.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from contextlib import nullcontext
+from dataclasses import dataclass
+from io import BytesIO
+from pathlib import Path
+from typing import Any
+from urllib.parse import unquote, unquote_to_bytes, urlsplit
+from urllib.request import urlopen
+
+from peerdisco.worker.process.foreign_user import WorkerUser
+
+FETCH_S = 60.0
+"""So long the host of an output elsewhere may be silent."""
+RAW = "raw://"
+
+
+@dataclass(frozen=True, slots=True)
+class Places:
+    """What the locations of one worker's outputs mean.
+
+    Attributes:
+        data: The task's directory, with `inputs/`.
+        home: The worker's directory, below it.
+        host: The name of the node, as the worker knows it.
+        master: `HOST:PORT` of Disco's REST.
+        inputs: The URL below which the inputs are served.
+        user: Who runs the worker, if not the user of this process.
+    """
+
+    data: Path
+    home: Path
+    host: str
+    master: str
+    inputs: str
+    user: WorkerUser | None = None
+
+    def find(self, location: str) -> Path | str:
+        """The file that a location means, or the URL to read. Raises ValueError."""
+        own = f"disco://{self.host}/disco/"
+        if location.startswith(own):
+            return self.data / unquote(location.removeprefix(own))
+        if location.startswith(self.inputs):
+            return self.data / "inputs" / location.removeprefix(self.inputs)
+        if location.startswith("file://"):
+            return Path(unquote(urlsplit(location).path))
+        if location.startswith("disco://"):  # a blob or another job's output: any node has them
+            return f"http://{self.master}{urlsplit(location).path}"
+        if location.startswith(("http://", "https://", RAW)):
+            return location
+        if "://" in location:
+            raise ValueError(
+                f"outputs at {location:.200} cannot be read here; name a file, or a URL that "
+                "begins with disco://, http://, https:// or raw://"
+            )
+        if location.startswith("/"):
+            raise ValueError(f"{location:.200} is an absolute path; name it from your directory on")
+        return self.home / location
+
+    def open(self, location: str) -> Any:
+        """The bytes at a location, as a file. Raises ValueError, OSError and HTTPException."""
+        place = self.find(location)
+        if isinstance(place, str):
+            if place.startswith(RAW):
+                return BytesIO(unquote_to_bytes(place.removeprefix(RAW)))
+            with self.user.connecting() if self.user else nullcontext():
+                return urlopen(place, timeout=FETCH_S)  # noqa: S310 - http or https
+        real = Path(os.path.realpath(place))
+        if real.is_relative_to(self.data.resolve()) and os.path.isfile(real):
+            # The worker may exchange it for a pipe, or for a link to what it cannot read.
+            descriptor = os.open(real, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+            status = os.fstat(descriptor)
+            is_own = self.user is None or self.user.user == status.st_uid
+            if is_own and stat.S_ISREG(status.st_mode):
+                return os.fdopen(descriptor, "rb")
+            os.close(descriptor)
+        raise ValueError(f"{location:.200} is not a file in the worker's directory")
