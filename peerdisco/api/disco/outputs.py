@@ -13,9 +13,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
 import msgspec
-from aiohttp import hdrs, web
+from aiohttp import web
 
 from peerdisco import jobpack
+from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.failures import translated
 from peerdisco.coordination import JobStatus, JobUnreachable, NoSuchJob
 from peerdisco.coordination.archive import RESULTS_TAG
@@ -27,7 +28,7 @@ from peerdisco.execution.paths import SEGMENTS, job_directory, segment_url, spli
 from peerdisco.foreign.packs import PackInput
 from peerdisco_dht import Storage
 from peerdisco_webui.disco_errors import Refused
-from peerdisco_webui.disco_urls import BLOB, NO_NAME, VOLUME, blob_url, without_port
+from peerdisco_webui.disco_urls import BLOB, NO_NAME, blob_url, without_port
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 
@@ -78,6 +79,7 @@ class DiscoOutputs:
         self._jobs = jobs
         self._outputs = outputs
         self._storage = storage
+        self._blobs = BlobsApi(storage)
         self._send = send
 
     def routes(self) -> tuple[Route, ...]:
@@ -99,8 +101,8 @@ class DiscoOutputs:
         part = request.match_info
         if part["attempt"] == RESULT:
             blob = (await self._result(part["job"], part["label"])).removeprefix(BLOB)
-            place = f"/ddfs/{VOLUME}/blob/{blob}/{blob}{NO_NAME}"
-            return web.Response(status=302, headers={hdrs.LOCATION: place})
+            # No redirect to the blob: few of Disco's clients follow one.
+            return await self._blobs.send(request, blob, lenient=True)
         path = f"{job_directory(SEGMENTS, part['job'])}/{part['attempt']}/{part['label']}"
         return await self._send(request, segment_url(part["node"], path))
 

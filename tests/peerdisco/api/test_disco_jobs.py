@@ -144,7 +144,7 @@ async def test_outputs_named_by_urls_are_results_with_urls(disco):
     assert re.fullmatch(f"{home}/0", results[0][0])
     found = []
     for [url] in results:
-        async with disco.get(re.sub("^disco://[^/]+", "", url)) as answer:
+        async with disco.get(re.sub("^disco://[^/]+", "", url), allow_redirects=False) as answer:
             found += (await answer.text()).split()
     assert sorted(found) == ["a+map+map_shuffle+reduce", "bb+map+map_shuffle+reduce"]
     await get(disco, re.sub("^disco://[^/]+", "", results[0][0]) + "9", 404)
