@@ -42,7 +42,9 @@ NEVER = 1 << 53
 WAIT_S_MAX = 30.0
 """A long poll ends after this time at the latest; clients ask again."""
 WAITED_MAX = 100
-"""Jobs that one request waits for."""
+"""Jobs whose end one request waits for; that of others is seen when time is over."""
+ASKED_MAX = 10_000
+"""Jobs whose results one request asks for."""
 EVENTS_MAX = 1000
 LIST_MAX = 1000
 MASTER = "master"
@@ -220,20 +222,20 @@ class DiscoJobs:
         return json_response(await self._outputs.of_stage(request, status, stage))
 
     async def results(self, request: web.Request) -> web.StreamResponse:
-        """[name, [status, results]] of some jobs, once one of them has ended or time is over."""
+        """[name, [status, results]] of some jobs, once an active one ends or time is over."""
         timeout_ms, names = await read_value(request, tuple[float, tuple[str, ...]])
-        if len(names) > WAITED_MAX:
-            raise Refused(400, f"one request can wait for at most {WAITED_MAX} jobs")
-        found = [await self._outputs.find(name) for name in names]
-        if timeout_ms > 0 and found and all(map(_is_active, found)):
-            await self._until_one_ends(names, min(timeout_ms / 1000, WAIT_S_MAX))
-            found = [await self._outputs.find(name) for name in names]
-        return json_response(
-            [
-                [name, [_word(status), results_of(request, status) if status else []]]
-                for name, status in zip(names, found, strict=True)
-            ]
-        )
+        if len(names) > ASKED_MAX:
+            raise Refused(400, f"one request can ask for at most {ASKED_MAX} jobs")
+        found = {name: await self._outputs.find(name) for name in dict.fromkeys(names)}
+        active = [name for name, status in found.items() if _is_active(status)]
+        if timeout_ms > 0 and active:
+            await self._until_one_ends(active[:WAITED_MAX], min(timeout_ms / 1000, WAIT_S_MAX))
+            found |= {name: await self._outputs.find(name) for name in active}
+        told = {
+            name: [_word(status), results_of(request, status) if status else []]
+            for name, status in found.items()
+        }
+        return json_response([[name, told[name]] for name in names])
 
     async def settings(self, request: web.Request) -> web.StreamResponse:
         """Those that were set."""

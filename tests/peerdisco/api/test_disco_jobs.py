@@ -3,6 +3,7 @@
 import json
 import re
 import sys
+import time
 
 import aiohttp
 import pytest
@@ -339,6 +340,17 @@ async def test_outputs_of_a_finished_stage_can_be_read_while_the_next_one_runs(d
     assert await read(disco, url) == [(0, "bb+first"), (1, "a+first")]
     await post(disco, "/disco/ctrl/kill_job", name)
     assert await post(disco, "/disco/ctrl/get_results", [0, [name]]) == [[name, ["dead", []]]]
+
+
+async def test_results_wait_for_the_active_one_among_many_jobs(disco):
+    """A client that asks for the same jobs again and again relies on it for its pauses."""
+    pack = disco_pack({**MAPREDUCE, "input": ["raw://a"]}, "#!/bin/sh\nexec sleep 20\n")
+    _, name = await post(disco, "/disco/job/new", pack)
+    names, began = [*(f"no{number}" for number in range(150)), name], time.monotonic()
+    told = await post(disco, "/disco/ctrl/get_results", [1000, names])
+    assert time.monotonic() - began > 0.9
+    assert (names, ["active", []]) == ([each for each, _ in told], told[-1][1])
+    await post(disco, "/disco/ctrl/kill_job", name)
 
 
 async def test_tags_are_found_by_the_nodes_that_store_them():
