@@ -20,17 +20,18 @@ from peerdisco.api.disco.repeated import Repeated
 from peerdisco.api.disco.wire import read_value
 from peerdisco.api.failures import translated
 from peerdisco.api.jobs import STATES, JobsApi
-from peerdisco.api.submissions import Submissions
+from peerdisco.api.submissions import PREFIX_CHARACTERS_MAX, Submissions
 from peerdisco.coordination import JobRefused, JobStatus, JobUnreachable, NoSuchJob
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.foreign import DISCO_PACK
-from peerdisco.foreign.packs import BadDiscoPack, parse_disco
-from peerdisco.messages import JobSpec, RunOptions
+from peerdisco.foreign.packs import BadDiscoPack, DiscoPack, parse_disco
+from peerdisco.messages import Grouping, JobSpec, RunOptions, Stage
 from peerdisco_dht import Storage
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.disco_urls import calendar
 from peerdisco_webui.errors import ApiError
+from peerdisco_webui.file_names import safe_name
 from peerdisco_webui.http.conditions import byte_range
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -53,6 +54,8 @@ UNKNOWN = "unknown job"
 ACCEPT, FAILURES = "accept_new_jobs", "max_failure_rate"
 DIGITS_MAX = 9
 """Of a setting."""
+INPUT_STAGE = "input"
+"""The only stage of a job whose pack has none. It has no tasks."""
 
 
 class DiscoJobs:
@@ -118,7 +121,7 @@ class DiscoJobs:
             with suppress(JobRefused):  # it was given up meanwhile, and will never run
                 return await self._start(request, digest, job, body)
         try:
-            pack = await aside(len(body), parse_disco, body)
+            pack = _runnable(await aside(len(body), parse_disco, body))
             inputs = [one for given in pack.inputs for one in await self._outputs.inputs(given)]
             options = RunOptions(retries=self._settings.get(FAILURES))
             job = self._submissions.disco_job(pack, inputs, options)
@@ -164,7 +167,7 @@ class DiscoJobs:
         with suppress(ApiError, jobpack.BadPack):  # it may just have been purged
             spec = await self._spec(status.pack)
             inputs, worker = [url for urls in spec.inputs for url in urls], spec.worker
-        results = results_of(request, status)
+        results = await self._results(request, status)
         return json_response(
             {
                 "timestamp": calendar(status.submitted),
@@ -191,8 +194,7 @@ class DiscoJobs:
     async def pack(self, request: web.Request) -> web.StreamResponse:
         """The job pack, as it was submitted."""
         data = await self._read((await self._named(request)).pack)
-        disco_pack = jobpack.payload(data, jobpack.parse(data, python=None)).disco_pack
-        return web.Response(body=disco_pack or data, content_type="application/octet-stream")
+        return web.Response(body=_disco_pack(data) or data, content_type="application/octet-stream")
 
     async def raw_events(self, request: web.Request) -> web.StreamResponse:
         """All events as lines, or the rest from a byte on."""
@@ -232,7 +234,7 @@ class DiscoJobs:
             await self._until_one_ends(active[:WAITED_MAX], min(timeout_ms / 1000, WAIT_S_MAX))
             found |= {name: await self._outputs.find(name) for name in active}
         told = {
-            name: [_word(status), results_of(request, status) if status else []]
+            name: [_word(status), await self._results(request, status) if status else []]
             for name, status in found.items()
         }
         return json_response([[name, told[name]] for name in names])
@@ -273,6 +275,15 @@ class DiscoJobs:
             raise Refused(404, "Unknown job")
         return status
 
+    async def _results(self, request: web.Request, status: JobStatus) -> list[str | list[str]]:
+        """The results of a job; of one without stages they are its inputs."""
+        names = [stage.name for stage in status.stages]
+        if names == [INPUT_STAGE] and _word(status) == JobState.READY.value:
+            data = _disco_pack(await self._read(status.pack))
+            if data and not (pack := await aside(len(data), parse_disco, data)).stages:
+                return [list(one.urls) for one in pack.inputs]
+        return results_of(request, status)
+
     async def _until_one_ends(self, names: Sequence[str], timeout_s: float) -> None:
         async def wait(name: str) -> None:
             with suppress(NoSuchJob, JobUnreachable):
@@ -303,6 +314,19 @@ class DiscoJobs:
     async def _read(self, blob: str) -> bytes:
         with translated(f"the blob {blob}"):
             return await self._storage.blobs.read(blob, limit_bytes=jobpack.PACK_BYTES_MAX)
+
+
+def _runnable(pack: DiscoPack) -> DiscoPack:
+    """A pack as a job here can be: Disco takes almost any prefix, and a pipeline of no stages."""
+    pack = pack._replace(prefix=safe_name(pack.prefix)[:PREFIX_CHARACTERS_MAX])
+    if pack.stages:
+        return pack
+    return pack._replace(stages=(Stage(INPUT_STAGE, Grouping.SPLIT),), inputs=())
+
+
+def _disco_pack(data: bytes) -> bytes:
+    """Disco's pack within one of ours; empty if there is none."""
+    return jobpack.payload(data, jobpack.parse(data, python=None)).disco_pack
 
 
 def _digest(body: bytes) -> bytes:

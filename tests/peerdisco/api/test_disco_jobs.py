@@ -182,6 +182,18 @@ async def test_saved_results_are_a_tag(disco):
     assert len((await get(disco, f"/ddfs/tag/disco:results:{name}"))["urls"]) == 1
 
 
+async def test_a_job_without_stages_has_its_inputs_as_results(disco):
+    inputs = ["raw://a", ["http://localhost:1/b", "http://localhost:2/b"]]
+    pack = disco_pack({**MAPREDUCE, "input": inputs, "map?": False, "reduce?": False})
+    _, results = await finished(disco, pack)
+    assert [inputs[:1], inputs[1]] == results
+
+
+async def test_a_prefix_may_have_characters_that_names_cannot(disco):
+    name, _ = await finished(disco, disco_pack({**MAPREDUCE, "prefix": "my job+" + "x" * 200}))
+    assert name.startswith("my_job_xxx")
+
+
 async def test_bad_packs_and_unknown_jobs_get_discos_answers(disco):
     for pack, reason in (
         (b"nonsense", "invalid header"),
