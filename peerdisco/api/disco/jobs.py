@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import json
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
@@ -15,6 +14,7 @@ import msgspec
 from aiohttp import hdrs, web
 
 from peerdisco import jobpack
+from peerdisco.api.disco.event_logs import EventLogs, as_disco
 from peerdisco.api.disco.outputs import DiscoOutputs, results_of
 from peerdisco.api.disco.repeated import Repeated
 from peerdisco.api.disco.wire import read_value
@@ -48,8 +48,6 @@ ASKED_MAX = 10_000
 """Jobs whose results one request asks for."""
 EVENTS_MAX = 1000
 LIST_MAX = 1000
-MASTER = "master"
-"""The sender in events about the job itself."""
 UNKNOWN = "unknown job"
 ACCEPT, FAILURES = "accept_new_jobs", "max_failure_rate"
 DIGITS_MAX = 9
@@ -87,6 +85,7 @@ class DiscoJobs:
         self._settings: dict[str, int] = {}
         """Of submissions at this node, until it ends."""
         self._repeated = Repeated()
+        self._logs = EventLogs()
 
     def routes(self) -> tuple[Route, ...]:
         """The routes."""
@@ -198,23 +197,25 @@ class DiscoJobs:
 
     async def raw_events(self, request: web.Request) -> web.StreamResponse:
         """All events as lines, or the rest from a byte on."""
-        events = await self._events(request)
-        lines = (json.dumps(event, separators=(",", ":")) for event in events)
-        text = "".join(f"{line}\n" for line in lines).encode()
+        status = await self._named(request)
+        job = status.name, status.submitted
+        news = await self._views.events(status.name, after=self._logs.last(job), limit=NEVER)
+        text = self._logs.extended(job, news)
         wanted = byte_range(request.headers.get(hdrs.RANGE, ""), len(text))
         if wanted is None:
-            return web.Response(body=text, content_type="text/plain")
+            return web.Response(body=bytes(text), content_type="text/plain")
         start, stop = wanted
         place = {hdrs.CONTENT_RANGE: f"bytes {start}-{stop - 1}/{len(text)}"}
         return web.Response(
-            status=206, body=text[start:stop], headers=place, content_type="text/plain"
+            status=206, body=bytes(text[start:stop]), headers=place, content_type="text/plain"
         )
 
     async def events(self, request: web.Request) -> web.StreamResponse:
         """The latest events that contain a text, newest first."""
         count = query_int(request, "num", 10, most=EVENTS_MAX)
         text = request.query.get("filter", "").lower()
-        events = await self._events(request)
+        name = (await self._named(request)).name
+        events = [as_disco(one) for one in await self._views.events(name, after=0, limit=NEVER)]
         found = [event for event in reversed(events) if text in " ".join(event).lower()]
         return web.Response(body=msgspec.json.encode(found[:count]), content_type="text/plain")
 
@@ -294,11 +295,6 @@ class DiscoJobs:
             await asyncio.wait(tasks, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
             for task in tasks:
                 task.cancel()
-
-    async def _events(self, request: web.Request) -> list[tuple[str, str, str]]:
-        name = (await self._named(request)).name
-        events = await self._views.events(name, after=0, limit=NEVER)
-        return [(calendar(event.at), event.node or MASTER, event.text) for event in events]
 
     async def _spec(self, blob: str) -> JobSpec:
         """A job from the beginning of its pack."""
