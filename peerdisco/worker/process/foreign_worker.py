@@ -62,8 +62,10 @@ class ForeignWorker:
         Raises WorkerError and WorkerFatal.
         """
         while not conversation.done:
+            # A child of its own may hold its output open when it has exited.
+            has_exited = self._process.poll() is not None
             data = self._read(PAUSE_S)
-            if data is None:
+            if data is None and not has_exited:
                 self._check_silence(introduced=bool(conversation.pid))
             elif not data:
                 raise WorkerError(self._crash())

@@ -273,6 +273,10 @@ def test_the_error_says_what_was_wrong_with_which_frame(workers, script, kind, m
         ("sleep 60", "did not send its PID"),
         ("printf 'MSG 9 '; sleep 60", "stuck in the middle of a message: frame 1"),
         ("yes 'PING 2 \"\"'", "ignores replies"),
+        (
+            """echo 'WORKER 25 {"version":"1.1","pid":1}'; read x; sleep 3 && echo & exit 4""",
+            "Worker crashed! (exit code: 4)",
+        ),
         ("exec >&- 2>&-; exec sleep 60", "closed its output before it was done"),
     ],
 )
