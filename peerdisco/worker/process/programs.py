@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import selectors
 import signal
+import stat
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 
 from peerdisco.functions.task import Task
 from peerdisco.worker.functions import BadFunctions
@@ -25,6 +28,8 @@ INPUT_CHARACTERS_MAX = 4096
 """Of an input's URL, which may be the whole text: the system limits each variable."""
 INHERITED = ("PATH", "TZ", "LD_LIBRARY_PATH", OWNER_VARIABLE)
 """All that programs get of the node's environment; by the last one it finds and ends them."""
+
+_HERE = re.compile(r"(?<![\w./])\./[\w./+@-]+")
 
 
 class ProgramFailed(BadFunctions):
@@ -77,6 +82,7 @@ def pipe(line: str, source: Iterator[bytes], ok_exit: Sequence[int]) -> Iterator
 
     Raises ProgramFailed.
     """
+    _let_run(line)
     process = started(line, environment(), stderr=subprocess.PIPE)
     assert process.stdin
     assert process.stdout
@@ -117,6 +123,13 @@ def pipe(line: str, source: Iterator[bytes], ok_exit: Sequence[int]) -> Iterator
             each.close()
     if status not in ok_exit:
         raise ProgramFailed(failure(line, status, said))
+
+
+def _let_run(line: str) -> None:
+    """Make the files executable that a command names as `./NAME`: they travel without modes."""
+    for name in _HERE.findall(line):
+        if os.path.isfile(name) and ".." not in Path(name).parts:
+            Path(name).chmod(Path(name).stat().st_mode | stat.S_IXUSR)
 
 
 def failure(name: str, status: int, said: bytes) -> str:

@@ -50,6 +50,11 @@ def test_a_line_is_its_key_up_to_the_first_tab_and_lines_survive_byte_by_byte(be
     assert keys.index("b") + 1 == len(keys) - 1 - keys[::-1].index("b"), "equal keys are together"
 
 
+def test_a_file_that_travels_along_runs_by_its_name(bench, tmp_path):
+    (tmp_path / "words.sh").write_text(f"#!/bin/sh\n{WORDS.line}\n")
+    assert ["a\n", "b\n"] == run(bench, "b a\n", map=Command("./words.sh"), reduce=Command("cat"))
+
+
 def test_a_command_and_a_function_understand_each_other(bench):
     def words(line, params):
         for word in line.split():
