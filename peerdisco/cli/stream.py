@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -67,8 +69,6 @@ def stream(
 
     peerdisco job stream --map 'grep -o "[a-z]*"' --reduce 'uniq -c' --ok-exit 0,1 logs
     """
-    from pathlib import Path
-
     from peerdisco.client.job import Job
     from peerdisco.functions.commands import Command
 
@@ -81,10 +81,20 @@ def stream(
     job = Job(name, cluster).run(
         input=list(inputs),
         partitions=partitions,
-        required_files={Path(file).name: Path(file).read_bytes() for file in files},
+        required_files=contents(files),
         **commands,
     )
     output.results(job, detach=detach)
+
+
+def contents(files: Sequence[str]) -> dict[str, bytes]:
+    """What `--file` sends along, by the names in a task's directory."""
+    found: dict[str, bytes] = {}
+    for file in map(Path, files):
+        content = file.read_bytes()
+        if found.setdefault(file.name, content) != content:
+            raise click.UsageError(f"two of --file are called {file.name}: rename one")
+    return found
 
 
 def _codes(text: str) -> tuple[int, ...]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -9,10 +10,19 @@ from typing import TYPE_CHECKING
 import click
 
 from peerdisco.cli.output import client_command
+from peerdisco.cli.stream import contents
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
+
+_FILES = click.option(
+    "--file",
+    "files",
+    multiple=True,
+    type=click.Path(exists=True, dir_okay=False),
+    help="File to send along, into the program's directory; repeatable.",
+)
 
 
 @click.group()
@@ -31,6 +41,7 @@ def worker() -> None:
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="A file that it can read [a line of text].",
 )
+@_FILES
 @click.option("--concurrent", is_flag=True, help="Also test inputs that come while it runs.")
 @click.option(
     "--timeout",
@@ -46,6 +57,7 @@ def check(
     stage: str,
     grouping: str,
     text: Path | None,
+    files: tuple[str, ...],
     concurrent: bool,
     timeout: float,
     verbose: bool,
@@ -56,18 +68,21 @@ def check(
     """
     from peerdisco.worker.process.conformance import CASES, CONCURRENT, TEXT, check
 
+    if not os.access(program, os.X_OK):
+        raise click.UsageError(f"{program} cannot be run: chmod +x {shlex.quote(str(program))}")
     failures = 0
     command = shlex.join([str(program.resolve()), *arguments])
     task = {
         "taskid": 0,
         "stage": stage,
-        "grouping": grouping,
+        "grouping": _grouping(grouping),
         "group": [0, "localhost"],
         "jobname": "check@0:0:0",
         "host": "localhost",
     }
     cases = (*CASES, CONCURRENT) if concurrent else CASES
-    for verdict in check(command, cases, task, text.read_bytes() if text else TEXT, timeout):
+    given = text.read_bytes() if text else TEXT
+    for verdict in check(command, cases, task, given, timeout, contents(files)):
         failures += bool(verdict.problem)
         click.echo(f"{'FAILED' if verdict.problem else 'ok    '} {verdict.case.name}")
         if verdict.problem or verbose:
@@ -91,13 +106,7 @@ def check(
     show_default=True,
     help="A stage of the job; repeatable.",
 )
-@click.option(
-    "--file",
-    "files",
-    multiple=True,
-    type=click.Path(exists=True, dir_okay=False),
-    help="File to send along, into the program's directory; repeatable.",
-)
+@_FILES
 @click.option("-n", "--name", default="worker", help="Prefix of the job's name.")
 @click.option("--detach", is_flag=True, help="Print the job's name instead of its results.")
 @client_command
@@ -117,6 +126,20 @@ def run(
     """
     from peerdisco.client.job import Job
 
-    pipeline = {stage: grouping for stage, _, grouping in (each.partition("=") for each in stages)}
+    pipeline: dict[str, str] = {}
+    for stage, _, grouping in (each.partition("=") for each in stages):
+        if stage in pipeline or not (stage and grouping):
+            raise click.UsageError(
+                f"invalid --stage {stage!r}: give each a name of its own, as in map=split"
+            )
+        pipeline[stage] = _grouping(grouping)
     job = Job(name, cluster).run_worker(program, input=list(inputs), stages=pipeline, files=files)
     output.results(job, detach=detach)
+
+
+def _grouping(name: str) -> str:
+    from peerdisco.messages import Grouping
+
+    if name not in tuple(Grouping):
+        raise click.UsageError(f"invalid grouping {name!r}: use one of {', '.join(Grouping)}")
+    return name

@@ -9,12 +9,13 @@ from __future__ import annotations
 import os
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from peerdisco.foreign.frames import Frame
+from peerdisco.foreign.packs import build_disco
 from peerdisco.foreign.protocol import (
     Conversation,
     ForeignInput,
@@ -27,7 +28,7 @@ from peerdisco.worker.process.foreign_outputs import Places
 from peerdisco.worker.process.foreign_task import surroundings
 from peerdisco.worker.process.foreign_worker import ForeignWorker
 from peerdisco.worker.process.input_server import file_url, serving
-from peerdisco.worker.process.programs import INHERITED
+from peerdisco.worker.process.programs import basic_environment
 
 TEXT = b"the cat and the dog\n"
 HOST = "localhost"
@@ -74,13 +75,24 @@ class Verdict:
 
 
 def check(
-    command: str, cases: Sequence[Case], task: dict[str, object], text: bytes, timeout_s: float
+    command: str,
+    cases: Sequence[Case],
+    task: dict[str, object],
+    text: bytes,
+    timeout_s: float,
+    files: Mapping[str, bytes] = {},
 ) -> Iterator[Verdict]:
-    """Run a worker, a command for the shell, through some cases; `task` is what TASK answers."""
+    """Run a worker, a command for the shell, through some cases.
+
+    `task` is what TASK answers, and `files` are what the worker finds in its directory.
+    """
+    stage = [task["stage"], task.get("grouping", "split"), False]
+    jobdict = {"prefix": "check", "owner": "", "worker": command, "scheduler": {}}
+    jobfile = build_disco({**jobdict, "pipeline": [stage], "inputs": []}, files, {})
     before = Path.cwd()
     for case in cases:
         with tempfile.TemporaryDirectory(prefix="peerdisco-check-") as directory:
-            trial = _Trial(case, Path(directory).resolve())
+            trial = _Trial(case, Path(directory).resolve(), {**files, "jobfile": jobfile})
             try:
                 problem = trial.run(command, task, text, timeout_s)
             finally:
@@ -91,8 +103,9 @@ def check(
 class _Trial:
     """One run of a worker."""
 
-    def __init__(self, case: Case, data: Path) -> None:
+    def __init__(self, case: Case, data: Path, files: Mapping[str, bytes]) -> None:
         self._case = case
+        self._files = files
         self._data = data
         self._home = data / HOST / "00/check@0:0:0"
         self.transcript: list[str] = []
@@ -100,7 +113,9 @@ class _Trial:
     def run(self, command: str, task: dict[str, object], text: bytes, timeout_s: float) -> str:
         """What is wrong, if anything."""
         self._home.mkdir(parents=True)
-        (self._home / "jobfile").write_bytes(b"")
+        for name, content in self._files.items():
+            (self._home / name).write_bytes(content)
+            (self._home / name).chmod(0o755)
         served = self._data / "inputs"
         served.mkdir()
         (served / "text").write_bytes(text)
@@ -122,8 +137,7 @@ class _Trial:
             conversation = _Recorded(facts, inputs, lambda _: None, outputs.append)
             self.transcript = conversation.transcript
             os.chdir(self._home)
-            environment = {name: os.environ[name] for name in INHERITED if name in os.environ}
-            worker = ForeignWorker(command, environment)
+            worker = ForeignWorker(command, basic_environment(), own_group=True)
             end = time.monotonic() + timeout_s
             try:
                 for _ in worker.converse(conversation):

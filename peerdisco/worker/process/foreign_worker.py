@@ -8,6 +8,7 @@ from __future__ import annotations
 import fcntl
 import os
 import select
+import signal
 import subprocess
 import sys
 import time
@@ -41,13 +42,20 @@ class ForeignWorker:
         command: For the shell, in the present directory.
         environment: All that it gets.
         user: Who runs it, if not the user of this process.
+        own_group: Whether what it starts ends with it. On a node that ends with the task.
     """
 
     def __init__(
-        self, command: str, environment: Mapping[str, str], user: WorkerUser | None = None
+        self,
+        command: str,
+        environment: Mapping[str, str],
+        user: WorkerUser | None = None,
+        *,
+        own_group: bool = False,
     ) -> None:
         line, output = f"exec {command}", subprocess.STDOUT
-        self._process = started(line, environment, stderr=output, user=user)
+        self._process = started(line, environment, stderr=output, user=user, own_group=own_group)
+        self._own_group = own_group
         self._frames = FrameReader()
         assert self._process.stdin
         os.set_blocking(self._process.stdin.fileno(), False)
@@ -75,6 +83,9 @@ class ForeignWorker:
 
     def end(self) -> None:
         """Kill it."""
+        if self._own_group:
+            with suppress(ProcessLookupError, PermissionError):  # nobody is left in it
+                os.killpg(self._process.pid, signal.SIGKILL)
         self._process.kill()
         self._process.wait()
         for pipe in (self._process.stdin, self._process.stdout):

@@ -36,14 +36,21 @@ class ProgramFailed(BadFunctions):
     """A program of the job failed; the message has its exit code and its last words."""
 
 
-def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
-    """What a program of the present task finds in its environment."""
+def basic_environment() -> dict[str, str]:
+    """What every program that starts in the present directory finds in its environment."""
     home = os.getcwd()
     return {
         **{name: os.environ[name] for name in INHERITED if name in os.environ},
         "HOME": home,
         "TMPDIR": home,
         "LC_ALL": "C.UTF-8",  # sorts like the node
+    }
+
+
+def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
+    """What a program of the present task finds in its environment."""
+    return {
+        **basic_environment(),
         "PEERDISCO_JOB": Task.jobname,
         "PEERDISCO_STAGE": Task.stage,
         "PEERDISCO_TASK": str(Task.taskid),
@@ -53,7 +60,12 @@ def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
 
 
 def started(
-    line: str, variables: Mapping[str, str], *, stderr: int, user: WorkerUser | None = None
+    line: str,
+    variables: Mapping[str, str],
+    *,
+    stderr: int,
+    user: WorkerUser | None = None,
+    own_group: bool = False,
 ) -> subprocess.Popen[bytes]:
     """The shell with a command, and pipes to it. Raises ProgramFailed if the system refuses it."""
     try:
@@ -67,6 +79,7 @@ def started(
             user=user and user.user,
             group=user and user.group,
             extra_groups=user and user.extra_groups,
+            process_group=0 if own_group else None,
         )
     except OSError as error:
         if error.errno != errno.E2BIG:

@@ -1,5 +1,8 @@
 """`peerdisco worker check` finds what is wrong with a worker."""
 
+import os
+import select
+
 import pytest
 
 from peerdisco.worker.process.conformance import CASES, CONCURRENT, check
@@ -11,11 +14,11 @@ say WORKER '{"version":"1.1","pid":'$$'}'; read_reply
 OUTPUT = """say OUTPUT '[0,"%s",1]'; read_reply; say DONE '""'"""
 
 
-def verdicts(tmp_path, script, *cases, timeout_s=20):
+def verdicts(tmp_path, script, *cases, timeout_s=20, **files):
     program = tmp_path / "worker"
     program.write_text(f"#!/bin/sh\n{HELLO}{script}\n")
     program.chmod(0o755)
-    found = check(str(program), cases, {"stage": "map"}, b"text", timeout_s)
+    found = check(str(program), cases, {"stage": "map"}, b"text", timeout_s, files)
     return [verdict.problem for verdict in found]
 
 
@@ -52,3 +55,16 @@ def test_a_worker_that_hangs_is_ended(tmp_path):
     assert ["it has not finished after 1 seconds"] == verdicts(
         tmp_path, "sleep 60", CASES[0], timeout_s=1
     )
+
+
+def test_a_worker_finds_what_it_would_on_a_node(tmp_path):
+    script = """[ "$HOME" = "$PWD" ] && [ -s jobfile ] && ./helper && say DONE '""'"""
+    assert [""] == verdicts(tmp_path, script, CASES[0], helper=b"#!/bin/sh\n")
+
+
+def test_what_a_worker_has_started_ends_with_it(tmp_path):
+    os.mkfifo(held := tmp_path / "held")
+    with open(os.open(held, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
+        script = f"""exec 3>{held}; sleep 20 & say DONE '""'"""
+        assert [""] == verdicts(tmp_path, script, CASES[0])
+        assert select.select([reader], [], [], 5)[0], "something still holds it open"
