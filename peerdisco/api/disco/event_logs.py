@@ -47,7 +47,7 @@ class EventLogs:
 
     def extended(self, job: Job, events: Iterable[EventView]) -> bytearray:
         """The text of a job, with a line of JSON more for each event that is new."""
-        log = self._logs[job] = self._logs.pop(job, None) or _Log()
+        log = self._logs[job] = self._logs.pop(job, _Log())
         for event in events:
             if event.number > log.last:
                 log.last = event.number
