@@ -48,6 +48,21 @@ static void fail(const char *name, const char *reason)
     exit(1);
 }
 
+/* In a URL, %20 stands for a blank, and so on. */
+static char *decode(char *url)
+{
+    char *from = url, *to = url;
+
+    for (; *from; to++) {
+        if (*from == '%' && sscanf(from + 1, "%2hhx", (unsigned char *)to) == 1)
+            from += 3;
+        else
+            *to = *from++;
+    }
+    *to = '\0';
+    return url;
+}
+
 /* The next input, which is the replica that is a file on this machine. */
 static FILE *next_input(char **place)
 {
@@ -60,7 +75,7 @@ static FILE *next_input(char **place)
     end = strchr(start, '"');
     *end = '\0';
     *place = end + 1;
-    file = fopen(start, "r");
+    file = fopen(decode(start), "r");
     if (!file)
         fail("ERROR", "cannot read an input");
     return file;

@@ -22,15 +22,22 @@ write() { # label, file
     [ ! -s "$2" ] || ask OUTPUT "[$1,\"$2\",$(wc -c <"$2" | tr -d ' ')]"
 }
 
+path_of() { # a file:// URL, in which %20 stands for a blank, and so on
+    printf '%s\n' "${1#file://}" | awk -F % '
+        BEGIN { for (n = 1; n < 256; n++) byte[sprintf("%02X", n)] = sprintf("%c", n) }
+        { printf "%s", $1
+          for (n = 2; n <= NF; n++) printf "%s%s", byte[substr($n, 1, 2)], substr($n, 3) }'
+}
+
 ask WORKER "{\"version\":\"1.1\",\"pid\":$$}"
 ask TASK '""'
 stage=$(printf '%s' "$reply" | sed 's/.*"stage":"\([^"]*\)".*/\1/')
 ask INPUT '""'
 
 : >input
-for file in $(printf '%s' "$reply" | grep -o 'file://[^"]*' | sed 's,^file://,,'); do
-    cat "$file" >>input || {
-        say ERROR "\"cannot read $file\""
+for url in $(printf '%s' "$reply" | grep -o 'file://[^"]*'); do
+    cat "$(path_of "$url")" >>input || {
+        say ERROR "\"cannot read $url\""
         exit 1
     }
 done

@@ -24,7 +24,9 @@ def worker(request, tmp_path):
     return program
 
 
-def test_an_example_passes_the_check(run, worker):
+def test_an_example_passes_the_check(run, worker, tmp_path, environment):
+    (odd := tmp_path / "100% für mich").mkdir()  # a node's data may be in any directory
+    environment["TMPDIR"] = str(odd)
     for stage in ("map", "reduce"):
         printed = run("-m", "peerdisco", "worker", "check", "--stage", stage, worker)
         assert ["ok"] * 4 == [line.split()[0] for line in printed.splitlines()]
