@@ -24,6 +24,8 @@ VERSIONS = (1, 2)
 DICT_OFFSET = 128
 ITEMS_MAX = 20 * INPUTS_MAX
 """Lists and commas of a job dict; each takes far more memory than its byte."""
+CORES_UNLIMITED = 1 << 31
+"""What Disco's clients send for no limit."""
 _HEADER = struct.Struct(">HHIIII")
 
 
@@ -50,6 +52,7 @@ class DiscoPack(NamedTuple):
         save_results: Whether the results get a tag.
         environment: Variables for the worker.
         home: The zip.
+        max_cores: How many tasks may run at a time; 0 for no limit.
     """
 
     prefix: str
@@ -60,6 +63,7 @@ class DiscoPack(NamedTuple):
     save_results: bool
     environment: dict[str, str]
     home: bytes
+    max_cores: int = 0
 
 
 def build_disco(
@@ -111,9 +115,28 @@ def parse_disco(data: bytes) -> DiscoPack:
         stages,
         inputs,
         save_results,
-        _json(data[environment:home] or b"{}", "jobenvs", dict[str, str]),
+        _variables(data[environment:home]),
         data[home:rest],
+        _max_cores(job),
     )
+
+
+def _variables(data: bytes) -> dict[str, str]:
+    variables: dict[str, str] = _json(data or b"{}", "jobenvs", dict[str, str])
+    for name, value in variables.items():
+        if "=" in name or "\0" in name + value:
+            raise BadDiscoPack(
+                f"invalid payload: jobenvs: {name!r:.100} has = in its name, or a null character"
+            )
+    return variables
+
+
+def _max_cores(job: _Dict) -> int:
+    """The only key of `scheduler` that had an effect in Disco."""
+    match job.get("scheduler", default={}):
+        case {"max_cores": int(limit)} if 0 < limit < CORES_UNLIMITED:
+            return int(limit)
+    return 0
 
 
 class _Dict:

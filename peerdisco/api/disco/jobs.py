@@ -122,7 +122,7 @@ class DiscoJobs:
         try:
             pack = _runnable(await aside(len(body), parse_disco, body))
             inputs = [one for given in pack.inputs for one in await self._outputs.inputs(given)]
-            options = RunOptions(retries=self._settings.get(FAILURES))
+            options = RunOptions(retries=self._settings.get(FAILURES), max_cores=pack.max_cores)
             job = self._submissions.disco_job(pack, inputs, options)
             return await self._start(request, digest, job, body)
         except (BadDiscoPack, jobpack.BadPack, JobRefused) as error:

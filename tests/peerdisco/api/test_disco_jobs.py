@@ -194,6 +194,14 @@ async def test_a_prefix_may_have_characters_that_names_cannot(disco):
     assert name.startswith("my_job_xxx")
 
 
+async def test_the_scheduler_of_a_pack_limits_its_tasks(disco):
+    jobdict = {**PIPELINE, "pipeline": [["one", "split"]], "inputs": ["raw://a", "raw://b"]}
+    pack = disco_pack({**jobdict, "scheduler": {"max_cores": 1}}, WORKER, version=2)
+    name, _ = await finished(disco, pack)
+    events = await get(disco, "/disco/ctrl/rawevents", name=name)
+    assert re.findall("assigned|DONE", events) == 2 * ["assigned", "DONE"]
+
+
 async def test_bad_packs_and_unknown_jobs_get_discos_answers(disco):
     for pack, reason in (
         (b"nonsense", "invalid header"),
