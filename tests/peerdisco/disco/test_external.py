@@ -37,3 +37,8 @@ def test_an_error_ends_the_job_even_if_the_program_goes_on(program):
 def test_a_failure_without_a_word_has_the_exit_code(program):
     with pytest.raises(DiscoError, match="exit code 3"):
         list(program("reduce", "exit 3").reduce([b"a"], None))
+
+
+def test_a_program_finds_its_files_by_their_names_and_as_in_discos_job_home(program):
+    looking = program("reduce", "test -f op && test -f ext.reduce/op")
+    assert list(looking.reduce([], None)) == []

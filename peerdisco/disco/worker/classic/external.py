@@ -89,6 +89,9 @@ class Program:
         folder = Path(f"ext.{self._role}").resolve()
         program = folder / OPERATION
         program.chmod(0o700)
+        # Disco's manual has the program start among its files; its code starts it above them.
+        with suppress(FileExistsError):
+            (folder / folder.name).symlink_to(".")
         process = Popen(  # noqa: S603 - the user's own program
             [program, self._role], cwd=folder, stdin=stdin, stdout=PIPE, stderr=PIPE
         )
