@@ -1,8 +1,8 @@
 """Processes for tasks: each runs one, or several short ones of the same job.
 
-An attempt takes an idle process of its job or starts one. Once a job has had a task here, the next
-process is started in advance. A process is killed if it crashed, if its task was cancelled, or when
-it has run `worker_tasks_max` tasks. Next: `runner.py`.
+An attempt takes an idle process of its job or starts one. A process is killed if it crashed, if its
+task was cancelled or long, or when it has run `worker_tasks_max` tasks. Once a job has used one up,
+the next is started in advance: most small jobs need only one. Next: `runner.py`.
 """
 
 from __future__ import annotations
@@ -76,6 +76,7 @@ class Pool:
         self._tasks: Counter[str] = Counter()
         """How many tasks each job has had here, by its pack."""
         self._paths: dict[str, str] = {}
+        """The packs of the jobs that have used up a process here."""
         self._changed = asyncio.Event()
         self._freed = asyncio.Event()
 
@@ -129,7 +130,7 @@ class Pool:
         """The job is over: end its idle processes and the one that they were forked from."""
         if self._tasks.pop(pack, None) is None:
             return
-        del self._paths[pack]
+        self._paths.pop(pack, None)
         for worker in [worker for worker in self._idle if worker.pack == pack]:
             self._discard(worker)
         self._processes.forget(pack)
@@ -145,7 +146,7 @@ class Pool:
             try:
                 self._busy.append(worker)
                 worker.tasks += 1
-                self._note_task(pack, request.pack_path)
+                self._note_task(pack)
                 completed = await self._exchange_frames(worker, frame, output, respond, timeout_s)
             except BaseException:
                 self._discard(worker)
@@ -159,6 +160,8 @@ class Pool:
                 self._idle.append(worker)
                 self._freed.set()
             else:
+                if pack in self._tasks:  # else the job is over
+                    self._paths[pack] = request.pack_path
                 self._discard(worker)
             if completed is not None:
                 return completed
@@ -186,11 +189,15 @@ class Pool:
                     worker = self._take_idle(pack)
         return worker
 
-    def _note_task(self, pack: str, path: str) -> None:
+    def _note_task(self, pack: str) -> None:
         self._tasks[pack] += 1
-        self._paths[pack] = path
-        if sum(worker.pack == pack for worker in self._idle) < self._config.workers_warm:
+        if self._lacks_spare(pack):
             self._changed.set()
+
+    def _lacks_spare(self, pack: str) -> bool:
+        """Whether a job is likely to need more processes soon than are idle."""
+        spare = sum(worker.pack == pack for worker in self._idle)
+        return pack in self._paths and spare < self._config.workers_warm
 
     async def _exchange_frames(
         self,
@@ -254,11 +261,8 @@ class Pool:
 
     async def _start_ahead(self) -> None:
         """Start a process for each job that is likely to have another task soon."""
-        running = Counter(worker.pack for worker in self._busy)
-        for pack in running:
-            spare = sum(worker.pack == pack for worker in self._idle)
-            is_likely = self._tasks[pack] > running[pack]
-            if is_likely and spare < self._config.workers_warm and pack in self._paths:
+        for pack in dict.fromkeys(worker.pack for worker in self._busy):
+            if self._lacks_spare(pack):
                 try:
                     worker = await self._start(pack, self._paths[pack])
                 except OSError:

@@ -84,7 +84,7 @@ async def test_a_job_can_refuse_to_share(world, node):
     assert [False] * 3 == started(node)
 
 
-async def test_once_a_job_had_a_task_here_the_next_process_is_started_ahead(world, node, until):
+async def test_once_a_job_has_used_up_a_process_the_next_is_started_ahead(world, node, until):
     pool = Pool(node.processes, ExecutionConfig(slots=2))
     service = asyncio.ensure_future(pool.supervise())
     request = request_of(node, world, isolated=True)
@@ -95,6 +95,18 @@ async def test_once_a_job_had_a_task_here_the_next_process_is_started_ahead(worl
     await stuck
     pool.forget(request.assignment.pack)
     await until(lambda: not any(started(node)))
+    service.cancel()
+    await asyncio.wait([service])
+
+
+async def test_a_few_short_tasks_need_one_process(world, node, until):
+    pool = Pool(node.processes, ExecutionConfig(slots=2))
+    service = asyncio.ensure_future(pool.supervise())
+    await until(lambda: node.processes.prepared)
+    request = request_of(node, world)
+    for _ in range(3):
+        await run(pool, request)
+    assert [True] == started(node)
     service.cancel()
     await asyncio.wait([service])
 
