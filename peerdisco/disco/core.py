@@ -20,6 +20,7 @@ from peerdisco.disco.settings import DiscoSettings
 from peerdisco.disco.settings import master as master_of
 from peerdisco.disco.worker import Params
 from peerdisco.disco.worker.classic import func
+from peerdisco.disco.worker.files import describing
 from peerdisco.disco.worker.task_io import chain_reader, entries
 from peerdisco.worker.streams import chained
 
@@ -219,7 +220,8 @@ def result_iterator(
             if reader is chain_reader and tuple(input_stream) in ((), (func.map_input_stream,)):
                 yield from entries(file, trusted=trusted)
             else:
-                yield from chained((*input_stream, reader), file, size, url, params)
+                streams = (*describing(input_stream, reader), reader)
+                yield from chained(streams, file, size, url, params)
         except CommError:
             raise  # all nodes have been asked
         except DataError as error:

@@ -16,6 +16,7 @@ from peerdisco.client.tagging.tagnames import InvalidTag, canonizetag, istag, re
 from peerdisco.disco.settings import DiscoSettings
 from peerdisco.disco.task import input_url
 from peerdisco.disco.util import iterify
+from peerdisco.disco.worker.files import describing
 from peerdisco.worker.streams import chained
 from peerdisco_webui.disco_urls import tag_url
 
@@ -132,7 +133,7 @@ class DDFS:
         """Store inputs as chunks of lines, or of what the streams and the reader yield."""
         urls = [input_url(url) if isinstance(url, str) else url for url in iterify(urls)]
         if reader is not None or input_stream:
-            reader = partial(_read, (*input_stream, reader), params)
+            reader = partial(_read, (*describing(input_stream, reader), reader), params)
         elif all(isinstance(url, str) and url.startswith("raw://") for url in urls):
             reader = _text
         more["reader"] = reader

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from copy import copy
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 from peerdisco.client.errors import BadJob
-from peerdisco.client.submitting.settings import IDLE
+from peerdisco.client.names import is_foreign
+from peerdisco.client.submitting.settings import IDLE, checked_streams
+from peerdisco.client.submitting.stages import Stage
 from peerdisco.disco.error import RETRIED
 from peerdisco.disco.nodes import Surroundings, named_modules
 from peerdisco.disco.schemes import refusal
 from peerdisco.disco.util import flatten, iterify, listify
 from peerdisco.disco.worker.classic.external import Program
+from peerdisco.disco.worker.files import describing, nothing, opens_inputs
 from peerdisco.jobpack import BYTES
 
 ELSEWHERE = frozenset({"ext_params", "save_info", "scheduler"})
@@ -63,6 +67,7 @@ def adapted(
     cores = arguments["max_cores"] or (extra("scheduler") or {}).get("max_cores")
     return {
         **arguments,
+        **_reading(arguments),
         "encoding": arguments["encoding"] or BYTES,
         "partitions": int(partitions) if partitions else None,
         "required_files": files,
@@ -80,6 +85,31 @@ def up_to_stage(arguments: Mapping[str, Any], number: int) -> dict[str, Any]:
     if wanted["pipeline"] is not None:
         return {**wanted, "pipeline": wanted["pipeline"][: number + 1]}
     return wanted | dict.fromkeys(("reduce", *IDLE["reduce"]))
+
+
+def _reading(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """The arguments that give the job's streams and readers what they got in Disco."""
+    changed: dict[str, Any] = {}
+    if arguments["encoding"] not in (None, BYTES):  # Disco had none: such a job reads natively
+        return changed
+    chains = []
+    for role in ("map", "reduce"):
+        if arguments[role] is not None:
+            name = f"{role}_input_stream"
+            chains.append(checked_streams(name, arguments[name] or ()))
+            changed[name] = describing(chains[-1], arguments[f"{role}_reader"])
+    for grouping, given, *more in arguments["pipeline"] or ():
+        stage = copy(given)
+        if isinstance(stage, Stage):  # anything else is refused later
+            name = f"input_chain of stage {stage.name!r}"
+            chains.append(checked_streams(name, stage.input_chain or ()))
+            stage.input_chain = describing(chains[-1])
+        changed.setdefault("pipeline", []).append((grouping, stage, *more))
+    if chains and opens_inputs(chains[0]):
+        urls = (url for url in flatten(arguments["input"]) if isinstance(url, str))
+        unopened = {url.partition(":")[0]: nothing for url in urls if is_foreign(url)}
+        changed["schemes"] = {**unopened, **(arguments["schemes"] or {})}
+    return changed
 
 
 def _is_datum(entry: Any) -> bool:

@@ -1,0 +1,63 @@
+"""The file that a program's own reader gets: as Disco's did, it has a `len()` and a `url`."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from peerdisco.functions import task_input_stream
+
+Stream = Callable[..., Any]
+
+
+class _Described:
+    url: str
+    size: int
+
+    def __len__(self) -> int:
+        return self.size
+
+    def __bool__(self) -> bool:
+        return True
+
+
+class _File(_Described, io.BufferedReader):
+    def __del__(self) -> None:
+        """The file below stays open: who opened it may still need it."""
+
+
+class _Text(_Described, io.StringIO):
+    pass
+
+
+def described_stream(stream: Any, size: int, url: str) -> tuple[Any, int, str]:
+    """The same file, which tells its size and its URL."""
+    file = _Text(stream.read()) if isinstance(stream, io.StringIO) else _File(stream)
+    file.size, file.url = size, url
+    return file, size, url
+
+
+def describing(streams: Sequence[Stream], reader: Stream | None = None) -> Sequence[Stream]:
+    """The streams, after `described_stream` if a function of the program is the first to read.
+
+    Ready-made readers do without, and are faster for it.
+    """
+    readers = (one for one in (*streams, reader) if one not in (None, task_input_stream))
+    first = next(readers, None)
+    module = getattr(getattr(first, "func", first), "__module__", None) or ""
+    if first is None or module.startswith("peerdisco."):
+        return streams
+    return (described_stream, *streams)
+
+
+def opens_inputs(streams: Iterable[Stream]) -> bool:
+    """Whether a chain opens its URLs by itself: in Disco only `task_input_stream` did it for it."""
+    streams = tuple(streams)
+    return bool(streams) and task_input_stream not in streams
+
+
+def nothing(url: str) -> io.BytesIO:
+    """Stands for an input that the job's streams open."""
+    del url
+    return io.BytesIO()

@@ -1,0 +1,61 @@
+"""Jobs of Disco's programs, submitted from this process."""
+
+import io
+
+import pytest
+
+from peerdisco.disco.core import Disco, Job, result_iterator
+from peerdisco.disco.worker.classic import func
+from peerdisco.disco.worker.pipeline.worker import Stage
+
+
+@pytest.fixture
+def master(nodes):
+    return Disco(f"http://{nodes[0].address}")
+
+
+def records(job):
+    return sorted(result_iterator(job.wait()))
+
+
+def once(entry, params):
+    yield entry, 1
+
+
+def measured(fd, size, url):
+    yield len(fd), fd.url == url, next(fd), len(fd.read())
+
+
+def test_the_file_of_a_reader_tells_its_length_and_its_url(master, tmp_path):
+    def process(interface, state, label, entries):
+        for entry in entries:
+            interface.output(0).add(entry, 1)
+
+    text = tmp_path / "text"
+    text.write_text("a\nbc\n")
+    told = (5, True, b"a\n", 3)
+    inputs = [str(text), text.as_uri(), "raw://word"]
+    expected = [((4, True, "word", 0), 1), (told, 1), (told, 1)]
+    stage = Stage("read", process=process, input_chain=[func.task_input_stream, measured])
+    for job in ({"map": once, "map_reader": measured}, {"pipeline": [("split", stage)]}):
+        assert expected == records(Job(master=master).run(input=inputs, **job))
+    assert [told] == list(master.result_iterator([text.as_uri()], reader=measured))
+    _, chunks = master.ddfs.chunk("measured", [str(text)], reader=measured)
+    assert [told] == list(master.result_iterator(chunks))
+
+
+def test_the_reader_of_a_reduce_gets_what_the_map_wrote(master):
+    def doubled(fd, size, url):
+        return ((key * 2, value) for key, value in func.chain_reader(fd, size, url))
+
+    job = Job(master=master)
+    job.run(input=["raw://a"], map=once, reduce=func.nop_reduce, reduce_reader=doubled)
+    assert [("aa", 1)] == records(job)
+
+
+def test_streams_without_the_usual_first_one_open_their_inputs_themselves(master):
+    def rows(stream, size, url, params):
+        return io.StringIO(url.removeprefix("rows://")), size, url
+
+    job = Job(master=master).run(input=["rows://7"], map=once, map_input_stream=[rows])
+    assert [("7", 1)] == records(job)
