@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
@@ -11,6 +12,7 @@ import msgspec
 from peerdisco import __version__, client
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.resolve import connect
+from peerdisco.client.results import RAW_SCHEME
 from peerdisco.disco import util
 from peerdisco.disco.comm import ask, tell
 from peerdisco.disco.ddfs import DDFS
@@ -216,6 +218,8 @@ def result_iterator(
     """
 
     def read(file: Any, size: int, url: str) -> Iterator[Any]:
+        if url.startswith(RAW_SCHEME):  # it is text, as in tasks
+            file = io.StringIO(file.read().decode())
         try:
             if reader is chain_reader and tuple(input_stream) in ((), (func.map_input_stream,)):
                 yield from entries(file, trusted=trusted)

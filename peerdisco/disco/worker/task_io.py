@@ -51,6 +51,8 @@ def chain_reader(
 
 def entries(stream: BinaryIO, *, trusted: bool) -> Iterator[Any]:
     """What `chain_reader` yields; `trusted` as for `peerdisco.result_iterator`."""
+    if isinstance(stream, io.TextIOBase):  # that of a `raw://` URL
+        return iter(stream)
     head = stream.read(HEAD_BYTES)
     file = rewound(head, stream)
     if is_record_stream(head):

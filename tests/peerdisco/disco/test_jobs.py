@@ -59,3 +59,10 @@ def test_streams_without_the_usual_first_one_open_their_inputs_themselves(master
 
     job = Job(master=master).run(input=["rows://7"], map=once, map_input_stream=[rows])
     assert [("7", 1)] == records(job)
+
+
+def test_a_raw_url_is_text_for_every_reader(master):
+    job = Job(master=master).run(input=["raw://a"], map=once, map_reader=func.chain_reader)
+    assert [("a", 1)] == records(job)
+    for reader in (func.chain_reader, func.task_input_stream, None):
+        assert ["a"] == list(master.result_iterator(["raw://a"], reader=reader))
