@@ -48,7 +48,12 @@ class DiscoOutputStream_v1:  # noqa: N801 - Disco's name
 
 def DiscoOutputStream(stream: BinaryIO, version: int = -1, **more: Any) -> Any:  # noqa: N802
     """Writes records in Disco's format, or with version 0 as lines."""
-    return DiscoOutputStream_v1(stream, **more) if version else PlainStream(stream)
+    return DiscoOutputStream_v1(stream, **more) if version else _Lines(stream)
+
+
+class _Lines(PlainStream):
+    def close(self) -> None:
+        """The stream stays open, as with the other version."""
 
 
 class DiscoOutput(DiscoOutputStream_v1):

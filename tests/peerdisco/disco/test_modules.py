@@ -293,3 +293,12 @@ def test_all_of_disco_s_settings_have_a_value(monkeypatch):
     assert not any("{DISCO_" in str(settings[name]) for name in DEFAULTS)
     with pytest.raises(KeyError):
         settings["DISCO_NOTHING"]
+
+
+@pytest.mark.parametrize("version", [0, 1])
+def test_an_output_stream_leaves_its_file_open(version):
+    file = io.BytesIO()
+    stream = DiscoOutputStream(file, version=version)
+    stream.add("a", "b")
+    stream.close()
+    assert file.getvalue()
