@@ -22,6 +22,7 @@ from peerdisco.disco.eventmonitor import EventMonitor
 from peerdisco.disco.fileutils import unzipped
 from peerdisco.disco.jobpack import JobPack
 from peerdisco.disco.settings import DiscoSettings
+from peerdisco.disco.stageless import is_stageless, listed, listing
 from peerdisco.disco.util import iterify
 from peerdisco.disco.worker import simple
 from peerdisco.disco.worker.arguments import ELSEWHERE, WITHOUT_EFFECT, adapted, up_to_stage
@@ -146,6 +147,8 @@ class Job(client.Job):
             else:
                 name = f"{type(self.worker).__name__}.{own[0]}"
                 warn(f"{name} is not called: tasks of a pipeline run the functions of its stages")
+        if is_stageless(arguments):
+            arguments = listing(self.cluster, arguments)
         return self.submit(arguments)
 
     def wait(  # type: ignore[override]  # Disco's order
@@ -213,6 +216,8 @@ class Job(client.Job):
         raise Continue
 
     def _urls(self, job: JobView) -> list[Any]:
+        if (inputs := listed(self.cluster, job)) is not None:
+            return inputs
         tag = f"disco:results:{self.name}"
         try:
             self.cluster.attributes(tag)

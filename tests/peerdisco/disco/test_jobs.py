@@ -66,3 +66,11 @@ def test_a_raw_url_is_text_for_every_reader(master):
     assert [("a", 1)] == records(job)
     for reader in (func.chain_reader, func.task_input_stream, None):
         assert ["a"] == list(master.result_iterator(["raw://a"], reader=reader))
+
+
+def test_a_job_without_functions_returns_its_inputs(master):
+    master.ddfs.tag("some", [["raw://c"]])
+    job = Job(master=master).run(input=["raw://a", ["raw://b", "raw://B"], "tag://some"])
+    assert [["raw://a"], ["raw://b", "raw://B"], ["raw://c"]] == job.wait()
+    assert ("ready", job.wait()) == master.results(job.name)
+    assert [] == Job(master=master).run().wait()

@@ -1,0 +1,60 @@
+"""A job with neither a map nor a reduce, whose results are its inputs.
+
+Every job here has a stage, so this one gets a task that lists the inputs without reading them.
+Any client can then tell its results by its name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.inputs import find_inputs
+from peerdisco.client.results import ResultUrls, result_iterator
+from peerdisco.client.submitting.packing import CLASSIC
+from peerdisco.client.submitting.settings import STREAMS
+from peerdisco.client.submitting.stages import Stage
+from peerdisco.client.tagging.tagnames import default_token
+from peerdisco.client.tagging.walking import expand
+from peerdisco_webui.job_messages import JobView
+
+STAGE = "inputs-as-results"
+
+
+def is_stageless(arguments: Mapping[str, Any]) -> bool:
+    """Whether a job has nothing to run."""
+    return arguments["map"] is None and arguments["reduce"] is None and not arguments["pipeline"]
+
+
+def listing(cluster: Cluster, arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """The arguments of the job that lists the inputs. Raises BadInput."""
+    found = find_inputs(cluster, arguments["input"], arguments["schemes"] or ())
+    entries = [[one.absolute().as_uri()] if isinstance(one, Path) else one for one in found]
+    urls = [list(entry) for entry in expand(cluster, entries, token=default_token(write=False))]
+    unused = (*CLASSIC, *STREAMS, "partitions", "save", "save_results", "max_failed_inputs")
+    return {
+        **arguments,
+        **dict.fromkeys(unused),
+        "input": [],
+        "params": urls,
+        "pipeline": [("group_all", Stage(STAGE, init=_write, process=_nothing))],
+    }
+
+
+def listed(cluster: Cluster, job: JobView) -> ResultUrls | None:
+    """The inputs that a job which is ready has listed; None for any other job."""
+    if [stage.name for stage in job.stages] != [STAGE]:
+        return None
+    records = result_iterator(ResultUrls(job.results, cluster))
+    return ResultUrls([urls for _, urls in records], cluster)
+
+
+def _write(interface: Any, inputs: list[list[str]]) -> None:
+    for number, urls in enumerate(inputs):
+        interface.output(0).add(number, urls)
+
+
+def _nothing(*_: Any) -> None:
+    """The task has no input."""
