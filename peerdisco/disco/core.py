@@ -18,6 +18,7 @@ from peerdisco.disco.comm import ask, tell
 from peerdisco.disco.ddfs import DDFS
 from peerdisco.disco.error import CommError, DataError, DiscoError
 from peerdisco.disco.job import Continue, Job, JobChain, JobError, JobPack, SimpleJob, peer_of
+from peerdisco.disco.jobpack import referred_job
 from peerdisco.disco.settings import DiscoSettings
 from peerdisco.disco.settings import master as master_of
 from peerdisco.disco.worker import Params
@@ -69,7 +70,14 @@ class Disco:
         return self._job(name).run(**jobargs)
 
     def submit(self, jobpack: bytes) -> str:
-        """Submit a job pack of Disco's; the name of the job."""
+        """Submit a job pack of Disco's, or what `jobpack` returned; the name of the job."""
+        if name := referred_job(jobpack):
+            if jobpack != self.jobpack(name).dumps():
+                raise DiscoError(
+                    f"Failed to submit jobpack: that of {name} was changed, but can only be "
+                    "submitted as it is; use Job.run for other inputs or settings"
+                )
+            return self.cluster.rerun(name)
         session = self.cluster.session
         status, told = session.call("POST", "/disco/job/new", tuple[str, str], body=jobpack)
         if status != "ok":

@@ -20,7 +20,7 @@ from peerdisco.disco.comm import ask
 from peerdisco.disco.error import CommError
 from peerdisco.disco.eventmonitor import EventMonitor
 from peerdisco.disco.fileutils import unzipped
-from peerdisco.disco.jobpack import JobPack
+from peerdisco.disco.jobpack import REFERENCE, JobPack
 from peerdisco.disco.settings import DiscoSettings
 from peerdisco.disco.stageless import is_stageless, listed, listing
 from peerdisco.disco.util import iterify
@@ -257,7 +257,7 @@ class Job(client.Job):
         return ask(self.cluster, "jobinfo", name=self.name)  # type: ignore[no-any-return]
 
     def jobpack(self) -> JobPack:
-        """What describes the job; the functions of Python stay where they are."""
+        """What describes the job. Its functions stay in the cluster, and the pack names them."""
         from peerdisco.jobpack import parse  # it loads cloudpickle
 
         job = self.jobinfo()
@@ -272,7 +272,7 @@ class Job(client.Job):
             "scheduler": {"max_cores": spec.options.max_cores} if spec.options.max_cores else {},
             "save_results": spec.save_results,
         }
-        return JobPack(JOBPACK_VERSION2, jobdict, {}, b"", b"")
+        return JobPack(JOBPACK_VERSION2, jobdict, {}, b"", REFERENCE + self.name.encode())
 
     def oob_list(self) -> list[str]:
         """The keys of what tasks have `put`, and of what programs kept with `save_oob`."""

@@ -13,6 +13,8 @@ from peerdisco.disco.error import DiscoError
 HEADER = struct.Struct("!HHIIII")
 HEADER_BYTES = 128
 MAGIC = 0xD5C0
+REFERENCE = b"peerdisco job "
+"""Begins the `jobdata` of a pack that stands for a job in the cluster; its name follows."""
 
 
 class JobPack:
@@ -71,6 +73,15 @@ class JobPack:
             data[begin:end] for begin, end in pairwise([*offsets, len(data)])
         )
         return cls(version, json.loads(described), json.loads(envs), home, rest)
+
+
+def referred_job(data: bytes) -> str:
+    """The job that a pack stands for; empty for any other pack."""
+    try:
+        jobdata = data[_header(data)[1][-1] :]
+    except DiscoError:  # the nodes say what is wrong with it
+        return ""
+    return jobdata.removeprefix(REFERENCE).decode() if jobdata.startswith(REFERENCE) else ""
 
 
 def _header(data: bytes) -> tuple[int, list[int]]:

@@ -5,6 +5,7 @@ import io
 import pytest
 
 from peerdisco.disco.core import Disco, Job, result_iterator
+from peerdisco.disco.error import DiscoError
 from peerdisco.disco.worker.classic import func
 from peerdisco.disco.worker.pipeline.worker import Stage
 
@@ -74,3 +75,15 @@ def test_a_job_without_functions_returns_its_inputs(master):
     assert [["raw://a"], ["raw://b", "raw://B"], ["raw://c"]] == job.wait()
     assert ("ready", job.wait()) == master.results(job.name)
     assert [] == Job(master=master).run().wait()
+
+
+def test_the_pack_of_a_job_is_submitted_again_as_it_is(master):
+    job = Job(master=master).run(input=["raw://a"], map=once)
+    job.wait()
+    pack = job.jobpack()
+    again = Job(master.submit(pack.dumps()), master)
+    assert job.name != again.name
+    assert [("a", 1)] == records(again)
+    pack.jobdict["inputs"] = ["raw://b"]
+    with pytest.raises(DiscoError, match="was changed"):
+        master.submit(pack.dumps())
