@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sized
 from pathlib import Path
+from types import FunctionType
 from typing import Any, NamedTuple
 
 import msgspec
@@ -20,11 +21,12 @@ from peerdisco.client.names import input_tag, is_foreign, owner
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.options import retried, run_options
 from peerdisco.client.submitting.settings import STREAMS, checked_settings, idle_settings
-from peerdisco.client.submitting.stages import described_stages
+from peerdisco.client.submitting.stages import described_stages, takes
 from peerdisco.client.telling import warn
 from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec, RunOptions, Stage
+from peerdisco.util import argument_count
 
 KEEP_S = 3600.0
 """So long another job can go on from the finished stages of one that died."""
@@ -244,8 +246,32 @@ def _classic(arguments: Mapping[str, Any]) -> tuple[Stage, ...]:
     mapping, reducing = (arguments.get(name) is not None for name in ("map", "reduce"))
     if not mapping and not reducing:
         raise BadJob("a job needs a map or a reduce function, or a pipeline")
+    inputs = arguments.get("input")
+    if not isinstance(inputs, Sized) or len(inputs):  # without any, they need not be called
+        _check_calls(arguments.get("map"), arguments.get("reduce"))
     partitions = _partitions(arguments.get("partitions"))
     return jobpack.classic_stages(maps=mapping, reduces=reducing, partitions=partitions)
+
+
+def _check_calls(mapper: Any, reducer: Any) -> None:
+    """Raises BadJob for a function that is sure to fail as tasks call it."""
+    if _is_plain(mapper) and not takes(mapper, ("entry", "params")):
+        raise BadJob(f"map must take (entry, params){_about_self(mapper)}")
+    if _is_plain(reducer):
+        out = ("out",) if argument_count(reducer) > 2 else ()
+        if not takes(reducer, ("iter", *out, "params")):
+            forms = "(iter, params) or (iter, out, params)"
+            raise BadJob(f"reduce must take {forms}{_about_self(reducer)}")
+
+
+def _is_plain(function: Any) -> bool:
+    """Whether its signature is that of its code; other callables may take more than they say."""
+    function = getattr(function, "__func__", function)
+    return isinstance(function, FunctionType) and not hasattr(function, "__signature__")
+
+
+def _about_self(function: Callable[..., Any]) -> str:
+    return " after self, or be a @staticmethod" if hasattr(function, "__self__") else ""
 
 
 def _check_encoding(name: object) -> None:

@@ -106,7 +106,7 @@ def _functions(name: str, stage: Stage) -> dict[str, Any]:
     for key, arguments in FUNCTIONS.items():
         if given[key] is not None and not callable(given[key]):
             raise BadJob(f"{key} of stage {name!r} must be a function; got {given[key]!r:.100}")
-        if given[key] is not None and not _takes(given[key], arguments):
+        if given[key] is not None and not takes(given[key], arguments):
             raise BadJob(f"{key} of stage {name!r} must take ({', '.join(arguments)})")
         if key != "input_hook" and isgeneratorfunction(given[key]):
             raise BadJob(
@@ -120,7 +120,8 @@ def _functions(name: str, stage: Stage) -> dict[str, Any]:
     return {key: value for key, value in given.items() if value}
 
 
-def _takes(function: Callable[..., Any], arguments: Sequence[str]) -> bool:
+def takes(function: Callable[..., Any], arguments: Sequence[str]) -> bool:
+    """Whether a function can be called with so many arguments, as far as it tells."""
     try:
         signature(function, follow_wrapped=False).bind(*arguments)
     except TypeError:

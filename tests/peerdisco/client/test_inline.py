@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import inspect
 import io
 import json
 import math
@@ -368,3 +369,32 @@ def test_many_tables_are_sent_whole(tmp_path):
 
     job = Job().run(runner="inline", input=paths, map_reader=csv_reader, map=read)
     assert [str(path) for path in paths for _ in "ab"] == [name for name, _ in job.result()]
+
+
+def test_functions_that_cannot_take_their_arguments_are_refused():
+    class Forgetful(Job):
+        def map(entry, params):  # noqa: N805 - the mistake
+            yield entry, 1
+
+    for job, functions, told in (
+        (Job(), {"map": lambda line: []}, r"map must take \(entry, params\)$"),
+        (Job(), {"reduce": lambda records: []}, r"reduce must take \(iter, params\) or"),
+        (Job(), {"reduce": lambda a, b, c, d: []}, "reduce must take"),
+        (Forgetful(), {}, "after self, or be a @staticmethod"),
+    ):
+        with pytest.raises(BadJob, match=told):
+            job.run(runner="inline", input=["raw://a"], **functions)
+
+
+def test_functions_that_take_more_than_they_say_are_not_refused():
+    def wrapper(entry, params):
+        yield entry, 1
+
+    def signed(*arguments):
+        return wrapper(*arguments)
+
+    wrapper.__wrapped__ = lambda entry: None
+    signed.__signature__ = inspect.signature(wrapper.__wrapped__)
+    for function in (wrapper, signed, lambda *both: [(both[0], 1)], lambda e, p, n=1: [(e, n)]):
+        job = Job().run(runner="inline", input=["raw://a"], map=function)
+        assert [("a", 1)] == list(job.result())
