@@ -128,6 +128,13 @@ class Input(Message, frozen=True, array_like=True):
     records: int = 0
     origin: str = ""
 
+    @property
+    def described(self) -> str:
+        """What people call it, also if a task made it; empty when its URLs say it all."""
+        if self.origin or self.producer < 0:
+            return self.origin
+        return f"the output of task {self.producer} of the stage before"
+
 
 class Assignment(Message, frozen=True, array_like=True):
     """One attempt of one task, handed to one node.

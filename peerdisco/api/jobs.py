@@ -253,13 +253,20 @@ def _error(error: TaskError) -> ErrorView:
         kind=error.kind.value,
         message=error.message,
         traceback=error.traceback,
-        input=f"{error.origin} ({error.input})" if error.origin else error.input,
+        input=_input(error),
         record=error.record,
         node=error.node,
         stage=error.stage,
         task=error.task,
         exception=error.exception,
     )
+
+
+def _input(error: TaskError) -> str:
+    """The input that a task failed at; the URL of a segment means nothing to people."""
+    if error.input.startswith("segment://"):
+        return error.origin or "the output of an earlier task"
+    return f"{error.origin} ({error.input})" if error.origin else error.input
 
 
 @contextlib.contextmanager

@@ -367,7 +367,7 @@ class Runner:
             producers = tuple(sorted({one.producer for one in bad if one.producer >= 0}))
             if producers:
                 return InputsLost(producers)
-        origin = bad[0].origin if bad else ""
+        origin = bad[0].described if bad else ""
         return Failed(msgspec.structs.replace(error, node=self._name, origin=origin))
 
     def _unreadable(self, assignment: Assignment, unreadable: Iterable[Unreadable]) -> Outcome:

@@ -107,6 +107,8 @@ class LocalTasks:
                 place = f"in {assignment.stage_name} task {assignment.task}"
                 if entries.url:
                     names = {one.url: one.origin or one.url for one in request.inputs}
+                    for given, local in zip(assignment.inputs, request.inputs, strict=False):
+                        names[local.url] = given.described or names[local.url]
                     place += f", at record {entries.position + 1} of {names[entries.url]}"
                 error.add_note(place)
                 raise

@@ -527,3 +527,18 @@ def test_lines_of_bytes_are_not_converted_whatever_they_begin_with(cluster, tmp_
 def test_an_owner_that_is_no_text_is_refused(cluster):
     with pytest.raises(BadJob, match="owner must be a text; got 1000"):
         Job(peer=cluster).run(input=["raw://a"], map=lambda line, params: [], owner=1000)
+
+
+@pytest.mark.parametrize("runner", [None, "inline"])
+def test_a_failed_reduce_names_its_input_in_words(cluster, runner):
+    def pairs(line, params):
+        yield line, 1
+
+    def failing(records, params):
+        raise ValueError(next(records))
+
+    with pytest.raises(ValueError, match="'a'") as raised:
+        Job(peer=cluster).run(input=["raw://a"], map=pairs, reduce=failing, runner=runner).result()
+    (note,) = raised.value.__notes__
+    assert "the output of task 0 of the stage before" in note
+    assert "://" not in note
