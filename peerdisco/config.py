@@ -59,6 +59,7 @@ class NodeConfig:
         seeds: Addresses of nodes to find the cluster through.
         local: Timings for a cluster on one machine instead of a network.
         task_memory_bytes: What one task may hold before it spills to disk.
+        record_memory_bytes: What all tasks may hold, if the slots are raised while it runs.
         udp: Which library serves the UDP port.
         local_users: Users that need no token on loopback.
         disco_clients: Whether Disco's programs on other machines are answered.
@@ -84,6 +85,7 @@ class NodeConfig:
     local_users: LocalUsers = LocalUsers.OWN
     disco_clients: DiscoClients = DiscoClients.LOCAL
     local_token: str = field(default="", repr=False)
+    record_memory_bytes: int = 1 << 50
 
     @property
     def udp_host(self) -> str:

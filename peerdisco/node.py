@@ -229,7 +229,11 @@ class Node:
 
     def _make_runner(self) -> Runner:
         config = self.config
-        execution = ExecutionConfig(slots=config.slots, memory_bytes_max=config.task_memory_bytes)
+        execution = ExecutionConfig(
+            slots=config.slots,
+            memory_bytes_max=config.task_memory_bytes,
+            memory_bytes_shared=config.record_memory_bytes,
+        )
         return Runner(
             self.identity.node_id,
             config.name,

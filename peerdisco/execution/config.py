@@ -18,6 +18,7 @@ class ExecutionConfig:
         start_timeout_s: How long a worker process may take to start.
         end_timeout_s: How long an ended worker may take to be reaped.
         memory_bytes_max: What one task may hold in memory before it spills to disk.
+        memory_bytes_shared: What all may hold together, once there are more slots than `slots`.
         fetches_max: Inputs of one attempt that are fetched at the same time.
         fetch_timeout_s: How long a source may send nothing.
         fetch_tries: How often a segment is requested when its node drops the connection.
@@ -37,6 +38,7 @@ class ExecutionConfig:
     start_timeout_s: float = 30.0
     end_timeout_s: float = 5.0
     memory_bytes_max: int = 256 << 20
+    memory_bytes_shared: int = 1 << 50
     fetches_max: int = 8
     fetch_timeout_s: float = 10.0
     fetch_tries: int = 3

@@ -295,6 +295,8 @@ class Runner:
     ) -> Outcome:
         assignment, name = running.assignment, self._name
         memory = self._config.memory_bytes_max
+        if self._slots > self._config.slots:
+            memory = min(memory, self._config.memory_bytes_shared // self._slots)
         if assignment.memory_bytes:
             memory = min(memory, assignment.memory_bytes // RECORDS_SHARE)
         request = RunTask(assignment, pack, tuple(inputs), target, memory, work, name, self.client)

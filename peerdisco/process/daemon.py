@@ -56,6 +56,7 @@ from peerdisco.process.startup import (
     claimed,
     data_directory,
     node_name,
+    record_memory,
     set_up_logging,
     task_slots,
 )
@@ -290,6 +291,7 @@ def _configure(
         seeds=token.addresses if token else (),
         local=is_loopback(advertise[0]),
         task_memory_bytes=task_memory_bytes,
+        record_memory_bytes=record_memory(),
         udp=UdpLibrary(options.udp),
         disco_clients=_disco_clients(options, http),
     )
@@ -456,6 +458,7 @@ class Embedded:
             slots=slots,
             local=True,
             task_memory_bytes=task_memory_bytes,
+            record_memory_bytes=record_memory(),
         )
         self._loop, self._running = asyncio.get_running_loop(), _this_task()
         with contextlib.suppress(asyncio.CancelledError):

@@ -269,13 +269,10 @@ def _saved_ports(root: Path) -> tuple[int, int]:
 
 
 def task_slots(slots: int | None = None) -> tuple[int, int]:
-    """The number of slots, unless given, and the memory for the records of each task.
-
-    Half of the memory is for records; the rest for the node, and for what else tasks need.
-    """
+    """The number of slots, unless given, and the memory for the records of each task."""
     cores, memory = allowed_cores(), allowed_memory()
     slots = slots or max(1, min(cores, memory // SLOT_BYTES_MIN))
-    record_bytes = min(TASK_MEMORY_BYTES, memory // 2 // slots)
+    record_bytes = min(TASK_MEMORY_BYTES, record_memory() // slots)
     logger.info(
         "task_slots slots=%d record_mib_each=%d cores=%d memory_mib=%d",
         slots,
@@ -284,6 +281,11 @@ def task_slots(slots: int | None = None) -> tuple[int, int]:
         memory >> 20,
     )
     return slots, record_bytes
+
+
+def record_memory() -> int:
+    """Half of the memory is for records; the rest for the node, and for what else tasks need."""
+    return allowed_memory() // 2
 
 
 class LineFormatter(logging.Formatter):

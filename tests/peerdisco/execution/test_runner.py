@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from peerdisco.execution import ExecutionConfig, Runner
+from peerdisco.execution.pool import Pool
 from peerdisco.messages import (
     GAVE_WAY,
     ErrorKind,
@@ -388,3 +389,19 @@ async def test_a_node_that_never_gets_ready_refuses_in_time(world):
     outcome = await idle.run(world.assignment(world.pack(SEED), "map", []))
     assert isinstance(outcome, Failed)
     assert outcome.error.message == "the node is not ready to run tasks"
+
+
+async def test_more_slots_share_the_memory_for_records(world, monkeypatch):
+    asked, execute = [], Pool.execute
+
+    def watched(pool, request, *more):
+        asked.append(request.memory_bytes_max >> 20)
+        return execute(pool, request, *more)
+
+    monkeypatch.setattr(Pool, "execute", watched)
+    node = await world.start("one", memory_bytes_max=32 << 20, memory_bytes_shared=64 << 20)
+    pack = world.pack(SEED)
+    for slots in (2, 8, 1):
+        node.runner.resize(slots)
+        await node.runner.run(world.assignment(pack, "map", [Input(("raw://a",))]))
+    assert [32, 8, 32] == asked
