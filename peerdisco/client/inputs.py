@@ -15,7 +15,8 @@ from pathlib import Path
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
-from peerdisco.client.names import NODE_SCHEMES, TAG_SCHEME, has_scheme, is_foreign, served
+from peerdisco.client.indexes import INDEX_SCHEME, over_http, read_index
+from peerdisco.client.names import BLOB_SCHEME, NODE_SCHEMES, TAG_SCHEME, has_scheme, is_foreign
 from peerdisco.client.storing.sources import FILES_AT_ONCE, is_plain, sources_of
 from peerdisco.client.storing.upload import upload
 from peerdisco.client.tagging.blobnames import entry_of
@@ -34,8 +35,6 @@ FILES_PER_SLOT = 4
 """Of so many tables none is split."""
 LIKE, MISTYPED = 0.6, 0.7
 """How like a known scheme an unknown one must be for a hint, and to be a mistake for sure."""
-INDEX_SCHEME = "dir://"
-INDEX_TIMEOUT_S = 30.0
 
 Found = Path | tuple[str, ...]
 """A file of this machine, or the URLs of an input elsewhere."""
@@ -180,15 +179,15 @@ def _find(cluster: Cluster, entry: Input) -> list[Found]:
             raise BadInput(f"a nested input list must contain replica URLs; got {urls!r}")
         if istag(urls[0]) or urls[0].startswith(INDEX_SCHEME):
             return _find(cluster, urls[0])
-        return [tuple(map(_readable_by_nodes, urls))]
+        return [tuple(_readable_by_nodes(cluster, url) for url in urls)]
     if istag(entry):
         return _find_tag(cluster, entry)
     if entry.startswith(INDEX_SCHEME):
-        return _indexed(entry)
+        return [(_readable_by_nodes(cluster, url),) for _, url, _ in read_index(cluster, entry)]
     if is_foreign(entry) and "*" in entry:
         return _matching(entry)
     if has_scheme(entry):
-        return [(_readable_by_nodes(entry),)]
+        return [(_readable_by_nodes(cluster, entry),)]
     if Path(entry).exists():
         return [_local_file(Path(entry))]
     if "/" not in entry and _tag_exists(cluster, entry):
@@ -202,21 +201,9 @@ def _find(cluster: Cluster, entry: Input) -> list[Found]:
     )
 
 
-def _indexed(url: str) -> list[Found]:
-    """The results that an index of Disco's lists: a line for each, with label, URL and size."""
-    from peerdisco.client.web import open_web  # few jobs need what reads the web
-
-    try:
-        with open_web(served(url), INDEX_TIMEOUT_S) as answer:
-            lines = answer.read().decode().splitlines()
-        return [(served(line.split()[1]),) for line in lines if line]
-    except (OSError, ValueError, IndexError) as error:
-        raise BadInput(f"cannot read the index {url}: {error}") from error
-
-
-def _readable_by_nodes(url: str) -> str:
+def _readable_by_nodes(cluster: Cluster, url: str) -> str:
     """The URL of an input as nodes take it; that of a blob stays, for it contains the file name."""
-    return url if blob_of(url) else served(url)
+    return url if blob_of(url) or url.startswith(BLOB_SCHEME) else over_http(cluster, url)
 
 
 def _matching(pattern: str) -> list[Found]:

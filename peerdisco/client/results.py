@@ -16,7 +16,8 @@ from urllib.parse import unquote, urlsplit
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, PeerdiscoError
-from peerdisco.client.names import BLOB_SCHEME, JOB_SCHEME, served
+from peerdisco.client.indexes import over_http, unfolded
+from peerdisco.client.names import BLOB_SCHEME, JOB_SCHEME
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tagging.walking import expand
@@ -90,7 +91,8 @@ def result_iterator(
     read = reader or _record_reader(trusted=trusted)
     for entry in [urls] if isinstance(urls, str | Replicas) else urls:
         cluster = entry.cluster if isinstance(entry, Replicas) else connect(peer)
-        for replicas in expand(cluster, [entry], token=default_token(write=False)):
+        entries = expand(cluster, [entry], token=default_token(write=False))
+        for replicas in unfolded(cluster, entries):
             if notifier is not None:
                 notifier(replicas)
             yield from _read_any(cluster, replicas, read)
@@ -122,7 +124,7 @@ def open_url(cluster: Cluster, url: str) -> tuple[IO[bytes], int]:
     """A binary file over what a URL names, and its size (0 when it is not known)."""
     url = blob_of(url) or url
     if url.startswith("disco://"):
-        url = served(url)
+        url = over_http(cluster, url)
     if url.startswith(BLOB_SCHEME):
         blob = cluster.open_blob(url.removeprefix(BLOB_SCHEME))
         return blob, len(blob)

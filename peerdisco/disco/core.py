@@ -241,11 +241,7 @@ def result_iterator(
 
     if isinstance(urls, client.Job):
         urls = urls.wait()
-    files = [
-        file
-        for entry in util.listify(urls)
-        for file in (util.parse_dir(entry) if isinstance(entry, str) else [entry])
-    ]
+    files = util.listify(urls)
     return client.result_iterator(
         files, reader=read, notifier=notifier, peer=peer_of(ddfs), trusted=trusted
     )

@@ -141,14 +141,10 @@ def deref(inputs: Iterable[Any], resolve: bool = False) -> Iterator[list[str]]:
 
 def read_index(dir: str) -> Iterator[tuple[int, str, int]]:  # noqa: A002 - Disco's name
     """(label, URL, size) of each file that a `dir://` URL names."""
+    from peerdisco.client import indexes
     from peerdisco.client.resolve import connect
 
-    path = dir.removeprefix("dir://").partition("/")[2]  # any node has all indexes
-    with connect().session.stream("GET", f"/{path}") as answer:
-        lines = answer.read().decode().splitlines()
-    for line in lines:
-        label, url, size = line.split()
-        yield int(label), url, int(size)
+    yield from indexes.read_index(connect(), dir)
 
 
 def parse_dir(dir: str, label: int | None = None) -> list[str]:  # noqa: A002 - Disco's name

@@ -4,6 +4,8 @@ import io
 
 import pytest
 
+import peerdisco
+from peerdisco.disco.comm import tell
 from peerdisco.disco.core import Disco, Job, result_iterator
 from peerdisco.disco.error import DiscoError
 from peerdisco.disco.worker.classic import func
@@ -87,3 +89,15 @@ def test_the_pack_of_a_job_is_submitted_again_as_it_is(master):
     pack.jobdict["inputs"] = ["raw://b"]
     with pytest.raises(DiscoError, match="was changed"):
         master.submit(pack.dumps())
+
+
+def test_an_index_without_a_port_is_asked_of_the_cluster_that_has_its_job(master):
+    job = Job(master=master).run(input=["raw://a"], map=once)
+    job.wait()
+    ((_, (_, urls)),) = tell(master.cluster, "get_results", [0, [job.name]])
+    ((index,),) = urls
+    assert index.startswith("dir://127.0.0.1/")
+    native = peerdisco.Job(peer=master.cluster).run(input=urls, map=func.nop_map)
+    assert [("a", 1)] == list(native.result())
+    assert [("a", 1)] == list(peerdisco.result_iterator(urls, peer=master.cluster))
+    assert [("a", 1)] == list(master.result_iterator([index]))
