@@ -326,12 +326,16 @@ def pstats(name: str, keys: tuple[str, ...], stage: str, cluster: Cluster, outpu
 @job.command()
 @click.argument("inputs", nargs=-1, metavar="[INPUT]...")
 @click.option("-j", "--job-mode", is_flag=True, help="The inputs are jobs: print their results.")
+@click.option("-r", "--resolve", is_flag=True, help="Print where HTTP has stored files.")
 @client_command
-def deref(inputs: tuple[str, ...], job_mode: bool, cluster: Cluster, output: Output) -> None:
+def deref(
+    inputs: tuple[str, ...], job_mode: bool, resolve: bool, cluster: Cluster, output: Output
+) -> None:
     """Print the URLs that inputs stand for.
 
-    Those in tags, and others as they are. Without INPUT, standard input lists them.
+    Those in tags and indexes, and others as they are. Without INPUT, standard input lists them.
     """
+    from peerdisco.client.indexes import resolved, unfolded
     from peerdisco.client.job import Job
     from peerdisco.client.names import has_scheme
     from peerdisco.client.tagging.tagnames import default_token
@@ -342,7 +346,8 @@ def deref(inputs: tuple[str, ...], job_mode: bool, cluster: Cluster, output: Out
         given: list[Any] = [urls for name in names for urls in Job(name, cluster).results()[1]]
     else:
         given = [[url if has_scheme(url) else f"tag://{url}"] for url in inputs] or _listed_inputs()
-    _print_urls(list(expand(cluster, given, token=default_token(write=False))), output)
+    entries = unfolded(cluster, expand(cluster, given, token=default_token(write=False)))
+    _print_urls([resolved(cluster, urls) if resolve else urls for urls in entries], output)
 
 
 @job.command(hidden=True)  # as Disco's; `show` tells more

@@ -14,6 +14,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound
 from peerdisco.client.names import BLOB_SCHEME, served
 from peerdisco_webui.disco_urls import NO_NAME, blob_of, blob_url
+from peerdisco_webui.file_names import readable
 
 INDEX_SCHEME = "dir://"
 INDEX_TIMEOUT_S = 30.0
@@ -45,6 +46,11 @@ def read_index(cluster: Cluster, url: str) -> list[tuple[int, str, int]]:
         return [(int(label), place, int(size)) for label, place, size in lines]
     except (OSError, ValueError, NotFound) as error:
         raise BadInput(f"cannot read the index {url}: {error}") from error
+
+
+def resolved(cluster: Cluster, entry: list[str]) -> list[str]:
+    """Where HTTP has the replicas of an entry."""
+    return [over_http(cluster, url) for url in readable(entry)]
 
 
 def over_http(cluster: Cluster, url: str) -> str:

@@ -135,8 +135,12 @@ def inputexpand(input: Any, **_: Any) -> list[Any]:  # noqa: A002 - Disco's name
 
 def deref(inputs: Iterable[Any], resolve: bool = False) -> Iterator[list[str]]:
     """The URLs of the replicas of each input, with `resolve` as HTTP has them."""
-    for replicas in inputlist(inputs):
-        yield [urlresolve(url) if resolve else url for url in replicas]
+    from peerdisco.client.indexes import resolved, unfolded
+    from peerdisco.client.resolve import connect
+
+    cluster = connect()
+    for replicas in unfolded(cluster, inputlist(inputs)):
+        yield resolved(cluster, replicas) if resolve else replicas
 
 
 def read_index(dir: str) -> Iterator[tuple[int, str, int]]:  # noqa: A002 - Disco's name

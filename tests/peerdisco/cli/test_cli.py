@@ -199,6 +199,9 @@ def test_commands_of_disco_work(run, tmp_path, monkeypatch):
     results = run("results", "@").output
     assert results == run("stageresults", "@").output == run("deref", "-j", "@").output
     assert results == run("deref", results.strip()).output
+    resolved = run("deref", "-r", "-j", "@").output.strip()
+    assert resolved.startswith("http://127.0.0.1:")
+    assert run("ddfs", "xcat", resolved).output == "a\t7\n"
     described = run("jobdict", "@").output.splitlines()
     assert described[:2] == [name, "\tprefix\tCount"]
     assert "\tinputs\t['raw://a']" in described
