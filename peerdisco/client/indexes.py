@@ -19,7 +19,7 @@ from peerdisco_webui.file_names import readable
 INDEX_SCHEME = "dir://"
 INDEX_TIMEOUT_S = 30.0
 
-_OUTPUT = re.compile(r"(dir|disco)://[^/]+/disco/[^/]+/[0-9a-f]{2}/(?P<job>[\w\-]+@[0-9a-f:]+)/.+")
+_OUTPUT = re.compile(r"(dir|disco)://[^/]+/disco/[^/]+/[0-9a-f]{2}/(?P<job>[\w\-@:]+)/.+")
 
 
 def unfolded(cluster: Cluster, entries: Iterable[list[str]]) -> Iterator[list[str]]:
