@@ -13,6 +13,7 @@ import msgspec
 from peerdisco import client
 from peerdisco.client.results import open_any
 from peerdisco.client.tagging.tagnames import InvalidTag, canonizetag, istag, relativizetag, tagname
+from peerdisco.client.tagging.tags import TOKENS, URLS
 from peerdisco.disco.settings import DiscoSettings
 from peerdisco.disco.task import input_url
 from peerdisco.disco.util import iterify
@@ -22,7 +23,7 @@ from peerdisco_webui.disco_urls import tag_url
 
 Entries = list[list[str]]
 
-BAD_REQUEST = 400
+BAD_REQUEST, NOT_FOUND = 400, 404
 TEXT = "text:"
 """Goes before entries that are no URLs; tags have none but URLs."""
 URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
@@ -94,6 +95,14 @@ class DDFS:
             return False
         except InvalidTag:
             return False
+
+    def setattr(self, tag: Any, attr: str, val: str, token: str | None = None) -> None:
+        """Set an attribute of a tag. Raises CommError, with 404 for an unknown `ddfs:` name."""
+        if attr.startswith("ddfs:") and attr not in (URLS, *TOKENS):
+            raise client.NotFound(
+                NOT_FOUND, f"tags have no attribute {attr}: choose a name without ddfs:"
+            )
+        self._files.setattr(tag, attr, val, token)
 
     def pull(
         self,

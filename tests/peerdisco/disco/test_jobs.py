@@ -7,7 +7,7 @@ import pytest
 import peerdisco
 from peerdisco.disco.comm import tell
 from peerdisco.disco.core import Disco, Job, result_iterator
-from peerdisco.disco.error import DiscoError
+from peerdisco.disco.error import CommError, DiscoError
 from peerdisco.disco.worker.classic import func
 from peerdisco.disco.worker.pipeline.worker import Stage
 
@@ -101,3 +101,11 @@ def test_an_index_without_a_port_is_asked_of_the_cluster_that_has_its_job(master
     assert [("a", 1)] == list(native.result())
     assert [("a", 1)] == list(peerdisco.result_iterator(urls, peer=master.cluster))
     assert [("a", 1)] == list(master.result_iterator([index]))
+
+
+def test_a_reserved_attribute_is_not_found(master):
+    master.ddfs.tag("some", [["raw://c"]])
+    master.ddfs.setattr("some", "own", "1")
+    with pytest.raises(CommError, match="without ddfs:") as raised:
+        master.ddfs.setattr("some", "ddfs:own", "1")
+    assert (404, {"own": "1"}) == (raised.value.code, master.ddfs.attrs("some"))
