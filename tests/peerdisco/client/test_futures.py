@@ -225,7 +225,7 @@ def test_a_task_of_a_failed_job_runs_again_here(cluster, tmp_path):
         with pytest.raises(Exception, match="code 7") as caught:
             debug()
         assert "add" == caught.traceback[-1].name
-        assert "in reduce task 0, at record 2 of job://" in caught.value.__notes__[0]
+        assert "in reduce task 0, at record 2 of the output of task 0" in caught.value.__notes__[0]
     with pytest.raises(BadJob, match="this program has not submitted"):
         Job(job.name, cluster).debug()
     with pytest.raises(BadJob, match=r"has no task 'maps:1': .* debug\('map:0'\)"):
