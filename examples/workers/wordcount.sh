@@ -35,7 +35,7 @@ stage=$(printf '%s' "$reply" | sed 's/.*"stage":"\([^"]*\)".*/\1/')
 ask INPUT '""'
 
 : >input
-for url in $(printf '%s' "$reply" | grep -o 'file://[^"]*'); do
+for url in $(printf '%s' "$reply" | grep -o ',"file://[^"]*' | cut -c 3-); do
     cat "$(path_of "$url")" >>input || {
         say ERROR "\"cannot read $url\""
         exit 1

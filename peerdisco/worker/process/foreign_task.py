@@ -39,7 +39,7 @@ from peerdisco.messages import Grouping
 from peerdisco.room import check_room
 from peerdisco.worker.entries import open_input
 from peerdisco.worker.functions import BadFunctions, Functions, WorkerFailed
-from peerdisco.worker.messages import LocalInput, RunTask
+from peerdisco.worker.messages import InputKind, LocalInput, RunTask
 from peerdisco.worker.process.children import withhold_privileges
 from peerdisco.worker.process.foreign_outputs import Places
 from peerdisco.worker.process.foreign_user import chosen_user
@@ -137,14 +137,21 @@ class ForeignTask(Task):
     def _give(self, inputs: Inputs) -> Iterator[None]:
         """Let the worker know of the inputs that have arrived."""
         for label, local in self.arrived:
-            name = f"inputs/{len(inputs.known)}"
-            self._copy(local, self._data / name)
-            if self._user is not None:
-                self._user.take_input(self._data / name)
-            places = f"{self._server.address}{len(inputs.known)}", file_url(self._data / name)
-            inputs.known.append(ForeignInput(label, places))
+            inputs.known.append(ForeignInput(label, self._replicas(local, len(inputs.known))))
             yield
         self.arrived, inputs.complete = [], not self.lacks_inputs
+
+    def _replicas(self, local: LocalInput, id_: int) -> tuple[str, ...]:
+        """The URLs of an input. One that is data itself comes first: some workers read no other."""
+        is_raw = local.kind is InputKind.TEXT
+        if not (is_raw or local.path or local.data):  # of a scheme that only the worker knows
+            return (local.url,)
+        copy = self._data / "inputs" / str(id_)
+        self._copy(local, copy)
+        if self._user is not None:
+            self._user.take_input(copy)
+        copies = f"{self._server.address}{id_}", file_url(copy)
+        return (local.url, *copies) if is_raw else copies
 
     def _copy(self, local: LocalInput, target: Path) -> None:
         """Copy an input: as it is, or the text in what only peerdisco can read."""

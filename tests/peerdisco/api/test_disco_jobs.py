@@ -28,7 +28,7 @@ say("WORKER", {{"version": "1.1", "pid": os.getpid()}})
 stage = say("TASK")["stage"]
 say("MSG", "this is " + stage)
 for id_, status, label, replicas in say("INPUT")[1]:
-    text = urllib.request.urlopen(replicas[0][1]).read().decode()
+    text = urllib.request.urlopen(replicas[-2][1]).read().decode()
     for word in text.split():
         with open(str(len(word) % 2), "a") as file:
             file.write(word + "+" + stage + "\\n")

@@ -19,7 +19,7 @@ from peerdisco.functions.task import Task
 from peerdisco.messages import ErrorKind, Finished, Input
 from peerdisco.worker.functions import BadFunctions
 from peerdisco.worker.local_files import LocalFiles
-from peerdisco.worker.messages import InputsBrought
+from peerdisco.worker.messages import InputKind, InputsBrought, LocalInput
 from peerdisco.worker.process import foreign_task, foreign_worker
 from peerdisco.worker.process.foreign_task import ForeignTask
 from peerdisco.worker.process.programs import pipe
@@ -168,6 +168,19 @@ say("DONE")
     ]
     written = workers.written(script, bench.text("one"), labels=(5,), later=later)
     assert [(5, b"one"), (7, b"two")] == written
+
+
+def test_a_worker_gets_raw_urls_and_those_of_unknown_schemes_as_they_were_given(workers):
+    script = f"""{SPEAKER}
+ask("WORKER", hello)
+raw, other = ([url for _, url in replicas] for *_, replicas in ask("INPUT")[1][1])
+open("out", "w").write(repr([raw[0], *map(read, raw[1:]), other]))
+ask("OUTPUT", [0, "out", 0])
+say("DONE")
+"""
+    raw = LocalInput("raw://a%20b", InputKind.TEXT, text="a b")
+    written = workers.written(script, raw, LocalInput("url://c", InputKind.LINES))
+    assert [(0, b"['raw://a%20b', b'a b', b'a b', ['url://c']]")] == written
 
 
 def test_an_input_that_is_passed_on_becomes_an_output(bench, workers):
