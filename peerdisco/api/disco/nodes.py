@@ -14,7 +14,6 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from peerdisco import __version__
 from peerdisco.api.cluster import ClusterApi
 from peerdisco.api.disco.hosted import hosted_tags
 from peerdisco.api.disco.wire import read_value
@@ -32,6 +31,7 @@ from peerdisco_webui.job_messages import JobState
 from peerdisco_webui.messages import MemberState, MemberView
 from peerdisco_webui.upkeep_messages import LayoutAction, LayoutRequest
 
+DISCO_VERSION = "0.5.4"
 JOBS_MAX = 50
 """Active jobs whose tasks are looked up for `nodeinfo`."""
 DRAINING = "draining"
@@ -83,9 +83,9 @@ class DiscoNodes:
         )
 
     async def version(self, request: web.Request) -> web.StreamResponse:
-        """The version of this node."""
+        """The version of Disco whose REST this is, which is what its clients compare."""
         del request
-        return json_response(__version__)
+        return json_response(DISCO_VERSION)
 
     async def nodes(self, request: web.Request) -> web.StreamResponse:
         """Each node by its name."""

@@ -46,7 +46,6 @@ DIFFERENT = {
     r'("disk(?:free|used)":)[0-9]+': r"\1KB",
     r'("(?:job_ok|data_error|error)":)[0-9]+': r"\1COUNT",
     r"GC (?:has started|is waiting)": "GC STATE",
-    r'^"[0-9][0-9a-z.+]*"$': '"VERSION"',
 }
 
 
