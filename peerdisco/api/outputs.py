@@ -24,8 +24,6 @@ from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, slices
 from peerdisco_webui.job_messages import OutputList, OutputView
 
-OFFSET_MAX = 1 << 60
-
 ReadSegment = Callable[[str, int], AsyncGenerator[bytes, None]]
 """Gets the URL of a segment and an offset; yields its size in 8 bytes, and what follows."""
 
@@ -97,18 +95,23 @@ class OutputsApi:
         return await self.send(request, request.query.get("url", ""))
 
     async def send(self, request: web.Request, url: str) -> web.StreamResponse:
-        """The bytes of a segment, or the rest from where a `Range` begins."""
-        wanted = request.headers.get(hdrs.RANGE, "")
-        start = (byte_range(wanted, OFFSET_MAX) or (0, 0))[0]
-        response = web.StreamResponse(status=206 if wanted else 200)
+        """The bytes of a segment, or a range of them."""
+        response = web.StreamResponse()
         response.content_type = "application/octet-stream"
         try:
-            async with aclosing(self._read(url, start)) as pieces:
-                response.content_length = int.from_bytes(await anext(pieces), "big") - start
+            wanted = await self._range(request, url)
+            async with aclosing(self._read(url, wanted[0] if wanted else 0)) as pieces:
+                size = int.from_bytes(await anext(pieces), "big")
+                start, stop = wanted or (0, size)
+                if wanted:
+                    response.set_status(206)
+                    response.headers[hdrs.CONTENT_RANGE] = f"bytes {start}-{stop - 1}/{size}"
+                response.content_length = left = stop - start
                 await response.prepare(request)
-                async for piece in pieces:
-                    for part in slices(piece):
+                while left and (piece := await anext(pieces, None)) is not None:
+                    for part in slices(piece[:left]):
                         await response.write(part)
+                        left -= len(part)
         except ValueError as error:
             raise errors.BadRequest(str(error)) from error
         except OSError as error:
@@ -117,3 +120,12 @@ class OutputsApi:
             if request.transport is not None:
                 request.transport.abort()  # an end would look complete
         return response
+
+    async def _range(self, request: web.Request, url: str) -> tuple[int, int] | None:
+        """The requested range as (start, end), end exclusive; None for all."""
+        if hdrs.RANGE not in request.headers:
+            return None
+        async with aclosing(self._read(url, 0)) as pieces:
+            size = int.from_bytes(await anext(pieces), "big")
+        # Disco's clients read everything in ranges, also what is empty.
+        return byte_range(request.headers[hdrs.RANGE], size) if size else None

@@ -358,6 +358,15 @@ async def test_outputs_of_a_finished_stage_can_be_read_while_the_next_one_runs(d
             found, results = answer.status, await answer.text()
     [[url]] = json.loads(results)
     assert await read(disco, url) == [(0, "bb+first"), (1, "a+first")]
+    place = (await get(disco, re.sub("^dir://[^/]+", "", url))).split(" ")[1]
+    for wanted, expected in (
+        ("0-10485759", (206, "bytes 0-8/9", "bb+first\n")),
+        ("1-3", (206, "bytes 1-3/9", "b+f")),
+        ("-3", (206, "bytes 6-8/9", "st\n")),
+    ):
+        path, headers = re.sub("^disco://[^/]+", "", place), {"Range": f"bytes={wanted}"}
+        async with disco.get(path, headers=headers) as answer:
+            assert expected == (answer.status, answer.headers["Content-Range"], await answer.text())
     await post(disco, "/disco/ctrl/kill_job", name)
     assert await post(disco, "/disco/ctrl/get_results", [0, [name]]) == [[name, ["dead", []]]]
 
