@@ -15,6 +15,7 @@ from __future__ import annotations
 import base64
 import binascii
 from collections.abc import Callable
+from itertools import accumulate
 from typing import TypeVar
 
 import msgspec
@@ -42,6 +43,8 @@ from peerdisco_webui.upkeep_messages import CollectionAction
 T = TypeVar("T")
 
 LIST_PAGE = 10_000
+PREFIX_PARTS = "abcdefgh"
+"""Names for the segments of a prefix in a path: a route has a fixed number of them."""
 URLS = "ddfs:urls"
 TOKENS = {"ddfs:read-token": TagTokenKind.READ, "ddfs:write-token": TagTokenKind.WRITE}
 RESERVED = "ddfs:"
@@ -68,7 +71,7 @@ class DiscoTags:
         return (
             *(
                 Route("GET", f"/ddfs/tags{prefix}{end}", self.tags, Access.READ)
-                for prefix in ("", "/{a}", "/{a}/{b}", "/{a}/{b}/{c}")
+                for prefix in accumulate((f"/{{{part}}}" for part in PREFIX_PARTS), initial="")
                 for end in ("", "/")
             ),
             Route("GET", "/ddfs/{volume}/tag/{hash}/{id}", self.incarnation, Access.READ),
@@ -96,7 +99,7 @@ class DiscoTags:
 
     async def tags(self, request: web.Request) -> web.StreamResponse:
         """All names with a prefix; its slashes are colons."""
-        parts = [request.match_info.get(key, "") for key in ("a", "b", "c")]
+        parts = [request.match_info.get(key, "") for key in PREFIX_PARTS]
         prefix = ":".join(":".join(part.split("/")) for part in parts if part).strip(":")
         if prefix:
             checked(prefix)

@@ -242,6 +242,12 @@ async def test_a_pack_that_comes_again_after_an_unknown_outcome_is_the_same_job(
         names = []
 
 
+async def test_slashes_in_a_prefix_of_tags_are_colons(disco):
+    for name in ("a:b:c:d:e", "a:b:c:x"):
+        await post(disco, f"/ddfs/tag/{name}", [["raw://x"]])
+    assert await get(disco, "/ddfs/tags/a/b/c/d") == ["a:b:c:d:e"]
+
+
 async def test_connections_end_with_the_answer(disco):
     """Some programs read until then."""
     for path, status in (("/disco/version", 200), ("/ddfs/tags/logs/", 200), ("/ddfs/none", 404)):
