@@ -27,6 +27,8 @@ JOB_TAG = "disco:job:"
 RESULTS_TAG = "disco:results:"
 INPUT_TAG = "disco:input:"
 """Where clients put the files that they push for a job."""
+CLEANED_TAG = "disco:cleaned:"
+"""Marks a job that Disco's REST no longer shows."""
 OOB = "oob:"
 """Goes before a job's name in the tag where `save_oob` of Disco's programs puts values."""
 NO_JOBS = (OOB, "results:")
@@ -113,6 +115,8 @@ class Archive:
         with suppress(LookupError, PermissionError):  # it may have a token
             await self._tags.delete(JOB_TAG + OOB + name, now=True)
         await self._forget_tag(JOB_TAG + name, name, last=1)
+        with suppress(LookupError, PermissionError):
+            await self._tags.delete(CLEANED_TAG + name, now=True)
         self._cache.pop(name, None)
 
     async def _forget_tag(self, name: str, owner: str, *, last: int = 0) -> None:
