@@ -14,6 +14,7 @@ import msgspec
 from aiohttp import hdrs, web
 
 from peerdisco import jobpack
+from peerdisco.api.disco.cleaned import cleaned_jobs, is_cleaned, mark_cleaned
 from peerdisco.api.disco.event_logs import EventLogs, as_disco
 from peerdisco.api.disco.outputs import DiscoOutputs, results_of
 from peerdisco.api.disco.repeated import Repeated
@@ -153,9 +154,9 @@ class DiscoJobs:
         """[time, status, name] of each job, newest first."""
         del request
         page = await self._views.list(prefix="", after="", limit=LIST_MAX)
-        return json_response(
-            [[int(job.submitted_at), job.state.value, job.name] for job in page.jobs]
-        )
+        cleaned = await cleaned_jobs(self._storage)
+        shown = [job for job in page.jobs if job.name not in cleaned]
+        return json_response([[int(job.submitted_at), job.state.value, job.name] for job in shown])
 
     async def show(self, request: web.Request) -> web.StreamResponse:
         """A job in numbers."""
@@ -229,11 +230,11 @@ class DiscoJobs:
         timeout_ms, names = await read_value(request, tuple[float, tuple[str, ...]])
         if len(names) > ASKED_MAX:
             raise Refused(400, f"one request can ask for at most {ASKED_MAX} jobs")
-        found = {name: await self._outputs.find(name) for name in dict.fromkeys(names)}
+        found = {name: await self._find(name) for name in dict.fromkeys(names)}
         active = [name for name, status in found.items() if _is_active(status)]
         if timeout_ms > 0 and active:
             await self._until_one_ends(active[:WAITED_MAX], min(timeout_ms / 1000, WAIT_S_MAX))
-            found |= {name: await self._outputs.find(name) for name in active}
+            found |= {name: await self._find(name) for name in active}
         told = {
             name: [_word(status), await self._results(request, status) if status else []]
             for name, status in found.items()
@@ -261,8 +262,14 @@ class DiscoJobs:
             await self._jobs.kill(await read_value(request, str))
         return json_response("")
 
-    clean = kill
-    """A job that has ended stays in the list, as its results do."""
+    async def clean(self, request: web.Request) -> web.StreamResponse:
+        """Stop a job and forget it, if there is one of that name; its results stay."""
+        if (status := await self._outputs.find(await read_value(request, str))) is not None:
+            with suppress(NoSuchJob):
+                if _is_active(status):  # one that is ready would lose temporary results
+                    await self._jobs.kill(status.name)
+                await mark_cleaned(self._storage, status.name)
+        return json_response("")
 
     async def purge(self, request: web.Request) -> web.StreamResponse:
         """Stop a job and delete its results, if there is one of that name."""
@@ -270,8 +277,14 @@ class DiscoJobs:
             await self._jobs.purge(await read_value(request, str))
         return json_response("")
 
+    async def _find(self, name: str) -> JobStatus | None:
+        """A job, unless there is none of that name or it was cleaned."""
+        status = await self._outputs.find(name)
+        has_ended = status is not None and not _is_active(status)
+        return None if has_ended and await is_cleaned(self._storage, name) else status
+
     async def _named(self, request: web.Request) -> JobStatus:
-        status = await self._outputs.find(request.query.get("name", ""))
+        status = await self._find(request.query.get("name", ""))
         if status is None:
             raise Refused(404, "Unknown job")
         return status

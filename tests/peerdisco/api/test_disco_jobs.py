@@ -137,6 +137,20 @@ async def test_a_job_pack_runs_and_its_results_are_directories(disco):
     assert all(word.endswith("+reduce+next") for _, word in await read(disco, chained[0][0]))
 
 
+async def test_a_cleaned_job_is_unknown_and_its_results_stay_until_it_is_purged(disco):
+    name, [[url]] = await finished(disco, disco_pack({**MAPREDUCE, "input": ["raw://a"]}, WORKER))
+    assert await post(disco, "/disco/ctrl/clean_job", name) == ""
+    assert await post(disco, "/disco/ctrl/get_results", [0, [name]]) == [
+        [name, ["unknown job", []]]
+    ]
+    assert name not in [line[2] for line in await get(disco, "/disco/ctrl/joblist")]
+    await get(disco, "/disco/ctrl/jobinfo", 404, name=name)
+    assert len(await read(disco, url)) == 1
+    await post(disco, "/disco/ctrl/purge_job", name)
+    await get(disco, re.sub("^dir://[^/]+", "", url), 404)
+    assert await get(disco, "/ddfs/tags/disco/cleaned") == []
+
+
 async def test_outputs_named_by_urls_are_results_with_urls(disco):
     pack = disco_pack({**MAPREDUCE, "input": ["raw://a%20bb"]}, BY_URL)
     name, results = await finished(disco, pack)
