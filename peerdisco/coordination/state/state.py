@@ -322,8 +322,9 @@ class JobState(Progress):
         self.stages[attempt.stage].failed += 1
         name = self._name(attempt.stage, attempt.task)
         origin = f" (in {error.origin})" if error.origin not in error.message else ""
-        self.add_event(at, attempt.node, "WARNING: [%s] %s%s", name, error.message, origin)
         assert self.spec is not None
+        word = "FATAL" if self.spec.worker and error.kind is ErrorKind.USER else "WARNING"
+        self.add_event(at, attempt.node, "%s: [%s] %s%s", word, name, error.message, origin)
         if error.out_of_memory:  # the leader decides, which knows the number of nodes
             places = (*task.out_of_memory, (attempt.node, error.node or attempt.node))
             self._change(attempt.stage, attempt.task, out_of_memory=places)
