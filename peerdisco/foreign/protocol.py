@@ -6,6 +6,7 @@ to report is answered when there is something: `Inputs` may still grow while the
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -16,6 +17,13 @@ VERSION = "1.1"
 SHOWN_CHARACTERS = 200
 TEXTS = ("MSG", "ERROR", "FATAL")
 """Messages whose payload is a string for people."""
+MESSAGES_PROMPT_MAX = 5
+"""In a second; the reply to each further MSG is delayed."""
+MESSAGES_FATAL = 10
+DELAY_S = 0.2
+MESSAGES_PER_INPUT = 3
+"""Not counted, for each input after the first. Disco lists a directory where we list its files, so
+a worker that tells of each input says more here."""
 
 
 class WorkerError(Exception):
@@ -90,6 +98,9 @@ class Conversation:
         """When each replica failed last, by the number of the frame."""
         self._waiting: set[int] | None = None
         """The ids that a withheld reply shall leave out."""
+        self._uncounted = 0
+        self._message_times: deque[float] = deque()
+        """Of the last second."""
         self.pid = 0
         self.done = False
 
@@ -125,6 +136,25 @@ class Conversation:
         if frame.name in TEXTS and not isinstance(payload, str):
             raise _invalid(frame, '"a string"')
         return handler(frame, payload)
+
+    def delay_s(self, frame: Frame, now: float) -> float:
+        """How long the reply to a frame that came now must wait. Raises WorkerFatal for a flood."""
+        if frame.name != "MSG":
+            return 0.0
+        if self._uncounted < MESSAGES_PER_INPUT * (len(self._inputs.known) - 1):
+            self._uncounted += 1
+            return 0.0
+        times = self._message_times
+        times.append(now)
+        while times[0] <= now - 1:
+            times.popleft()
+        if len(times) >= MESSAGES_FATAL:
+            raise WorkerFatal(
+                f"Worker is behaving badly: Sent {len(times)} events in a second, ignoring "
+                f"replies. The last is frame {frame.number}; send MSG at most "
+                f"{MESSAGES_PROMPT_MAX} times a second"
+            )
+        return DELAY_S if len(times) > MESSAGES_PROMPT_MAX else 0.0
 
     def release(self) -> bytes:
         """The reply that was withheld, if there is something to report now."""

@@ -96,7 +96,10 @@ class ForeignWorker:
         self._frames.feed(data)
         try:
             while not conversation.done and (frame := self._frames.next()) is not None:
-                self.send(conversation.answer(frame))
+                reply = conversation.answer(frame)
+                if delay_s := conversation.delay_s(frame, time.monotonic()):
+                    time.sleep(delay_s)  # noqa: TID251 - a task process has no event loop
+                self.send(reply)
         except BadFrame as error:
             said = self._last_words()
             raise WorkerError(f"{error}. Last words: {said}" if said else str(error)) from None

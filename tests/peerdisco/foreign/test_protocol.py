@@ -2,7 +2,7 @@
 
 import pytest
 
-from peerdisco.foreign.frames import BadFrame, FrameReader, encode_frame
+from peerdisco.foreign.frames import BadFrame, Frame, FrameReader, encode_frame
 from peerdisco.foreign.protocol import (
     Conversation,
     ForeignInput,
@@ -182,3 +182,18 @@ def test_what_no_attempt_can_mend_is_fatal(said, reason):
 def test_other_failures_end_only_the_attempt(said):
     with pytest.raises(WorkerError, match=r"oops|invalid_output in frame 1.*absolute path"):
         Worker().says(said)
+
+
+def test_messages_are_delayed_after_five_in_a_second_and_fatal_at_ten():
+    conversation = Conversation(TASK, Inputs([REPLICAS]), print, print)
+    message = Frame(1, "MSG", b'"hello"')
+    assert {0} == {conversation.delay_s(message, now / 4) for now in range(40)}
+    assert 5 * [0] + 4 * [0.2] == [conversation.delay_s(message, 20.0) for _ in range(9)]
+    assert conversation.delay_s(Frame(2, "PING", b'""'), 20.0) == 0
+    with pytest.raises(WorkerFatal, match="behaving badly: Sent 10 events in a second"):
+        conversation.delay_s(message, 20.9)
+
+
+def test_a_worker_may_tell_of_each_of_many_inputs():
+    conversation = Conversation(TASK, Inputs(100 * [REPLICAS]), print, print)
+    assert {0} == {conversation.delay_s(Frame(1, "MSG", b'""'), 0.0) for _ in range(300)}

@@ -183,6 +183,11 @@ say("DONE")
     assert [(0, b"['raw://a%20b', b'a b', b'a b', ['url://c']]")] == written
 
 
+def test_a_flood_of_messages_ends_the_job(workers):
+    error = workers.error("#!/bin/sh\nwhile :; do echo 'MSG 2 \"\"'; read x; done")
+    assert (ErrorKind.USER, "Worker is behaving badly") == (error.kind, error.message[:24])
+
+
 def test_an_input_that_is_passed_on_becomes_an_output(bench, workers):
     script = (
         SPEAKER
