@@ -66,6 +66,9 @@ UNREAD = (
     "a worker was done before it had all its inputs, so the results may lack records: while the "
     'reply to INPUT begins with "more", it has to ask again'
 )
+EVENT_CHARACTERS_MAX = 200
+"""The node cuts longer lines that a task prints."""
+MESSAGE_EVENTS_MAX = 10
 ON_NODES = (Grouping.SPLIT, Grouping.GROUP_NODE, Grouping.GROUP_NODE_LABEL)
 
 
@@ -105,7 +108,7 @@ class ForeignTask(Task):
             )
             known, segments = Inputs(complete=False), list[Segment]()
             yield from self._give(known)
-            conversation = Conversation(self._facts(), known, print, self._note)
+            conversation = Conversation(self._facts(), known, _tell, self._note)
             os.chdir(self._home)
             variables = environment(self._pack.environment)
             if self._user is not None:
@@ -202,6 +205,17 @@ class ForeignTask(Task):
         if missing := getattr(source, "length", 0):  # a server's answer that ended early
             raise _unreadable(output, f"{missing} bytes are missing")
         return Segment(output.label, path, size, 0, by_url="://" in output.location)
+
+
+def _tell(message: str) -> None:
+    """Print a message in lines that become events whole; the last one may be cut."""
+    for line in message.split("\n"):
+        rest = line
+        for _ in range(MESSAGE_EVENTS_MAX - 1):
+            if len(rest) > EVENT_CHARACTERS_MAX:
+                print(rest[:EVENT_CHARACTERS_MAX])
+                rest = rest[EVENT_CHARACTERS_MAX:]
+        print(rest)
 
 
 def _unreadable(output: ForeignOutput, reason: object) -> WorkerError:

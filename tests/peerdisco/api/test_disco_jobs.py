@@ -177,6 +177,14 @@ async def test_a_worker_finds_ddfs_at_its_master(disco):
     assert 'MSG: [map:0] [\\"known:one\\"]' in await get(disco, "/disco/ctrl/rawevents", name=name)
 
 
+async def test_a_long_message_continues_in_further_events(disco):
+    worker = WORKER.replace('"this is " + stage', '"0123456789" * 45')
+    jobdict = {**PIPELINE, "pipeline": [["only", "group_all"]]}
+    name, _ = await finished(disco, disco_pack(jobdict, worker, version=2))
+    events = await get(disco, "/disco/ctrl/rawevents", name=name)
+    assert "".join(re.findall(r'MSG: \[only:0\] ([^"]*)', events)) == "0123456789" * 45
+
+
 async def test_a_blob_that_a_worker_has_stored_may_be_its_output(disco):
     store = """[place] = json.load(urllib.request.urlopen(task["master"] + "/ddfs/new_blob/mine"))
 put = urllib.request.Request(place, b"stored", method="PUT")
