@@ -145,7 +145,7 @@ class Job(Future):
             sort: Whether reduce sees its input sorted by key.
             map_reader: `map_reader(file, size, url, params)` yields entries; files stay whole.
             map_init: `map_init(iter, params)`, once before the entries of a task.
-            reduce_reader: Like map_reader, for the input of reduce.
+            reduce_reader: Like map_reader, for a job without a map.
             reduce_init: Like map_init.
             save_results: Keep the results under the tag `disco:results:<job>`.
             save: The same.

@@ -119,7 +119,7 @@ class Disco:
         self.cluster.resume_node(node)
 
     def master_version(self) -> str:
-        """The version of the nodes."""
+        """The version of Disco whose interface the nodes have."""
         return self.cluster.session.call("GET", "/disco/version", str)
 
     def results(self, jobspec: Jobs, timeout: float = 2000) -> Any:
