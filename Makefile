@@ -1,6 +1,6 @@
 # One command for each habit. Every target makes its own virtual environment when there is none.
 #   make demo             the main job on three real daemons, one of which is killed
-#   make test             all tests          make test-fast    those that end within a minute
+#   make test             all tests          make test-fast    without the slow ones
 #   make check            format, lint and types
 #   make simulate SEED=17 one seeded cluster make bench NAME=walking
 #   make storms SEEDS=100 so many clusters under seeded disasters, and every schedule ever kept
