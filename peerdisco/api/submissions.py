@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from typing import Annotated
 
 import msgspec
 
 from peerdisco import jobpack
 from peerdisco.foreign.packs import DiscoPack, PackInput
 from peerdisco.functions.commands import Command, command_functions
-from peerdisco.messages import JobSpec, RunOptions
+from peerdisco.messages import INPUTS_MAX, JobSpec, RunOptions
 from peerdisco_webui.disco_urls import stamp
 from peerdisco_webui.errors import BadRequest
 from peerdisco_webui.file_names import readable
 from peerdisco_webui.http.wire import checked_json
 
 PREFIX_CHARACTERS_MAX = 100
+FILES_MAX = 10_000
+URLS_MAX = 5 * INPUTS_MAX
+"""Of all replicas of a job's inputs."""
 WIRE = 2
 """Nodes of the first release know no commands."""
 
@@ -39,11 +43,17 @@ class CommandJob(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     reduce: str = ""
     input: tuple[str | tuple[str, ...], ...]
     name: str = "job"
-    ok_exit: tuple[int, ...] = (0,)
-    partitions: int = 1
+    ok_exit: Annotated[tuple[int, ...], msgspec.Meta(min_length=1, max_length=256)] = (0,)
+    partitions: Annotated[int, msgspec.Meta(ge=0)] = 1
     files: dict[str, bytes] = {}
     owner: str = ""
     save_results: bool = False
+
+
+class _Files(msgspec.Struct, frozen=True):
+    """The `files` of a job, still as JSON: decoding a million would hold up the node."""
+
+    files: msgspec.Raw = msgspec.Raw()
 
 
 class Submissions:
@@ -73,6 +83,7 @@ class Submissions:
         """A new job for one of Disco's job packs. Raises BadRequest."""
         if not pack.stages:
             raise BadRequest("Invalid job pipeline: it has no stages")
+        _check_count(len(inputs), sum(len(one.urls) for one in inputs))
         return JobSpec(
             name=self.unique_name(pack.prefix),
             owner=pack.owner,
@@ -90,11 +101,16 @@ class Submissions:
 
     def _command_pack(self, body: bytes, user: str) -> bytes:
         try:
-            job = msgspec.json.decode(checked_json(body), type=CommandJob)
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            listed = msgspec.json.decode(checked_json(body), type=_Files).files
+            if bytes(listed).count(b",") >= FILES_MAX:
+                raise BadRequest(f"too many files: send at most {FILES_MAX}, or an archive")
+            job = msgspec.json.decode(body, type=CommandJob)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise BadRequest(f"invalid job: {error}") from None
         if not (job.map or job.reduce):
             raise BadRequest("invalid job: it needs a `map` or a `reduce` command")
+        _check_count(len(job.input), sum(len(one) for one in job.input if isinstance(one, tuple)))
+        _check_names(job.files)
         commands = {"map": job.map, "reduce": job.reduce}
         functions = {key: Command(line, job.ok_exit) for key, line in commands.items() if line}
         spec = JobSpec(
@@ -125,6 +141,25 @@ class Submissions:
             )
         now = stamp(self._wall_time()).replace("-", ":")
         return f"{prefix}@{now}{self._entropy(4).hex()}"
+
+
+def _check_count(inputs: int, urls: int) -> None:
+    """Raises BadRequest before work is done for each input, which would hold up the node."""
+    if inputs > INPUTS_MAX or urls > URLS_MAX:
+        raise BadRequest(
+            f"too many inputs: a job can have at most {INPUTS_MAX}, with {URLS_MAX} URLs in all; "
+            "use fewer, larger inputs"
+        )
+
+
+def _check_names(files: Iterable[str]) -> None:
+    """Raises BadRequest for a name that is not one of a file below a task's directory."""
+    for name in files:
+        parts = name.split("/")
+        if "" in parts or ".." in parts or parts[-1] == "." or "\0" in name:
+            raise BadRequest(
+                f"invalid job: {name[:100]!r} in `files` must be a relative path without `..`"
+            )
 
 
 def _replicas(entry: str | Sequence[str]) -> tuple[str, ...]:

@@ -1,13 +1,16 @@
 """Jobs of shell commands as JSON, as `curl` posts them."""
 
 import base64
+import json
 from io import BytesIO
 
 import pytest
 
-from peerdisco.api.submissions import Submissions
+from peerdisco.api.submissions import FILES_MAX, URLS_MAX, Submissions
 from peerdisco.dataflow import read_records
-from peerdisco_webui.errors import TooLarge
+from peerdisco.foreign.packs import DiscoPack, PackInput
+from peerdisco.messages import INPUTS_MAX, Grouping, RunOptions, Stage
+from peerdisco_webui.errors import BadRequest, TooLarge
 from peerdisco_webui.http.wire import ITEMS_MAX, JSON_BYTES_MAX
 
 
@@ -51,9 +54,33 @@ def test_json_has_the_limits_of_all_json(body):
         ({"map": "cat", "input": [], "mapp": ""}, "unknown field `mapp`"),
         ({"map": "cat", "input": [], "name": "a b"}, "invalid job name 'a b'"),
         ({"map": "cat", "input": [], "owner": "a\nb"}, "invalid job owner"),
+        ({"map": "cat", "input": [], "files": {"../a": ""}}, "'../a' in `files` must be"),
+        ({"map": "cat", "input": [], "files": {"/a": ""}}, "'/a' in `files` must be"),
+        ({"map": "cat", "input": [], "partitions": -1}, ">= 0 - at `$.partitions`"),
+        ({"map": "cat", "input": [], "ok_exit": []}, ">= 1 - at `$.ok_exit`"),
     ],
 )
 async def test_a_job_that_cannot_run_is_refused_in_words(web, job, reason):
     status, answer = await submit(web, **job)
     assert status == 400
     assert reason in answer["detail"]
+
+
+@pytest.mark.parametrize(
+    ("job", "reason"),
+    [
+        ({"input": ["a"] * (INPUTS_MAX + 1)}, "too many inputs"),
+        ({"input": [["a"] * (URLS_MAX + 1)]}, "too many inputs"),
+        ({"input": [], "files": dict.fromkeys(range(FILES_MAX + 1), "")}, "too many files"),
+    ],
+)
+def test_too_many_items_are_refused_before_a_pack_is_made(job, reason):
+    with pytest.raises(BadRequest, match=reason):
+        Submissions(float, bytes).pack(json.dumps({"map": "cat", **job}).encode(), "ada")
+
+
+def test_so_are_too_many_inputs_in_a_pack_of_disco():
+    inputs = (PackInput(0, ("raw://a",)),) * (INPUTS_MAX + 1)
+    pack = DiscoPack("a", "ada", "worker", (Stage("map", Grouping.SPLIT),), inputs, False, {}, b"")
+    with pytest.raises(BadRequest, match="too many inputs"):
+        Submissions(float, bytes).disco_job(pack, inputs, RunOptions())
