@@ -40,6 +40,11 @@ if TYPE_CHECKING:
     type=click.Path(exists=True, dir_okay=False),
     help="File to send along, into the directory of the commands; repeatable.",
 )
+@click.option(
+    "--encoding",
+    help="Encoding of the input; `bytes` passes it on unchanged.  [default: UTF-8, or from the "
+    "byte order mark]",
+)
 @click.option("-n", "--name", default="stream", help="Prefix of the job's name.")
 @click.option(
     "--partitions",
@@ -56,6 +61,7 @@ def stream(
     reducing: str | None,
     ok_exit: str,
     files: tuple[str, ...],
+    encoding: str | None,
     name: str,
     partitions: int,
     detach: bool,
@@ -81,6 +87,7 @@ def stream(
     job = Job(name, cluster).run(
         input=list(inputs),
         partitions=partitions,
+        encoding=encoding,
         required_files=contents(files),
         **commands,
     )

@@ -7,14 +7,24 @@ The last command's lines are the result: a compressed text.
 
 from __future__ import annotations
 
+import io
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Any, BinaryIO
 
+from peerdisco.dataflow.errors import BadRecord
+from peerdisco.dataflow.format import is_record_stream
+from peerdisco.dataflow.records import read_records
+from peerdisco.dataflow.texts.decoding import utf8
+from peerdisco.dataflow.texts.disco_format import is_disco_stream
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
+from peerdisco.dataflow.texts.streams import rewound
+from peerdisco.dataflow.texts.texts import HEAD_BYTES
 from peerdisco.functions.ready import nop_map
 from peerdisco.functions.task import Task
+from peerdisco.jobpack import BYTES
 
 BLOCK_BYTES = 1 << 16
 BLOCK_LINES = 1024
@@ -46,13 +56,14 @@ class Command:
 class MapCommand:
     """A `map_reader` whose entries are the records that a command makes of a text."""
 
-    def __init__(self, command: Command) -> None:
+    def __init__(self, command: Command, *, raw: bool = False) -> None:
         self._command = command
+        self._raw = raw
 
     def __call__(self, file: BinaryIO, size: int, url: str) -> Iterator[Record]:
         """See `peerdisco.functions.streams`."""
         del size, url
-        return self._command.output(iter(lambda: file.read(BLOCK_BYTES), b""))
+        return self._command.output(_text(file, raw=self._raw))
 
 
 class ReduceCommand:
@@ -64,16 +75,16 @@ class ReduceCommand:
     def __call__(self, pairs: Iterable[Any], params: Any) -> Iterator[Record]:
         """The records that the command writes."""
         del params
-        lines = map(_line, pairs)
-        return self._command.output(iter(lambda: b"".join(islice(lines, BLOCK_LINES)), b""))
+        return self._command.output(_blocks(map(_line, pairs)))
 
 
 def command_functions(functions: Mapping[str, Any]) -> dict[str, Any]:
     """The functions and settings of a job that stand for its commands, by name."""
     found: dict[str, Any] = {}
     mapping, reducing = functions.get("map"), functions.get("reduce")
+    raw = functions.get("encoding") == BYTES
     if isinstance(mapping, Command):
-        found |= {"map": nop_map, "map_reader": MapCommand(mapping)}
+        found |= {"map": nop_map, "map_reader": MapCommand(mapping, raw=raw)}
         if reducing is None:
             found["map_output_stream"] = (text_output_stream,)
     if isinstance(reducing, Command):
@@ -83,14 +94,47 @@ def command_functions(functions: Mapping[str, Any]) -> dict[str, Any]:
             "sort": True,
         }
         if mapping is None:
-            found["reduce_reader"] = text_reader
+            found["reduce_reader"] = partial(text_reader, raw=raw)
     return found
 
 
-def text_reader(file: BinaryIO, size: int, url: str) -> Iterator[Record]:
+def text_reader(file: BinaryIO, size: int, url: str, *, raw: bool = False) -> Iterator[Record]:
     """A reader of lines as records: what is before the first tab, and what follows it."""
     del size, url
-    return records(iter(lambda: file.read(BLOCK_BYTES), b""))
+    return records(_text(file, raw=raw))
+
+
+def _text(file: BinaryIO, *, raw: bool) -> Iterator[bytes]:
+    """The lines of an input in blocks: of a text as UTF-8 unless `raw`, or one for each record."""
+    if isinstance(file, io.StringIO):  # a `raw://` input of a job that reads bytes
+        file = io.BytesIO(file.getvalue().encode())
+    head = file.read(HEAD_BYTES)
+    file = rewound(head, file)
+    if is_record_stream(head) or is_disco_stream(head):
+        found = read_records(file, trusted=True)
+        return _blocks(_line(one if _is_pair(one) else (one, None)) for one in found)
+    blocks = iter(partial((file if raw else utf8(file)).read, BLOCK_BYTES), b"")
+    return blocks if raw else _with_plain_ends(blocks)
+
+
+def _is_pair(record: object) -> bool:
+    return isinstance(record, tuple) and len(record) == 2
+
+
+def _blocks(lines: Iterator[bytes]) -> Iterator[bytes]:
+    return iter(lambda: b"".join(islice(lines, BLOCK_LINES)), b"")
+
+
+def _with_plain_ends(blocks: Iterable[bytes]) -> Iterator[bytes]:
+    r"""The same text with `\n` for `\r\n`. No block is empty: that would end a command's input."""
+    held = b""
+    for block in blocks:
+        text = held + block
+        held = b"\r" if text.endswith(b"\r") else b""
+        if text := text.removesuffix(held):
+            yield text.replace(b"\r\n", b"\n")
+    if held:
+        yield held
 
 
 def records(blocks: Iterable[bytes]) -> Iterator[Record]:
@@ -149,8 +193,18 @@ def _record(line: str) -> Record:
 
 
 def _line(pair: tuple[Any, Any]) -> bytes:
+    """A record as a line, whose end it may bring. Raises BadRecord if it would be several."""
     key, value = pair
-    return _bytes(key) + (b"\n" if value is None else b"\t" + _bytes(value) + b"\n")
+    line = _bytes(key) if value is None else _bytes(key) + b"\t" + _bytes(value)
+    end = line.find(b"\n")
+    if end < 0:
+        return line + b"\n"
+    if end < len(line) - 1:
+        raise BadRecord(
+            f"the record {pair!r:.100} has a line end within it, so a command would read it as "
+            "several lines: strip or escape the line end where the record is made"
+        )
+    return line
 
 
 def _bytes(value: Any) -> bytes:

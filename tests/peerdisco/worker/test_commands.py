@@ -6,6 +6,7 @@ import pytest
 
 from peerdisco import BadJob, Command
 from peerdisco.client.submitting.packing import planned
+from peerdisco.functions.commands import BLOCK_BYTES
 from peerdisco.functions.task import Task
 from peerdisco.messages import ErrorKind
 from peerdisco.worker.messages import InputKind, LocalInput
@@ -123,3 +124,45 @@ def test_a_command_too_long_for_the_system_is_the_jobs_fault(bench):
     assert error.kind is ErrorKind.USER
     assert "is too long" in error.message
     assert "required_files" in error.message
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+def test_commands_get_a_text_as_a_function_does(bench, encoding):
+    text = bench.text("a\rĊ\r\nb\r\n".encode(encoding))
+    show = Command("tr '\\r' R")
+    assert ["aRĊ\n", "b\n"] == bench.records(bench.map(functions(map=show), text, final=True))
+    assert ["aRĊ\n", "b\n"] == bench.records(bench.reduce(functions(reduce=show), text, final=True))
+
+
+def test_a_line_end_between_two_blocks_is_one(bench):
+    text = bench.text(b"x" * (BLOCK_BYTES - 1) + b"\r\n\r")
+    given = functions(map=Command("tr -d x | tr '\\r' R"))
+    assert ["\n", "R\n"] == bench.records(bench.map(given, text, final=True))
+
+
+def test_bytes_reach_a_command_unchanged_if_the_job_says_so(bench):
+    given = functions(map=Command("wc -c"), encoding="bytes")
+    counted = bench.map(given, bench.text(b"\xff\xfe\r\n\x00"), final=True)
+    assert ["5"] == [line.strip() for line in bench.records(counted)]
+
+
+def test_commands_read_the_results_of_another_job_as_lines(bench):
+    pairs = functions(map=lambda line, params: [("a", 1), ("b", line)])
+    [made] = bench.map(pairs, bench.text("whole line\n"), final=True).outputs
+    result = LocalInput("blob:result", InputKind.LINES, made.url)
+    cat, lines = Command("cat"), ["a\t1\n", "b\twhole line\n"]
+    assert lines == bench.records(bench.map(functions(map=cat), result, final=True))
+    assert lines == bench.records(bench.reduce(functions(reduce=cat), result, final=True))
+
+
+def test_a_record_that_would_be_several_lines_is_refused(bench):
+    given = functions(map=lambda line, params: [(line, 1)], reduce=Command("cat"))
+    [made] = bench.map(given, bench.text("a\n")).outputs
+    part = LocalInput(f"segment://node/{made.url}", InputKind.RECORDS, made.url)
+    assert "('a\\n', 1) has a line end within it" in bench.fail("reduce", given, part).error.message
+
+
+def test_a_text_that_is_its_own_url_reaches_a_command_as_bytes(bench):
+    given = functions(map=Command("cat"), encoding="bytes")
+    text = LocalInput("raw://a", InputKind.TEXT, text="a")
+    assert ["a\n"] == bench.records(bench.map(given, text, final=True))
