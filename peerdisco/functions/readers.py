@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from peerdisco.dataflow.columns import tables_in
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.format import is_record_stream
+from peerdisco.functions.streams import utf8_lines
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -31,7 +32,7 @@ def json_reader(
     params: Any = None,  # noqa: ARG001 - likewise
 ) -> Iterator[Any]:
     """JSON lines: each entry is the value in a line. Raises BadRow."""
-    for number, line in enumerate(fd, 1):
+    for number, line in enumerate(utf8_lines(fd), 1):
         if line.isspace():
             continue
         try:

@@ -12,12 +12,14 @@ import gzip
 import io
 import re
 from codecs import getincrementaldecoder
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.format import Batch, RecordWriter
 from peerdisco.dataflow.records import chain_reader
-from peerdisco.dataflow.texts.streams import rewound
+from peerdisco.dataflow.texts.decoding import MARKS, line_decoder, utf8
+from peerdisco.dataflow.texts.streams import joined, rewound
 
 GZIP = b"\x1f\x8b"
 BATCH_RECORDS = 2048
@@ -52,10 +54,19 @@ def gzip_line_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Iter
     """The lines of a gzip file, as far as it is not damaged; the damage becomes an event."""
     file = gzip_reader(stream, size, url, params)[0]
     try:
-        for line in file:
-            yield line.decode(errors="backslashreplace")
+        yield from map(line_decoder(name=url, warn=print), utf8_lines(file))
     except (EOFError, OSError, ValueError) as error:
         print(f"{url} is damaged; the rest of it is skipped: {error}")
+
+
+def utf8_lines(file: Iterable[Any]) -> Iterator[Any]:
+    """The lines of a file; as UTF-8 if it begins with a byte order mark."""
+    lines = iter(file)
+    for first in lines:
+        whole = chain((first,), lines)
+        is_marked = isinstance(first, bytes) and first.startswith(tuple(MARKS))
+        return iter(utf8(joined(whole))) if is_marked else whole
+    return lines
 
 
 def re_reader(
@@ -76,6 +87,7 @@ def re_reader(
     decode: Callable[[bytes, bool], Any] = lambda data, _: data  # noqa: E731 - as the other one
     rest: Any = b""
     if isinstance(item, str):
+        stream = utf8(stream)
         decode, rest = getincrementaldecoder("utf-8")("backslashreplace").decode, ""
     at_end = False
     while not at_end:

@@ -15,6 +15,7 @@ from functools import partial
 import msgspec
 import pytest
 
+from peerdisco import functions as ready
 from peerdisco.dataflow.format import RecordWriter
 from peerdisco.dataflow.runs import bare
 from peerdisco.dataflow.texts.csv_rows import csv_reader
@@ -190,3 +191,13 @@ def test_records_of_a_reader_come_back_as_they_were(bench):
     writer.write(bare(records))
     writer.finish()
     assert records == seen(bench, file.getvalue())
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+def test_ready_made_readers_follow_a_byte_order_mark(bench, encoding):
+    """Files that were pushed, or are read in place, were not converted by a client."""
+    text = '"é"\r\n"Ċ"\r\n'.encode(encoding)
+    assert ["é", "Ċ"] == seen(bench, text, map_reader=ready.json_reader)
+    assert ['"é"\n', '"Ċ"\n'] == seen(bench, text, map_reader=ready.gzip_line_reader)
+    quoted = partial(ready.re_reader, r'"(.)"\s+')
+    assert ["é", "Ċ"] == [group for (group,) in seen(bench, text, map_reader=quoted)]
