@@ -30,7 +30,7 @@ class Records:
 
     In a table each pair is a row with the columns `key` and `value`. With other `columns`, what is
     in keys and values that are tuples or lists gets columns of its own: of `("ada", (3, "Oslo"))`
-    there are three.
+    there are three. A line, as commands write it, is split at its tabs.
 
     Where functions have yielded `Columns`, a table is those, with the names that they have, or with
     other `columns` from the first to the last; no row becomes an object.
@@ -129,16 +129,7 @@ class Records:
 
     def rows(self, columns: Sequence[str] = COLUMNS) -> Iterator[tuple[Any, ...]]:
         """The records as rows of a table with these columns. Raises BadInput."""
-        from peerdisco.client.errors import BadInput
-
-        for record in self:
-            row = record if len(columns) == len(record) else tuple(chain(*map(_fields, record)))
-            if len(row) != len(columns):
-                raise BadInput(
-                    f"the record {record!r:.100} has {len(row)} fields, but there are "
-                    f"{len(columns)} columns: {', '.join(columns)}"
-                )
-            yield row
+        return (row_of(record, columns) for record in self)
 
 
 class _TableRecords(Records):
@@ -152,10 +143,25 @@ class _TableRecords(Records):
         del columns
         return self._table
 
-    def rows(self, columns: Sequence[str] = COLUMNS) -> Iterator[tuple[Any, ...]]:
-        del columns
+    def __iter__(self) -> Iterator[Any]:
         for batch in self._table.to_batches(max_chunksize=FETCHED_RECORDS):
             yield from zip(*(column.to_pylist() for column in batch.columns), strict=True)
+
+
+def row_of(record: Any, columns: Sequence[str]) -> tuple[Any, ...]:
+    """A record as a row of a table with these columns. Raises BadInput."""
+    if isinstance(record, str):
+        fields = record.removesuffix("\n").split("\t", len(columns) - 1)
+        return (*fields, *[None] * (len(columns) - len(fields)))
+    row = record if len(columns) == len(record) else tuple(chain(*map(_fields, record)))
+    if len(row) != len(columns):
+        from peerdisco.client.errors import BadInput
+
+        raise BadInput(
+            f"the record {record!r:.100} has {len(row)} fields, but there are "
+            f"{len(columns)} columns: {', '.join(columns)}"
+        )
+    return row
 
 
 def _array(column: str, values: Sequence[Any]) -> pa.Array:

@@ -14,6 +14,7 @@ import json
 import math
 import os
 import re
+import shutil
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -22,6 +23,7 @@ from typing import TYPE_CHECKING, Any, TextIO, cast
 from urllib.parse import unquote, urlsplit
 
 from peerdisco.client.errors import BadInput
+from peerdisco.client.jobs.records import Records, row_of
 from peerdisco.client.names import has_scheme
 from peerdisco.client.storing.chunks import whole
 from peerdisco.client.storing.sources import sources_of
@@ -31,7 +33,6 @@ from peerdisco.client.tagging.tagnames import istag, parse_tag
 
 if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
-    from peerdisco.client.jobs.records import Records
 
 GZIP_LEVEL = 6
 ENDINGS = {
@@ -59,6 +60,8 @@ def save(records: Records, target: str | Path, form: str | None, columns: Sequen
             f"cannot save to {name}: {fault}; pass format='text', 'csv', 'jsonl' or 'parquet', or "
             "end the name with .txt, .csv, .jsonl or .parquet"
         )
+    if form == "jsonl" and len(set(columns)) < len(columns):
+        raise BadInput(f"cannot save to {name}: the columns {', '.join(columns)} need unique names")
     with _delivered(records.cluster, name, form) as path:
         if form == "parquet":
             WRITERS[form](records, str(path), columns)
@@ -89,6 +92,8 @@ def _delivered(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
             raise FileNotFoundError(f"cannot save to {name}: no directory {target.parent}")
         with tempfile.TemporaryDirectory(prefix=".peerdisco-", dir=target.parent) as folder:
             yield Path(folder) / "new"
+            if target.exists():  # a private file stays private
+                shutil.copymode(target, Path(folder) / "new")
             (Path(folder) / "new").replace(target)
         return
     with tempfile.TemporaryDirectory(prefix="peerdisco-") as folder:
@@ -123,13 +128,35 @@ def _store(cluster: Cluster, tag: str, path: Path) -> None:
 
 
 def _text(records: Records, file: TextIO, columns: Sequence[str]) -> None:
-    file.writelines("\t".join(map(_as_text, row)) + "\n" for row in records.rows(columns))
+    for record in records:
+        fields = (record,) if isinstance(record, str) else row_of(record, columns)
+        line = "\t".join(map(_as_text, fields)).removesuffix("\n")
+        if "\n" in line:
+            raise BadInput(
+                f"the record {record!r:.100} has a line end within it, so it would be several "
+                "lines of a text: strip the line end, or save as CSV or JSON lines"
+            )
+        file.write(line + "\n")
 
 
 def _csv(records: Records, file: TextIO, columns: Sequence[str]) -> None:
-    table = csv.writer(file, lineterminator="\n")
+    table = csv.writer(_PlainEnds(file))
     table.writerow(columns)
     table.writerows(map(_as_cell, row) for row in records.rows(columns))
+
+
+class _PlainEnds:
+    r"""Ends the rows of a CSV writer with `\n`.
+
+    A writer that is told to do so itself leaves a `\r` in a field unquoted before Python 3.13.
+    """
+
+    def __init__(self, file: TextIO) -> None:
+        self._file = file
+
+    def write(self, row: str) -> int:
+        """Write a whole row."""
+        return self._file.write(row.removesuffix("\r\n") + "\n")
 
 
 def _json_lines(records: Records, file: TextIO, columns: Sequence[str]) -> None:

@@ -1,0 +1,49 @@
+"""What is saved reads back as it was, or is refused."""
+
+from __future__ import annotations
+
+import csv
+import stat
+
+import pytest
+
+from peerdisco import BadInput
+from peerdisco.client.jobs.records import Records
+
+
+def records(*given):
+    """The only other reader looks for tables, and finds none."""
+    return Records(None, lambda reader: iter([iter(() if reader else given)]))
+
+
+def test_line_ends_in_fields_of_a_table_stay_in_their_row(tmp_path):
+    pairs = [("a\rb", "c\r\n"), ("d\n", "e\r")]
+    records(*pairs).save(tmp_path / "a.csv")
+    with (tmp_path / "a.csv").open(newline="") as file:
+        assert [("key", "value"), *pairs] == list(map(tuple, csv.reader(file)))
+
+
+def test_a_text_has_one_line_for_each_record(tmp_path):
+    records(("a", "whole line\n"), ("b", 2)).save(tmp_path / "a.txt")
+    with pytest.raises(BadInput, match="has a line end within it"):
+        records(("a\n", 1)).save(tmp_path / "a.txt")
+    assert "a\twhole line\nb\t2\n" == (tmp_path / "a.txt").read_text()
+
+
+def test_lines_of_commands_are_saved_as_lines_and_split_for_tables(tmp_path):
+    lines = records("a\n", "the\t1\t2\n")
+    lines.save(tmp_path / "a.txt")
+    assert "a\nthe\t1\t2\n" == (tmp_path / "a.txt").read_text()
+    assert [("a", None), ("the", "1\t2")] == list(lines.rows())
+    assert [("a", None, None), ("the", "1", "2")] == list(lines.rows(["x", "y", "z"]))
+
+
+def test_json_cannot_have_two_columns_of_one_name(tmp_path):
+    with pytest.raises(BadInput, match="the columns n, n need unique names"):
+        records((1, 2)).save(tmp_path / "a.jsonl", columns=["n", "n"])
+
+
+def test_a_private_file_stays_private(tmp_path):
+    (tmp_path / "a.csv").touch(0o600)
+    records((1, 2)).save(tmp_path / "a.csv")
+    assert 0o600 == stat.S_IMODE((tmp_path / "a.csv").stat().st_mode)
