@@ -37,6 +37,8 @@ def read_configuration() -> Mapping[str, Entry]:
     found: dict[str, Entry] = {}
     for file in _files():
         for name, value in _entries("", _read(file), file):
+            if name in found and found[name].file == file:  # TOML sees two spellings as two keys
+                raise ConfigurationError(f"{file}: {name} is set twice; remove one")
             found[name] = Entry(value, file)
     return found
 
@@ -46,7 +48,7 @@ def _files() -> tuple[str, ...]:
     if named is not None:
         return (named,) if named else ()
     folder = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
-    return SYSTEM_FILE, f"{folder}/peerdisco/config.toml"
+    return tuple(dict.fromkeys((SYSTEM_FILE, f"{folder}/peerdisco/config.toml")))
 
 
 def _read(file: str) -> Mapping[str, object]:

@@ -92,6 +92,7 @@ def test_settings_from_files_and_options_are_combined(files, started):
         ('htp = "127.0.0.1:1"', "unknown key htp; did you mean http?"),
         ("slots = 0", "0 is not in the range"),
         ("slots = [1]", "slots must be a string, a number, true or false"),
+        ("no-storage = true\nno_storage = false", "no-storage is set twice"),
         ("slots 1", "is not valid TOML"),
         ('join = "token"', "unknown key join"),
         ("[set]\nraft.votes = 1", "unknown setting 'raft.votes'"),
