@@ -6,7 +6,7 @@ import msgspec
 from aiohttp import web
 
 from peerdisco.api.cluster import ClusterApi
-from peerdisco.status.pauses import Pauses
+from peerdisco.status.pauses import REASON_BYTES_MAX, Pauses
 from peerdisco.status.slots import Slots
 from peerdisco_webui.errors import BadRequest, NotFound, Unavailable
 from peerdisco_webui.http.routes import Route
@@ -43,7 +43,12 @@ class NodesApi:
 
     async def pause(self, name: str, reason: str = "") -> MemberView:
         """Give a node no new tasks; those that it runs continue."""
-        return await self._order(name, reason.strip() or BY_HAND)
+        reason = reason.strip()[:REASON_BYTES_MAX]
+        if not reason.isprintable():
+            raise BadRequest(
+                f"invalid reason {reason[:40]!r}: use printable characters, in one line"
+            )
+        return await self._order(name, reason or BY_HAND)
 
     async def resume(self, name: str) -> MemberView:
         """Give a node tasks again."""

@@ -83,6 +83,7 @@ TABLE: list[Row] = [
     ("POST", "/api/v1/nodes/none/pause", {}, None, 404, "does not exist"),
     ("POST", "/api/v1/nodes/" + "x" * 5000 + "/pause", {}, None, 404, "does not exist"),
     ("POST", "/api/v1/nodes/none/pause", {}, {"reason": 5}, 400, "reason"),
+    ("POST", "/api/v1/nodes/none/pause", {}, {"reason": "a\nb"}, 400, "invalid reason"),
     # URLs that are none, and entries that are too much.
     ("POST", TAG, {}, {"urls": [[]]}, 400, "at least one"),
     ("POST", TAG, {}, {"urls": [[""]]}, 400, "invalid URL"),
