@@ -24,6 +24,7 @@ VERSIONS = (1, 2)
 DICT_OFFSET = 128
 ITEMS_MAX = 20 * INPUTS_MAX
 """Lists and commas of a job dict; each takes far more memory than its byte."""
+STAGES_MAX = 1000
 CORES_UNLIMITED = 1 << 31
 """What Disco's clients send for no limit."""
 _HEADER = struct.Struct(">HHIIII")
@@ -188,7 +189,10 @@ def _first_version(job: _Dict) -> Described:
 def _second_version(job: _Dict) -> Described:
     stages: dict[str, Stage] = {}
     pipeline = job.get("pipeline")
-    for entry in pipeline if isinstance(pipeline, list) else [pipeline]:
+    entries = pipeline if isinstance(pipeline, list) else [pipeline]
+    if len(entries) > STAGES_MAX:
+        raise BadDiscoPack(f"Invalid job pipeline: a pack can have at most {STAGES_MAX} stages")
+    for entry in entries:
         match entry:
             case [str(name), str(grouping), *concurrent] if (
                 name and name.isprintable() and len(concurrent) < 2
@@ -217,6 +221,8 @@ def _list(job: _Dict, key: str) -> list[Any]:
     value = job.get(key)
     if not isinstance(value, list):
         raise BadDiscoPack("invalid_job_inputs")
+    if len(value) > INPUTS_MAX:
+        raise BadDiscoPack(f"invalid_job_inputs: a pack can name at most {INPUTS_MAX}; use a tag")
     return value
 
 

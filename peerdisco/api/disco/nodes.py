@@ -41,6 +41,7 @@ NO_SLOTS = "has no slots in the table of nodes"
 KIB = 1024
 TABLE_MAX = 10_000
 """Nodes in a table with ranges."""
+NAME_CHARACTERS_MAX = 400
 
 _RANGE = re.compile(r"(?P<prefix>.*?)(?P<first>[0-9]{1,9}):(?P<last>[0-9]{1,9})")
 
@@ -257,6 +258,10 @@ def _expanded(table: Table) -> list[tuple[str, str]]:
     """A table in which `node01:30` stands for thirty nodes."""
     lines: list[tuple[str, str]] = []
     for name, slots in table:
+        if len(name) > NAME_CHARACTERS_MAX:
+            raise Refused(400, f"invalid config: the name {name:.20}... is too long for a node")
+        if len(lines) >= TABLE_MAX:
+            raise Refused(400, "invalid config: too many nodes")
         found = _RANGE.fullmatch(name)
         if found is None:
             lines.append((name, slots))

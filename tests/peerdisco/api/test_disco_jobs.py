@@ -306,6 +306,8 @@ async def test_nodes_are_a_table_and_have_figures(disco):
     assert "token join" in await post(
         disco, "/disco/ctrl/save_config_table", [["n01:30", "4"]], 400
     )
+    long = [["n" * 500 + "1:9999", "1"]]
+    assert "too long" in await post(disco, "/disco/ctrl/save_config_table", long, 400)
     for huge in ([["n1:" + "9" * 5000, "1"]], [[f"{n}n0001:1000", "1"] for n in range(11)]):
         text = await post(disco, "/disco/ctrl/save_config_table", huge, 400)
         assert text.startswith("invalid config: ")
