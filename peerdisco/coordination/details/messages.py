@@ -18,6 +18,8 @@ class TaskState(enum.StrEnum):
     WAITING = "waiting"
     RUNNING = "running"
     DONE = "done"
+    FAILED = "failed"
+    """Its last attempt failed, and the job has ended."""
 
 
 class TaskFilter(enum.StrEnum):

@@ -23,6 +23,8 @@ from peerdisco.coordination.state.log_events import (
     AttemptLost,
     CoordinatorElected,
     InputsResolved,
+    JobEnded,
+    JobPhase,
     JobSubmitted,
     NodeLost,
     StageOpened,
@@ -97,6 +99,14 @@ async def test_a_task_tells_what_it_read_and_wrote_and_how_often_it_was_tried():
         getattr(second, name) for name in ("node", "state", "since", "until")
     )
     assert [(AttemptState.RUNNING, 0.0)] == [(one.state, one.until) for one in running.attempts]
+
+
+async def test_the_task_that_ended_its_job_has_failed():
+    job = Job(2)
+    job.fail(job.begin(0, "n1", 1.0), 2.0)
+    job.tell(JobEnded(JobPhase.DEAD, (), job.state.fatal_error, 2.0))
+    page = await job.tasks()
+    assert [TaskState.FAILED, TaskState.PENDING] == [task.state for task in page.tasks]
 
 
 async def test_tasks_are_found_by_what_became_of_them():

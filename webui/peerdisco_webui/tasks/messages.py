@@ -14,6 +14,7 @@ class TaskState(enum.StrEnum):
     WAITING = "waiting"
     RUNNING = "running"
     DONE = "done"
+    FAILED = "failed"
 
 
 class AttemptState(enum.StrEnum):
