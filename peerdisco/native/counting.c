@@ -104,11 +104,14 @@ same(PyObject *one, PyObject *other)
     return PyObject_RichCompareBool(one, other, Py_EQ);
 }
 
-/* Small numbers are their own hashes: multiplying spreads them. */
+/* Numbers are their own hashes, and may differ in a few low or high bits only: those of the key
+   and of the value must all reach the bits that choose a slot, and not make up for each other. */
 static uint32_t
 mixed(Py_hash_t key, Py_hash_t value)
 {
-    return (uint32_t)(((uint64_t)key * 31 + (uint64_t)value) * 0x9E3779B97F4A7C15u >> 32);
+    uint64_t bits = (uint64_t)key * 0x9E3779B97F4A7C15u;
+    bits = ((bits ^ bits >> 32) + (uint64_t)value) * 0xFF51AFD7ED558CCDu;
+    return (uint32_t)((bits ^ bits >> 32) * 0xC4CEB9FE1A85EC53u >> 32);
 }
 
 static int
@@ -148,8 +151,9 @@ count_block(Table *table, PyObject **keys, PyObject **values, Entry *added, int 
             return FAILED;
     size_t mask = table->size - 1;
     for (int index = 0; index < count; index++) {
-        Py_hash_t key = PyObject_Hash(keys[index]), value = PyObject_Hash(values[index]);
-        if (key == -1 || value == -1)
+        Py_hash_t key = PyObject_Hash(keys[index]);
+        Py_hash_t value = key == -1 ? -1 : PyObject_Hash(values[index]);
+        if (value == -1)
             return FAILED;
         added[index].hash = mixed(key, value);
         __builtin_prefetch(table->slots + (added[index].hash & mask));
@@ -243,7 +247,7 @@ columns_of(Table *table, uint32_t kind)
     Py_ssize_t count = 0;
     for (size_t index = 0; index < table->used; index++)
         count += table->entries[index].kind == kind;
-    for (int column = 0; column < 3; column++) {
+    for (int column = 0; column < 3 && !PyErr_Occurred(); column++) {
         PyObject *list = columns[column] = PyList_New(count);
         Py_ssize_t next = 0;
         for (size_t index = 0; list != NULL && index < table->used; index++) {

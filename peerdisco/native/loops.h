@@ -8,6 +8,9 @@
 #include <stdint.h>
 #include <string.h>
 
+/* Counts and sizes are not checked for what would overflow fewer bits. */
+_Static_assert(sizeof(Py_ssize_t) == 8, "the module needs a machine of 64 bits");
+
 /* FAILED leaves an exception, UNKNOWN is for Python to do. */
 enum { FAILED = -1, DONE, UNKNOWN, UNEXPECTED };
 

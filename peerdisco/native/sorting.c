@@ -161,6 +161,8 @@ fill_rows(Row *rows, PyObject *column, Py_ssize_t count, Compare *compare)
     *compare = type == &PyUnicode_Type ? PyUnicode_Compare
              : type == &PyBytes_Type ? compare_bytes : compare_equals;
     Py_ssize_t common = is_text ? guess_common(column, count) : 0;
+    if (PyErr_Occurred())
+        return FAILED;
     for (Py_ssize_t index = 0; outcome == DONE && index < count; index++) {
         Row *row = rows + index;
         row->part = PyList_GetItem(column, index);

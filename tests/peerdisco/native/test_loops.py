@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections import UserString
 from typing import Any, NamedTuple
 
@@ -160,6 +161,21 @@ def test_segments_have_the_same_bytes(chunks):
     in_both(write, RunCollector)
     in_both(write, SummingCollector)
     in_both(write, CombiningCollector, combiner, None)
+
+
+@pytest.mark.parametrize(("key_step", "value_step"), [(1, -31), (1 << 44, 0), (2.0**-17, 0)])
+def test_regular_numbers_are_counted_as_fast_as_others(key_step, value_step):
+    """Their hashes are as regular, which must not crowd them into a few slots."""
+
+    def cpu_s(key_step, value_step):
+        numbers = range(1, 100_000)
+        keys, values = [n * key_step for n in numbers], [n * value_step for n in numbers]
+        began = time.process_time()
+        assert native.loops.Counts().add(keys, values)
+        return time.process_time() - began
+
+    usual = max(cpu_s(7919, 0), 0.005)
+    assert min(cpu_s(key_step, value_step) for _ in range(3)) < 5 * usual
 
 
 class Hostile:
