@@ -1,7 +1,7 @@
 """The map side: from the records a function yields to one segment per label.
 
 A collector takes chunks of records (never one record at a time), keeps them run-length encoded
-or as plain columns until its memory limit, and then partitions, spills and finally merges them.
+or partitioned and pickled until its memory limit, and then spills and finally merges them.
 It knows nothing of jobs. `combine.py` is its sibling for jobs with a combiner; the reading side
 is `records.py` and `ordering.py`.
 """
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable, Sequence
+from itertools import islice
 from operator import itemgetter
 from typing import Any, Protocol
 
@@ -19,7 +20,7 @@ from peerdisco.dataflow.format import Batch, dumps_columns
 from peerdisco.dataflow.kept import Kept
 from peerdisco.dataflow.keys import PartitionFunction, labels_of, partitioning_of
 from peerdisco.dataflow.runs import RunLengths
-from peerdisco.dataflow.segments import Segment, SegmentWriter
+from peerdisco.dataflow.segments import HELD_RECORDS, Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import Taken
 
 CHUNK_RECORDS = 2048
@@ -32,6 +33,8 @@ ENTRY_BYTES = 200
 """What a record costs beside its own content: a pair, a slot in a dictionary or in two lists."""
 
 _SAMPLE = 16
+_CONTAINERS = frozenset([list, tuple, set, dict])
+_LONG, _LONG_SAMPLE = 1024, 128
 
 _TEXT = (str, bytes, bytearray)  # two characters are no pair, whatever unpacking says
 
@@ -59,7 +62,7 @@ class RunCollector:
     """The collector of jobs without a combiner.
 
     With `ordered`, the records of a label keep the order in which they came; without, equal
-    records are gathered and counted.
+    records are gathered and counted. `partitions` is how many labels to expect.
     """
 
     def __init__(
@@ -69,11 +72,13 @@ class RunCollector:
         memory_bytes_max: int,
         *,
         ordered: bool = False,
+        partitions: int = 1,
     ) -> None:
         self._segments = segments
         self._labels = labels
         self._memory_bytes_max = memory_bytes_max
-        self._bytes = 0
+        self._partitions = max(1, partitions)
+        self._runs_bytes = self._kept_bytes = 0
         self._runs = RunLengths()
         self._runs.paying = not ordered
         self._kept = Kept()
@@ -97,24 +102,29 @@ class RunCollector:
 
     def _add(self, pairs: Pairs) -> int:
         keys, values = columns(pairs)
-        before = self._runs.entries
-        if self._runs.paying and self._runs.add(keys, values):
-            added = self._runs.entries - before
-        else:
+        before, segments = self._runs.entries, self._segments
+        is_counted = self._runs.paying and self._runs.add(keys, values)
+        if not is_counted:
             self._kept.add(keys, values, self._count + 1)
-            added = len(keys)
         self._count += len(keys)
         size = entry_bytes(keys, values)
-        self._bytes += added * size
-        if self._bytes > self._memory_bytes_max:
-            self._segments.spill(self._drain())
+        self._runs_bytes += (self._runs.entries - before) * size
+        self._kept_bytes += 0 if is_counted else len(keys) * size
+        if self._runs_bytes + self._kept_bytes + segments.held_bytes > self._memory_bytes_max:
+            segments.spill(self._drain())
+        elif len(self._kept.keys) >= HELD_RECORDS * max(self._partitions, segments.label_count):
+            segments.hold(self._drain_kept({}))
         return size
 
     def _drain(self) -> dict[int, list[Batch]]:
         batches: dict[int, list[Batch]] = {}
         for batch in self._runs.drain():
             split(batch, self._labels(batch.keys), batches)
-        kept, self._kept, self._bytes = self._kept, self._kept.emptied(), 0
+        self._runs_bytes = 0
+        return self._drain_kept(batches)
+
+    def _drain_kept(self, batches: dict[int, list[Batch]]) -> dict[int, list[Batch]]:
+        kept, self._kept, self._kept_bytes = self._kept, self._kept.emptied(), 0
         if kept.keys:
             split(Batch(kept.keys, kept.values, None), self._labels(kept.keys), batches)
         return batches
@@ -148,10 +158,29 @@ def entry_bytes(keys: Sequence[Any], values: Sequence[Any]) -> int:
     step = max(1, len(keys) // _SAMPLE)
     sample = Batch(keys[::step], values[::step], None)
     try:
-        size = len(pickle.dumps(sample[:2], 5))
+        size = _pickled_bytes([*sample.keys, *sample.values])
     except Exception:
         size = len(dumps_columns(sample))
     return ENTRY_BYTES + 3 * size // max(1, len(sample.keys))
+
+
+def _pickled_bytes(parts: list[Any]) -> int:
+    """Of a long container only some items are pickled: all would cost as much as storing it."""
+    short, size = [], 0
+    for part in {id(part): part for part in parts}.values():  # what is shared takes memory once
+        if type(part) in _CONTAINERS and len(part) >= _LONG:
+            items = _some_items(part)
+            size += len(pickle.dumps(items, 5)) * len(part) // len(items)
+        else:
+            short.append(part)
+    return size + len(pickle.dumps(short, 5))
+
+
+def _some_items(container: Any) -> Sequence[Any]:
+    if isinstance(container, list | tuple):
+        return container[:: len(container) // _LONG_SAMPLE]
+    items = container.items() if isinstance(container, dict) else container
+    return list(islice(items, _LONG_SAMPLE))  # skipping others would touch each of them
 
 
 def labeller(

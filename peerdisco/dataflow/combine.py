@@ -14,8 +14,9 @@ from typing import Any
 
 from peerdisco import native
 from peerdisco.dataflow.collect import Labels, Pairs, columns, entry_bytes, split
+from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.format import Batch
-from peerdisco.dataflow.labelled import LabelledRecords
+from peerdisco.dataflow.labelled import LabelledRecords, blamed
 from peerdisco.dataflow.runs import new_counts
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import take
@@ -92,7 +93,7 @@ class SummingCollector:
         self._memory_bytes_max = memory_bytes_max
         self._integers = new_counts()
         self._sums: dict[Any, Any] = {}
-        self._combined = LabelledRecords(segments, memory_bytes_max, "a sum")
+        self._segments = segments
 
     def add(self, pairs: Pairs) -> int:
         """See Collector."""
@@ -104,13 +105,13 @@ class SummingCollector:
         size = entry_bytes(keys, values)
         if (len(self._integers) + len(self._sums)) * size > self._memory_bytes_max:
             self._store()
-            self._combined.weigh(size)
+            self._segments.spill({})
         return size
 
     def finish(self) -> list[Segment]:
         """Write what is left and merge."""
         self._store()
-        return self._combined.finish()
+        return self._segments.finish({})
 
     def _move_integers(self) -> None:
         for keys, _, sums in self._integers.drain():
@@ -118,18 +119,26 @@ class SummingCollector:
 
     def _store(self) -> None:
         """Hand over all sums, as sorted runs where the keys have an order."""
-        self._move_integers()
-        keys, sums = list(self._sums), list(self._sums.values())
-        self._sums = {}
-        with suppress(
-            Exception
-        ):  # keys without an order may raise anything, such as a Decimal's nan
+        keys, sums = self._drain()
+        with suppress(Exception):  # keys without an order may raise anything, as a Decimal's nan
             keys, sums = sorted_columns(keys, sums)
         batches: dict[int, list[Batch]] = {}
         if keys:
             split(Batch(keys, sums, None), self._labels(keys), batches)
-        for label, (batch,) in batches.items():
-            self._combined.add(label, list(zip(batch.keys, batch.values, strict=True)))
+        try:
+            self._segments.hold(batches)
+        except BadRecord as error:
+            raise blamed(error, "a sum", zip(keys, sums, strict=True)) from error
+
+    def _drain(self) -> tuple[list[Any], list[Any]]:
+        kinds = self._integers.drain()
+        if len(kinds) == 1 and not self._sums:  # no key is there twice
+            keys, _, integers = kinds[0]
+            return keys, integers
+        sums, self._sums = self._sums, {}
+        for keys, _, integers in kinds:
+            _add_up(sums, keys, integers)
+        return list(sums), list(sums.values())
 
 
 def _add_up(sums: dict[Any, Any], keys: list[Any], values: list[Any]) -> None:

@@ -9,10 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from itertools import chain
 from typing import NamedTuple
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.format import MAGIC, Batch, BatchEncoder, Framed, RecordWriter
+
+HELD_RECORDS = 2048
+"""So many records of a label make a batch that is worth its frame, and still fit into the cache."""
 
 _COPY_BYTES = 1 << 20
 
@@ -44,6 +48,7 @@ class SegmentWriter:
     Attributes:
         spills: How many spill files were written.
         magic: How the segments begin.
+        held_bytes: The memory that `hold` has taken since the last spill.
     """
 
     def __init__(self, files: Files, directory: str) -> None:
@@ -52,28 +57,57 @@ class SegmentWriter:
         self._extents: dict[int, list[_Extent]] = {}
         self.spills = 0
         self.magic = MAGIC
+        self._encoder = BatchEncoder()
+        self._held: dict[int, list[Framed]] = {}
+        self.held_bytes = 0
+
+    @property
+    def label_count(self) -> int:
+        """How many labels have come so far, at least."""
+        return max(len(self._held), len(self._extents))
+
+    def hold(self, batches: Mapping[int, Iterable[Batch]]) -> None:
+        """Encode batches, by label, and keep them for the next writing. Raises BadRecord.
+
+        Objects that were just made are encoded and freed much faster than old ones, and the next
+        ones reuse their memory.
+        """
+        for label, some in batches.items():
+            for batch in some:
+                frames = list(self._encoder.encode(batch))
+                self._held.setdefault(label, []).extend(frames)
+                self.held_bytes += sum(len(frame.data) for frame in frames)
 
     def spill(self, batches: Mapping[int, Iterable[Batch | Framed]]) -> None:
-        """Write batches, by label, out of memory. Raises OSError and BadRecord."""
+        """Write what is held and these batches out of memory. Raises OSError and BadRecord."""
+        batches = self._after_held(batches)
         path = f"{self._directory}/spill-{self.spills}"
         self.spills += 1
-        encoder = BatchEncoder()
         offset = 0
         with self._files.open_write(path) as file:
             for label in sorted(batches):
                 for batch in batches[label]:
-                    for framed, records in encoder.encode(batch):
+                    for framed, records in self._encoder.encode(batch):
                         file.write(framed)
                         self._note(label, _Extent(path, offset, len(framed), records))
                         offset += len(framed)
 
     def finish(self, batches: Mapping[int, Iterable[Batch | Framed]]) -> list[Segment]:
         """Write what is still in memory and merge all; the segments in label order."""
+        batches = self._after_held(batches)
         labels = sorted(self._extents.keys() | batches.keys())
         segments = [self._write(label, batches.get(label, ())) for label in labels]
         for number in range(self.spills):
             self._files.remove(f"{self._directory}/spill-{number}")
         return segments
+
+    def _after_held(
+        self, batches: Mapping[int, Iterable[Batch | Framed]]
+    ) -> dict[int, Iterable[Batch | Framed]]:
+        held, self._held, self.held_bytes = self._held, {}, 0
+        return {
+            label: chain(held.get(label, ()), batches.get(label, ())) for label in (*held, *batches)
+        }
 
     def _note(self, label: int, extent: _Extent) -> None:
         extents = self._extents.setdefault(label, [])

@@ -184,7 +184,9 @@ class Task:
         elif combiner is not None:
             pairs = CombiningCollector(self._segments(), labels, memory, combiner, params)
         else:
-            pairs = RunCollector(self._segments(), labels, memory, ordered=self._assignment.final)
+            pairs = RunCollector(
+                self._segments(), labels, memory, ordered=job.final, partitions=job.partitions
+            )
         return EitherCollector(pairs, self._map_tables)
 
     def _map_tables(self) -> Collector:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pickle
+import weakref
 from collections import Counter
 from decimal import Decimal
 from fractions import Fraction
@@ -10,9 +12,10 @@ from typing import Any
 import pytest
 
 from peerdisco.dataflow import BadRecord, Segment, default_partition
-from peerdisco.dataflow.collect import CHUNK_RECORDS, RunCollector, columns, labeller
+from peerdisco.dataflow.collect import CHUNK_RECORDS, RunCollector, columns, entry_bytes, labeller
 from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
-from peerdisco.dataflow.segments import SegmentWriter
+from peerdisco.dataflow.labelled import LabelledRecords
+from peerdisco.dataflow.segments import HELD_RECORDS, SegmentWriter
 from peerdisco.functions import sum_combiner
 
 pytestmark = pytest.mark.usefixtures("both_loops")
@@ -46,12 +49,44 @@ def test_all_records_arrive_under_their_label(files, memory, ordered):
     assert sorted(segment.path for segment in segments) == sorted(files.contents)
 
 
-def test_ordered_records_keep_their_order_through_spills(files):
-    writer = SegmentWriter(files, "out")
-    collector = RunCollector(writer, labeller(0, None, None), 500_000, ordered=True)
-    [segment] = feed(collector, RECORDS)
+@pytest.mark.parametrize("memory", [100_000, 500_000])
+def test_ordered_records_keep_their_order_through_spills(files, memory):
+    """With more memory, some are encoded already when it runs short."""
+    writer, records = SegmentWriter(files, "out"), RECORDS * 10
+    collector = RunCollector(writer, labeller(0, None, None), memory, ordered=True)
+    [segment] = feed(collector, records)
     assert writer.spills > 1
-    assert files.records(segment) == RECORDS
+    assert files.records(segment) == records
+
+
+def test_records_are_encoded_and_freed_as_soon_as_each_label_has_a_batch(files):
+    writer = SegmentWriter(files, "out")
+    collector = RunCollector(writer, labeller(2, None, None), 1 << 30, partitions=2)
+    value = {1}
+    is_alive = weakref.ref(value)
+    collector.add([(key, value) for key in range(HELD_RECORDS)])
+    del value
+    assert is_alive()
+    collector.add([(key, {2}) for key in range(HELD_RECORDS)])
+    assert not is_alive()
+    assert [] == files.written
+    assert 2 * HELD_RECORDS == sum(segment.records for segment in collector.finish())
+
+
+@pytest.mark.parametrize("memory", [1, 600_000, 1 << 30])
+def test_labelled_records_keep_their_order_however_they_are_kept(files, memory):
+    records, many = LabelledRecords(SegmentWriter(files, "out"), memory, "a record"), RECORDS * 5
+    for start in range(0, len(many), 1000):
+        records.add(0, many[start : start + 1000])
+        records.add(1, [many[start]])
+        records.weigh(180)
+    assert [many, many[::1000]] == list(map(files.records, records.finish()))
+
+
+@pytest.mark.parametrize("kind", [list, tuple, set, dict.fromkeys])
+def test_a_long_container_is_weighed_by_some_of_its_items(kind):
+    value = kind(f"word{number:06}" for number in range(50_000))
+    assert pytest.approx(3 * len(pickle.dumps(value, 5)), rel=0.2) == entry_bytes(["key"], [value])
 
 
 def test_a_partition_function_may_name_any_label(files):

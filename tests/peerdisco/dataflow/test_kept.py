@@ -10,7 +10,7 @@ import pytest
 
 from peerdisco.dataflow import BadRecord
 from peerdisco.dataflow.collect import RunCollector, labeller
-from peerdisco.dataflow.combine import CombiningCollector
+from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.segments import SegmentWriter
 
 pytestmark = pytest.mark.usefixtures("both_loops")
@@ -78,6 +78,13 @@ def test_a_record_of_the_combiner_is_named(files):
     with pytest.raises(
         BadRecord, match=r"from the combiner, \('total', <unlocked.*its value cannot"
     ):
+        collector.finish()
+
+
+def test_a_sum_is_named(files):
+    collector = SummingCollector(SegmentWriter(files, "out"), labeller(0, None, None), 1 << 30)
+    collector.add([*((f"word{n}", 1) for n in range(99)), ("z", threading.Lock())])
+    with pytest.raises(BadRecord, match=r"a sum, \('z', <unlocked.*its value cannot"):
         collector.finish()
 
 
