@@ -69,9 +69,12 @@ def take(records: Iterable[Any], count: int | None = None) -> list[Any]:
 
 def settled(record: Any) -> Any:
     """A record that its function cannot change any more."""
-    if _has_hash(record) or not isinstance(record, tuple | list):
-        return record
-    return tuple(map(_settled_part, record))
+    try:
+        hash(record)  # not `_has_hash`: this runs for each record that is added to an output
+    except Exception:
+        if isinstance(record, tuple | list):
+            return tuple(map(_settled_part, record))
+    return record
 
 
 def _settled_part(part: Any) -> Any:

@@ -12,9 +12,11 @@ arrive while the task runs are processed then, but with `combine` or `input_hook
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial
 from inspect import isgenerator
+from itertools import chain
 from operator import index
 from typing import Any
 
@@ -58,7 +60,8 @@ class StageTask(Task):
         super().__init__(request, functions, files)
         memory = request.memory_bytes_max
         self._written = LabelledRecords(self._segments(), memory, "a record")
-        self._added: list[tuple[int, tuple[Any, Any]]] = []
+        self._added: defaultdict[int, list[tuple[Any, Any]]] = defaultdict(list)
+        self._added_count = 0
 
     def run(self) -> Generator[None, None, list[Segment]]:
         """See Task. It pauses between inputs."""
@@ -116,26 +119,24 @@ class StageTask(Task):
         return self._grouped(sort=bool(self._stage.get("sort")))
 
     def _add(self, label: int, key: Any, value: Any) -> None:
-        self._added.append((label, settled((key, value))))
-        if len(self._added) >= self.chunk_records:
+        self._added[label].append(settled((key, value)))
+        self._added_count += 1
+        if self._added_count >= self.chunk_records:
             self._flush()
 
     def _flush(self) -> None:
         if not self._added:
             return
-        added, self._added = self._added, []
-        labelled: dict[int, list[tuple[Any, Any]]] = {}
-        for label, record in added:
-            labelled.setdefault(label, []).append(record)
-        for label, some in labelled.items():
+        added, self._added, self._added_count = self._added, defaultdict(list), 0
+        for label, some in added.items():
             self._written.add(label, some)
-        records = [record for _, record in added]
+        records = list(chain.from_iterable(added.values()))
         try:
             size = entry_bytes(*columns(records))
         except BadRecord as error:
             raise self._written.blamed(error, records) from error
         self._written.weigh(size)
-        self.records_out += len(added)
+        self.records_out += len(records)
         self.chunk_records = max(1, min(2 * self.chunk_records, CHUNK_BYTES // size, CHUNK_RECORDS))
 
 
@@ -144,13 +145,17 @@ class Interface:
 
     def __init__(self, add: Callable[[int, Any, Any], None]) -> None:
         self._add = add
+        self._outputs: dict[int, Output] = {}
 
     def output(self, label: int) -> Output:
         """The output with that label, an integer."""
         try:
-            return Output(partial(self._add, index(label)))
+            label = index(label)
         except TypeError:
             raise BadRecord(f"an output label must be an integer; got {shown(label)}") from None
+        if (output := self._outputs.get(label)) is None:
+            output = self._outputs[label] = Output(partial(self._add, label))
+        return output
 
 
 class Output:
