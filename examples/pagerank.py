@@ -1,26 +1,28 @@
 """PageRank: a page is important if important pages link to it.
 
-Each round is a job that reads what the last one returned. `temporary=True` leaves these results on
-the nodes that made them.
+Each round is a stage of one job, with a task for each part of the pages. Little travels: the links
+of a part stay together as one record, and what pages give to another is added up before it leaves.
 """
 
 import random
-from collections.abc import Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Iterable
 from heapq import nlargest
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from peerdisco import Job, result_iterator
-from peerdisco.util import kvgroup
+from peerdisco import Job, Stage
+from peerdisco.functions import default_partition
 
 PAGES = 200
+PARTS = 4
 ROUNDS = 8
 DAMPING = 0.85
 """So often a reader follows a link; else they go to any page."""
 
-Page = tuple[float, list[str]]
-"""Its rank, and where its links lead."""
+Links = dict[str, list[str]]
+Ranks = dict[str, float]
 
 
 def make_web(path: Path) -> None:
@@ -33,40 +35,61 @@ def make_web(path: Path) -> None:
         web.write("front page7 page77\n")
 
 
-def read(line: str, params: Any) -> Iterator[tuple[str, Page]]:
-    page, *links = line.split()
-    yield page, (1 / (PAGES + 1), links)
+def read(interface: Any, state: None, label: int, lines: Iterable[str]) -> None:
+    for line in lines:
+        page, *links = line.split()
+        interface.output(default_partition(page, PARTS)).add(page, links)
 
 
-def spread(record: tuple[str, Page], params: Any) -> Iterator[tuple[str, Page]]:
-    """A page keeps its links, and divides its rank among the pages behind them."""
-    page, (rank, links) = record
-    yield page, (0.0, links)
-    for link in links:
-        yield link, (rank / len(links), [])
+def first_round(interface: Any, state: None, part: int, records: Iterable[Any]) -> None:
+    links = dict(records)
+    spread(interface, part, links, dict.fromkeys(links, 1 / (PAGES + 1)))
 
 
-def collect(records: Iterable[Any], params: Any) -> Iterator[tuple[str, Page]]:
-    for page, parts in kvgroup(records):
-        ranks, links = zip(*parts, strict=True)
-        rank = (1 - DAMPING) / (PAGES + 1) + DAMPING * sum(ranks)
-        yield page, (rank, max(links, key=len))
+def next_round(interface: Any, state: None, part: int, records: Iterable[Any]) -> None:
+    spread(interface, part, *collect(records))
+
+
+def write(interface: Any, state: None, part: int, records: Iterable[Any]) -> None:
+    _, ranks = collect(records)
+    for page, rank in ranks.items():
+        interface.output(part).add(page, rank)
+
+
+def spread(interface: Any, part: int, links: Links, ranks: Ranks) -> None:
+    """A part keeps its links, and each page divides its rank among the pages behind them."""
+    interface.output(part).add("links", links)
+    given: Ranks = defaultdict(float)
+    for page, targets in links.items():
+        for target in targets:
+            given[target] += ranks[page] / len(targets)
+    parts: list[Ranks] = [{} for _ in range(PARTS)]
+    for page, share in given.items():
+        parts[default_partition(page, PARTS)][page] = share
+    for other, shares in enumerate(parts):
+        interface.output(other).add("shares", shares)
+
+
+def collect(records: Iterable[Any]) -> tuple[Links, Ranks]:
+    """The links of a part, and its new ranks."""
+    links: Links = {}
+    got: Ranks = defaultdict(float)
+    for kind, value in records:
+        if kind == "links":
+            links = value
+        else:
+            for page, share in value.items():
+                got[page] += share
+    return links, {page: (1 - DAMPING) / (PAGES + 1) + DAMPING * got[page] for page in links}
 
 
 if __name__ == "__main__":
+    pipeline = [("split", Stage(process=read))]
+    for step in (first_round, *[next_round] * (ROUNDS - 1), write):
+        pipeline.append(("group_label", Stage(process=step, combine=True)))
     with TemporaryDirectory() as folder:
         web = Path(folder) / "web.txt"
         make_web(web)
-        rounds = [Job("pagerank").run(input=[web], map=read, temporary=True)]
-        for _ in range(ROUNDS):
-            pages = rounds[-1].wait()
-            rounds.append(
-                Job("pagerank").run(
-                    input=pages, map=spread, reduce=collect, sort=True, temporary=True
-                )
-            )
-        ranks = {page: rank for page, (rank, _) in result_iterator(rounds[-1].wait())}
-        for job in rounds:
-            job.purge()
+        ranks = dict(Job("pagerank").run(input=[web], pipeline=pipeline).result())
     for page in nlargest(5, ranks, key=ranks.__getitem__):
         print(f"{page:8}{ranks[page]:7.2%}")

@@ -100,6 +100,14 @@ def shares(links: Mapping[int, list[int]], ranks: Mapping[int, float]) -> dict[i
     return given
 
 
+def by_part(given: Mapping[int, float], count: int) -> list[dict[int, float]]:
+    """The shares for each part of the pages."""
+    parts: list[dict[int, float]] = [{} for _ in range(count)]
+    for page, share in given.items():
+        parts[page % count][page] = share
+    return parts
+
+
 def ranked(pages: Iterable[int], given: Mapping[int, float]) -> dict[int, float]:
     """The rank of each page after a round."""
     return {page: 1 - DAMPING + DAMPING * given.get(page, 0.0) for page in pages}

@@ -156,10 +156,7 @@ def _first_ranks(links: Mapping[int, Any]) -> dict[int, float]:
 
 
 def _shares(links: Mapping[int, Any], ranks: Mapping[int, float]) -> list[dict[int, float]]:
-    parts: list[dict[int, float]] = [{} for _ in range(PARTS)]
-    for page, share in programs.shares(links, ranks).items():
-        parts[page % PARTS][page] = share
-    return parts
+    return programs.by_part(programs.shares(links, ranks), PARTS)
 
 
 def _ranked(links: Mapping[int, Any], *given: Mapping[int, float]) -> dict[int, float]:

@@ -6,19 +6,21 @@ import tempfile
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
 from jobs_parts import programs
 from jobs_parts.data import files
-from jobs_parts.programs import DAMPING, ROUNDS, add_up, hits, keyed, part_of, splitters, trade
+from jobs_parts.programs import ROUNDS, add_up, hits, keyed, part_of, splitters, trade
 from jobs_parts.session import Work
 
-from peerdisco import DDFS, Job
+from peerdisco import DDFS, Job, Stage
 from peerdisco.demo.nodes import DaemonProcess, daemons
 from peerdisco.functions import sum_combiner
 
 PARTS = 4
+Links = dict[int, list[int]]
 
 
 def map(line, params):  # type: ignore[no-untyped-def]  # noqa: A001 - the README's program
@@ -82,15 +84,13 @@ def _works(peers: str, data: Path) -> Mapping[str, Work]:
         return add_up(job.result())
 
     def pagerank() -> dict[int, float]:
-        settings: dict[str, Any] = {"partitions": PARTS, "temporary": True}
-        jobs = [run("links", map=programs.link, reduce=_gather, **settings)]
-        for _ in range(ROUNDS):
-            pages = jobs[-1].wait()
-            job = Job("bench", peer=peers).run(input=pages, map=_spread, reduce=_rank, **settings)
-            jobs.append(job)
-        ranks = {page: rank for page, (rank, _) in jobs[-1].result()}
-        for job in jobs:
-            job.purge()
+        steps = [_first_round, *[_next_round] * (ROUNDS - 1), _last_ranks]
+        rounds = [("group_label", Stage(process=step, combine=True)) for step in steps]
+        job = run("links", pipeline=[("split", Stage(process=_cut)), *rounds], temporary=True)
+        ranks: dict[int, float] = {}
+        for _, some in job.result():
+            ranks.update(some)
+        job.purge()
         return ranks
 
     sums: dict[str, Any] = {"map": hits, "reduce": _add_up, "partitions": PARTS}
@@ -115,28 +115,41 @@ def _join(records: Iterable[Any], params: Any) -> Iterable[Any]:
     return programs.join(records).items()
 
 
-def _gather(records: Iterable[Any], params: Any) -> Iterator[Any]:
-    """Each page with its first rank and its links."""
-    for page, links in programs.gathered(records).items():
-        yield page, (1.0, links)
+# PageRank as in examples/pagerank.py, with the functions and the parts of `task_graphs.py`.
 
 
-def _spread(record: Any, params: Any) -> Iterator[Any]:
-    """A page keeps its links, and divides its rank among those that they lead to."""
-    page, (rank, links) = record
-    yield page, links
-    share = rank / len(links)
-    for target in links:
-        yield target, share
+def _cut(interface: Any, state: Any, label: int, lines: Iterable[str]) -> None:
+    adds = [interface.output(part).add for part in range(PARTS)]
+    for line in lines:
+        for source, target in programs.link(line):
+            adds[source % PARTS](source, target)
 
 
-def _rank(records: Iterable[Any], params: Any) -> Iterator[Any]:
-    given: dict[int, float] = {}
-    links = {}
-    for page, value in records:
-        if isinstance(value, list):
-            links[page] = value
+def _first_round(interface: Any, state: Any, label: int, records: Iterable[Any]) -> None:
+    links = programs.gathered(records)
+    _spread(interface, label, links, dict.fromkeys(links, 1.0))
+
+
+def _next_round(interface: Any, state: Any, label: int, records: Iterable[Any]) -> None:
+    _spread(interface, label, *_ranked(records))
+
+
+def _last_ranks(interface: Any, state: Any, label: int, records: Iterable[Any]) -> None:
+    interface.output(label).add("ranks", _ranked(records)[1])
+
+
+def _spread(interface: Any, label: int, links: Links, ranks: dict[int, float]) -> None:
+    interface.output(label).add("links", links)
+    for part, given in enumerate(programs.by_part(programs.shares(links, ranks), PARTS)):
+        interface.output(part).add("given", given)
+
+
+def _ranked(records: Iterable[Any]) -> tuple[Links, dict[int, float]]:
+    links: Links = {}
+    given = []
+    for kind, value in records:
+        if kind == "links":
+            links = value
         else:
-            given[page] = given.get(page, 0.0) + value
-    for page, targets in links.items():
-        yield page, (1 - DAMPING + DAMPING * given.get(page, 0.0), targets)
+            given.append(value.items())
+    return links, programs.ranked(links, add_up(chain.from_iterable(given)))
