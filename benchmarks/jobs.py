@@ -13,7 +13,9 @@ The last line is one JSON object. For each work, `..._x_loop` is our CPU time ov
 and `..._x_peer` over that of the best peer; null where nothing was measured. `worker_mb_500` is the
 peak memory of a worker process that counts the words of 500 MB with the README's program.
 
-The peers are installed in `.venv/peers` at the first run; Spark needs Java.
+The peers are installed in `.venv/peers` at the first run; Spark needs Java. A peer that fails at a
+work, or exceeds `--limit`, loses that figure and is started again for the next work. Ray tries public
+addresses to learn its own; `unshare -n sh -c 'ip link set lo up; make bench ...'` keeps it in.
 """
 
 from __future__ import annotations
@@ -23,19 +25,18 @@ import json
 import os
 import platform
 import statistics
-import subprocess
 import sys
 import tempfile
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
-from importlib.util import find_spec
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
 from math import isclose
 from pathlib import Path
 from typing import Any
 
 from common_parts.reference import reference_s
-from jobs_parts import data, peers, worker_memory
+from jobs_parts import columns, data, peers, worker_memory
+from jobs_parts.system import WORK_S_MAX, System, SystemFailed
 
 OURS, LOOP = "peerdisco", "loop"
 WORKS = {
@@ -50,92 +51,45 @@ WORKS = {
 """The works, and the loop's name for each."""
 MEMORY, COLUMNS = "memory", "columns"
 COLUMN_KEYS = ("columns_groupby_x_polars", "columns_join_x_polars")
-ENVIRONMENT = {
-    "PYTHONPATH": str(Path(__file__).parent),
-    "PYTHONDONTWRITEBYTECODE": "",  # or each process would compile its libraries again
-    "RAY_USAGE_STATS_ENABLED": "0",
-}
 Costs = dict[str, dict[str, list[float]]]
 """CPU seconds of each run, by work and system."""
 
 
-class SystemFailed(Exception):
-    """A system cannot do a work; the message has what it said."""
-
-
-class System:
-    """The process of one system."""
-
-    def __init__(self, name: str, folder: Path) -> None:
-        self.name = name
-        program = peers.python() if name in peers.PACKAGES else sys.executable
-        self._process = subprocess.Popen(
-            [program, "-m", "jobs_parts.session", name, str(folder)],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            env=os.environ | ENVIRONMENT,
-        )
-
-    def ask(self, work: str) -> dict[str, Any]:
-        """What the process answers. Raises SystemFailed."""
-        assert self._process.stdin is not None
-        assert self._process.stdout is not None
-        with suppress(BrokenPipeError):
-            self._process.stdin.write(work + "\n")
-            self._process.stdin.flush()
-        answer: dict[str, Any] = json.loads(self._process.stdout.readline() or "{}")
-        if "error" in answer or not answer:
-            raise SystemFailed(f"{self.name}: {answer.get('error', 'its process has ended')}")
-        return answer
-
-    def start(self) -> None:
-        """Wait until it can work. Raises SystemFailed."""
-        self.works = self.ask("")["works"]
-
-    def end(self) -> None:
-        """Let the process end what it has started."""
-        with suppress(BrokenPipeError):
-            self._process.communicate()
-
-
-def compare(folder: Path, works: Sequence[str], others: Sequence[str], rounds: int) -> Costs:
+def compare(
+    folder: Path, works: Sequence[str], others: Sequence[str], rounds: int, limit_s: float
+) -> Costs:
     """Let all systems do all works in turn.
 
-    Raises SystemFailed, unless it is a peer that fails: the others go on without it.
+    Raises SystemFailed, unless it is a peer that fails: that one is not asked for the work again.
     """
     costs: Costs = defaultdict(lambda: defaultdict(list))
+    failed: set[tuple[str, str]] = set()
     with ExitStack() as stack:
-        systems: dict[str, System] = {}
-        for name in (LOOP, OURS, *others):
-            system = systems[name] = System(name, folder)
-            stack.callback(system.end)
-            with _unless_it_fails(name, systems):
-                system.start()
+        systems = [
+            stack.enter_context(closing(System(name, folder, limit_s)))
+            for name in (LOOP, OURS, *others)
+        ]
         for work in [*works] * rounds:
             expected: list[float] = []
-            for name, system in list(systems.items()):
-                with _unless_it_fails(name, systems):
-                    answer = system.ask(work if work in system.works else WORKS[work])
+            for system in systems:
+                name = system.name
+                if (work, name) in failed:
+                    continue
+                try:
+                    answer = system.do(work if work in system.works() else WORKS[work])
                     expected = expected or answer["summary"]
                     if not equal(expected, answer["summary"]):
-                        raise SystemFailed(f"{name}: its result of {work} is not that of the loop")
-                    costs[work][name].append(answer["cpu_s"])
-                    figures = f"{answer['cpu_s']:7.2f} CPU s{answer['seconds']:8.2f} s"
-                    print(f"{work:20}{name:12}{figures}", flush=True)
+                        raise SystemFailed(f"{name}: its result is not that of the loop")
+                except SystemFailed as error:
+                    if name in (LOOP, OURS):
+                        raise
+                    failed.add((work, name))
+                    print(f"{work:20}without {error}", flush=True)
+                    continue
+                costs[work][name].append(answer["cpu_s"])
+                figures = f"{answer['cpu_s']:7.2f} CPU s{answer['seconds']:8.2f} s"
+                print(f"{work:20}{name:12}{figures}", flush=True)
     return costs
-
-
-@contextmanager
-def _unless_it_fails(name: str, systems: dict[str, System]) -> Iterator[None]:
-    """Go on without a peer that fails."""
-    try:
-        yield
-    except SystemFailed as error:
-        if name in (LOOP, OURS):
-            raise
-        print(f"from here on without {error}", flush=True)
-        del systems[name]
 
 
 def equal(one: Sequence[float], other: Sequence[float]) -> bool:
@@ -158,15 +112,6 @@ def ratios(costs: Costs) -> dict[str, float | None]:
     return figures
 
 
-def measure_columns(folder: Path) -> dict[str, float | None]:
-    """Jobs on whole columns beside polars."""
-    if find_spec("jobs_parts.columns") is None:
-        return {}
-    from jobs_parts import columns
-
-    return columns.measure(folder)
-
-
 def main() -> None:
     """Measure, and say so."""
     parts = [*WORKS, MEMORY, COLUMNS]
@@ -177,6 +122,9 @@ def main() -> None:
     parser.add_argument("--peers", default=",".join(peers.PACKAGES), help="default: %(default)s")
     parser.add_argument("--size", type=float, default=1.0, help="of the inputs, times the usual")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument(
+        "--limit", type=float, default=WORK_S_MAX, help="seconds for one work: %(default)s"
+    )
     parser.add_argument("--inputs", type=Path, help="a folder that keeps them for the next run")
     options = parser.parse_args()
     chosen = options.only.split(",")
@@ -197,17 +145,16 @@ def main() -> None:
     figures: dict[str, Any] = dict.fromkeys(("worker_mb_500", *COLUMN_KEYS))
     with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         folder = (options.inputs or Path(directory)) / f"inputs-{options.size:g}"
-        if not folder.exists():
-            data.make(folder, options.size)
+        data.make_once(folder, data.make, options.size)
         works = [work for work in WORKS if work in chosen]
-        costs = compare(folder, works, others, options.rounds) if works else {}
+        costs = compare(folder, works, others, options.rounds, options.limit) if works else {}
         figures = ratios(costs) | figures
         if MEMORY in chosen:
             peak = round(worker_memory.measure(folder))
             print(f"memory of a worker: {peak} MB", flush=True)
             figures["worker_mb_500"] = peak if options.size == 1 else None
         if COLUMNS in chosen:
-            figures |= measure_columns(folder)
+            figures |= columns.measure(folder, options.size, options.rounds, options.limit)
     figures["reference_s"] = [before, reference_s()]
     print(json.dumps(figures))
 

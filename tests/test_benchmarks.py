@@ -3,6 +3,8 @@
 import json
 import subprocess
 import sys
+from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -24,8 +26,8 @@ PATIENCE_S = 280
         ("record_loop", "--megabytes 1 --rounds 1", ()),
         (
             "jobs",
-            "--only wordcount,sort --peers= --size 0.001 --rounds 1",
-            ("wordcount_x_loop", "sort_x_loop"),
+            "--only wordcount,sort,pagerank --peers= --size 0.001 --rounds 1",
+            ("wordcount_x_loop", "sort_x_loop", "pagerank_x_loop"),
         ),
     ],
 )
@@ -37,3 +39,42 @@ def test_a_benchmark_measures(name, options, measured):
     figures = json.loads(done.stdout.splitlines()[-1])
     assert all(figures[key] > 0 for key in measured)
     assert figures
+
+
+PEER = """
+import json, os, subprocess, sys, time
+
+for work in map(str.strip, sys.stdin):
+    if work == "wordcount":
+        child = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"])
+        open(sys.argv[-1] + "/../child", "w").write(str(child.pid))
+        time.sleep(600)
+    if work == "groupby":
+        os._exit(1)
+    answer = {"works": [], "cpu_s": 1, "seconds": 1, "summary": [work == "sort"]}
+    print(json.dumps(answer), flush=True)
+"""
+SOUND = """
+import json, sys
+
+for work in sys.stdin:
+    print(json.dumps({"works": [], "cpu_s": 2, "seconds": 1, "summary": [False]}), flush=True)
+"""
+
+
+def test_a_peer_that_hangs_ends_or_errs_loses_only_that_figure(tmp_path, monkeypatch, capsys):
+    for name, text in (("peer", PEER), ("sound", SOUND)):
+        (tmp_path / name).write_text(f"#!{sys.executable}{text}")
+        (tmp_path / name).chmod(0o700)
+    (tmp_path / "inputs").mkdir()
+    monkeypatch.syspath_prepend(BENCHMARKS)
+    jobs = import_module("jobs")
+    monkeypatch.setattr(jobs.peers, "python", lambda: tmp_path / "peer")
+    monkeypatch.setattr(sys, "executable", tmp_path / "sound")
+    works = ["wordcount", "groupby", "sort", "join"]
+    costs = jobs.compare(tmp_path / "inputs", works, ["dask"], 2, 3.0)
+    assert [None, None, None, [1, 1]] == [costs[work].get("dask") for work in works]
+    assert [[2, 2]] * 4 == [costs[work]["peerdisco"] for work in works]
+    assert 1 == capsys.readouterr().out.count("dask: no answer within 3 s")
+    with suppress(FileNotFoundError):
+        assert ") Z " in Path(f"/proc/{(tmp_path / 'child').read_text()}/stat").read_text()

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import random
+import shutil
 import string
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate
 from pathlib import Path
 
@@ -18,6 +19,15 @@ HITS, ADDRESSES, URLS = 500_000, 50_000, 20_000
 LINES, LINE_BYTES, KEY_BYTES = 1_000_000, 100, 10
 LINKS, PAGES = 1_000_000, 200_000
 SALES, PRODUCTS, CATEGORIES = 2_000_000, 100_000, 1000
+
+
+def make_once(folder: Path, write: Callable[[Path, float], None], size: float) -> None:
+    """Write a folder of inputs unless it is there. An interrupted run leaves no half of one."""
+    if not folder.exists():
+        unfinished = folder.with_name(f"{folder.name}-unfinished")
+        shutil.rmtree(unfinished, ignore_errors=True)
+        write(unfinished, size)
+        unfinished.rename(folder)
 
 
 def make(folder: Path, size: float) -> None:

@@ -28,7 +28,8 @@ def python() -> Path:
         with (REPOSITORY / "pyproject.toml").open("rb") as file:
             requirements = tomllib.load(file)["dependency-groups"][GROUP]
         for requirement in requirements:
-            command = [program, "-m", "pip", "install", "-q", "--no-compile", requirement]
+            # Compiled now: Ray gives its processes a fixed time to start.
+            command = [program, "-m", "pip", "install", "-q", requirement]
             subprocess.run(command, stdout=sys.stderr, check=False)
     return program
 

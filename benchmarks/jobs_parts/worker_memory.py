@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from common_parts.process_tree import descendants, peak_mb
 from jobs_parts.data import files
@@ -19,9 +20,9 @@ SAMPLE_S = 0.1
 def measure(data: Path) -> float:
     """The largest peak of all worker processes, in MB."""
     text = "".join(Path(path).read_text() for path in files(data, "words"))
-    copy = data / "copy"
     peak = 0.0
-    with cluster() as nodes:
+    with cluster() as nodes, TemporaryDirectory() as directory:
+        copy = Path(directory, "copy")
         peers = ",".join(node.http for node in nodes)
         for number in range(COPIES):
             copy.write_text(f"{number}\n{text}")  # equal texts would be stored once

@@ -17,7 +17,6 @@ from jobs_parts.task_graphs import PARTS, works
 
 PROCESSORS = 2
 STORE_BYTES = 2 << 30
-STARTS_MAX = 5
 
 
 class _Ray:
@@ -40,11 +39,16 @@ class _Ray:
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
     """See jobs_parts.session."""
-    # Its sockets are there, and their paths may not be long.
-    with tempfile.TemporaryDirectory(
-        prefix="ray-", dir="/tmp", ignore_cleanup_errors=True
-    ) as directory:
-        _start(directory)
+    with tempfile.TemporaryDirectory(prefix="", ignore_cleanup_errors=True) as directory:
+        ray.init(
+            num_cpus=PROCESSORS,
+            include_dashboard=False,
+            object_store_memory=STORE_BYTES,
+            logging_level=logging.ERROR,
+            log_to_driver=False,
+            _node_ip_address="127.0.0.1",
+            _temp_dir=directory,
+        )
         try:
             system = _Ray()
             # Its worker processes are there when they have done something.
@@ -56,23 +60,3 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 def _wait() -> None:
     time.sleep(0.5)
-
-
-def _start(directory: str) -> None:
-    """Start it; it gives up after 30 s, which a busy machine may need for the first start."""
-    for attempt in range(1, STARTS_MAX + 1):
-        try:
-            ray.init(
-                num_cpus=PROCESSORS,
-                include_dashboard=False,
-                object_store_memory=STORE_BYTES,
-                logging_level=logging.ERROR,
-                log_to_driver=False,
-                _node_ip_address="127.0.0.1",
-                _temp_dir=directory,
-            )
-            return
-        except Exception:
-            ray.shutdown()
-            if attempt == STARTS_MAX:
-                raise

@@ -1,0 +1,118 @@
+"""The process of one system, as the benchmark sees it. `session.py` is what runs in it.
+
+Every wait has a limit. A process that fails is ended with all that it has started, and the next
+work gets a new one.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from common_parts.process_tree import descendants
+from jobs_parts import peers
+
+START_S_MAX = 300.0
+WORK_S_MAX = 300.0
+END_S_MAX = 30.0
+FAILED_STARTS_MAX = 3
+"""A system that did not start so often in a row is given up."""
+
+ENVIRONMENT = {
+    "PYTHONPATH": str(Path(__file__).parents[1]),
+    "PYTHONDONTWRITEBYTECODE": "",  # or each process would compile its libraries again
+    "RAY_USAGE_STATS_ENABLED": "0",
+}
+
+
+class SystemFailed(Exception):
+    """A system cannot do a work; the message has what it said."""
+
+
+class System:
+    """One system, which starts when it is first needed."""
+
+    def __init__(self, name: str, folder: Path, work_s_max: float = WORK_S_MAX) -> None:
+        self.name = name
+        self._folder = folder
+        self._work_s_max = work_s_max
+        self._process: subprocess.Popen[str] | None = None
+        self._works: list[str] = []
+        # What a killed process leaves goes with this. Ray's sockets need a short path.
+        self._scratch = TemporaryDirectory(
+            dir="/tmp" if name == "ray" else None, ignore_cleanup_errors=True
+        )
+        self._failed_starts = 0
+
+    def works(self) -> list[str]:
+        """What it can do, as soon as it is ready. Raises SystemFailed."""
+        while self._process is None:
+            if self._failed_starts == FAILED_STARTS_MAX:
+                raise SystemFailed(f"{self.name}: it does not start")
+            try:
+                self._start()
+            except SystemFailed as error:
+                self._failed_starts += 1
+                print(f"no start of {error}", flush=True)
+        return self._works
+
+    def do(self, work: str) -> dict[str, Any]:
+        """The cost and the summary of a work. Raises SystemFailed."""
+        self.works()
+        return self._ask(work, self._work_s_max)
+
+    def close(self) -> None:
+        """End it, and remove its files."""
+        self._end(END_S_MAX)
+        self._scratch.cleanup()
+
+    def _start(self) -> None:
+        program = peers.python() if self.name in (*peers.PACKAGES, "polars") else sys.executable
+        self._process = subprocess.Popen(
+            [program, "-m", "jobs_parts.session", self.name, str(self._folder)],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            env=os.environ | ENVIRONMENT | {"TMPDIR": self._scratch.name},
+        )
+        self._works = self._ask("", START_S_MAX)["works"]
+        self._failed_starts = 0
+
+    def _ask(self, work: str, limit_s: float) -> dict[str, Any]:
+        process = self._process
+        assert process is not None
+        assert process.stdin is not None
+        assert process.stdout is not None
+        with suppress(BrokenPipeError):
+            os.write(process.stdin.fileno(), f"{work}\n".encode())
+        if not select.select([process.stdout], [], [], limit_s)[0]:
+            self._end(0)
+            raise SystemFailed(f"{self.name}: no answer within {limit_s:g} s")
+        answer: dict[str, Any] = json.loads(process.stdout.readline() or "{}")
+        if "error" in answer or not answer:
+            self._end(END_S_MAX)
+            raise SystemFailed(f"{self.name}: {answer.get('error', 'its process has ended')}")
+        return answer
+
+    def _end(self, patience_s: float) -> None:
+        """Let the process end what it has started, or else kill all of that."""
+        process, self._process = self._process, None
+        if process is None:
+            return
+        assert process.stdin is not None
+        with process:
+            process.stdin.close()
+            try:
+                process.wait(patience_s)
+            except subprocess.TimeoutExpired:
+                for one in (process.pid, *descendants(process.pid)):
+                    with suppress(ProcessLookupError):
+                        os.kill(one, signal.SIGKILL)
