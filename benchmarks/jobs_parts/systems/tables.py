@@ -53,7 +53,7 @@ def countries(parts: pa.Table) -> dict[str, int]:
 
 def table_in(file: BinaryIO, size: int, url: str, params: Any) -> Iterator[pa.Table]:
     """The content of a file as one table."""
-    yield parquet.read_table(file, use_threads=False)
+    yield parquet.ParquetFile(file).read(use_threads=False)
 
 
 def by_customer(orders: Any, params: Any) -> Iterator[Columns]:
