@@ -14,8 +14,11 @@ and `..._x_peer` over that of the best peer; null where nothing was measured. `w
 peak memory of a worker process that counts the words of 500 MB with the README's program.
 
 The peers are installed in `.venv/peers` at the first run; Spark needs Java. A peer that fails at a
-work, or exceeds `--limit`, loses that figure and is started again for the next work. Ray tries public
-addresses to learn its own; `unshare -n sh -c 'ip link set lo up; make bench ...'` keeps it in.
+work, or exceeds `--limit`, loses that figure and is started again for the next work.
+
+Ray tries public addresses to learn its own. Once the peers are installed, this keeps it in:
+
+    unshare -n sh -c 'ip link set lo up; make bench NAME=jobs'
 """
 
 from __future__ import annotations
@@ -76,20 +79,26 @@ def compare(
                 if (work, name) in failed:
                     continue
                 try:
-                    answer = system.do(work if work in system.works() else WORKS[work])
-                    expected = expected or answer["summary"]
-                    if not equal(expected, answer["summary"]):
-                        raise SystemFailed(f"{name}: its result is not that of the loop")
+                    answer = _checked(system, work, expected)
                 except SystemFailed as error:
                     if name in (LOOP, OURS):
                         raise
                     failed.add((work, name))
                     print(f"{work:20}without {error}", flush=True)
                     continue
+                expected = expected or answer["summary"]
                 costs[work][name].append(answer["cpu_s"])
                 figures = f"{answer['cpu_s']:7.2f} CPU s{answer['seconds']:8.2f} s"
                 print(f"{work:20}{name:12}{figures}", flush=True)
     return costs
+
+
+def _checked(system: System, work: str, expected: Sequence[float]) -> dict[str, Any]:
+    """What a system answers. Raises SystemFailed, also for another result than an expected one."""
+    answer = system.do(work if work in system.works() else WORKS[work])
+    if expected and not equal(expected, answer["summary"]):
+        raise SystemFailed(f"{system.name}: its result of {work} is not that of the loop")
+    return answer
 
 
 def equal(one: Sequence[float], other: Sequence[float]) -> bool:

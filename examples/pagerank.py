@@ -84,9 +84,9 @@ def collect(records: Iterable[Any]) -> tuple[Links, Ranks]:
 
 
 if __name__ == "__main__":
+    steps = [first_round, *[next_round] * (ROUNDS - 1), write]
     pipeline = [("split", Stage(process=read))]
-    for step in (first_round, *[next_round] * (ROUNDS - 1), write):
-        pipeline.append(("group_label", Stage(process=step, combine=True)))
+    pipeline += [("group_label", Stage(process=step, combine=True)) for step in steps]
     with TemporaryDirectory() as folder:
         web = Path(folder) / "web.txt"
         make_web(web)
