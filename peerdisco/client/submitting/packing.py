@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Mapping, Sized
+from contextlib import suppress
 from pathlib import Path
 from types import FunctionType
 from typing import Any, NamedTuple
@@ -17,7 +18,7 @@ import msgspec
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.inputs import count_inputs, find_inputs, push_inputs
-from peerdisco.client.names import input_tag, is_foreign, owner
+from peerdisco.client.names import JOB_SCHEME, input_tag, is_foreign, owner
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.options import retried, run_options
 from peerdisco.client.submitting.settings import STREAMS, checked_settings, idle_settings
@@ -140,6 +141,7 @@ def packed(
             inputs=pushed.inputs,
             wire=2 if any(is_foreign(url) for urls in pushed.inputs for url in urls) else spec.wire,
             origins=pushed.origins,
+            labels=_labels(pushed.inputs) if arguments["pipeline"] else (),
             temporary_tag=input_tag(name) if pushed.pushed else "",
         )
         pack = _build(spec, plan.functions)
@@ -149,6 +151,16 @@ def packed(
     if is_read and not found and not isinstance(arguments["input"], ResultUrls):
         warn("the job has no input")
     return pack, pushed.pushed
+
+
+def _labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:
+    """Outputs that a job keeps have their labels in the next one, too; files have 0."""
+    labels = [0] * len(inputs)
+    for number, urls in enumerate(inputs):
+        if urls and urls[0].startswith(JOB_SCHEME):
+            with suppress(ValueError):  # the task that reads it says what is wrong
+                labels[number] = int(urls[0].rpartition("/")[2])
+    return tuple(labels) if any(labels) else ()
 
 
 def _check(cluster: Cluster, pack: bytes, inputs: int) -> None:

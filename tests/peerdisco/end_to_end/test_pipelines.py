@@ -270,6 +270,28 @@ def test_another_job_goes_on_from_the_finished_stages_of_a_dead_one(cluster, tex
     job.purge()
 
 
+def test_a_pipeline_finds_the_labels_of_temporary_results(cluster):
+    def write(interface, state, label, records):
+        for text in records:
+            for word in text.split():
+                interface.output(len(word)).add(word, None)
+
+    def gather(interface, state, label, records):
+        interface.output(0).add(label, sorted(word for word, _ in records))
+
+    first = Job("lengths", cluster).run(
+        input=["raw://a bb", "raw://cc d"],
+        pipeline=[("split", Stage(process=write))],
+        temporary=True,
+    )
+    second = Job("gathered", cluster).run(
+        input=first.wait(timeout=WAIT_S),
+        pipeline=[("group_label", Stage(process=gather, combine=True))],
+    )
+    assert {1: ["a", "d"], 2: ["bb", "cc"]} == results(second)
+    first.purge()
+
+
 def test_an_output_that_two_inputs_name_on_different_nodes_is_read_twice(cluster, text):
     job = Job("kept", cluster).run(input=[text], map=words, reduce=sum_reduce, temporary=True)
     [[url]] = job.wait(timeout=WAIT_S)
