@@ -141,7 +141,7 @@ def packed(
             inputs=pushed.inputs,
             wire=2 if any(is_foreign(url) for urls in pushed.inputs for url in urls) else spec.wire,
             origins=pushed.origins,
-            labels=_labels(pushed.inputs) if arguments["pipeline"] else (),
+            labels=_labels(pushed.inputs) if arguments.get("pipeline") else (),
             temporary_tag=input_tag(name) if pushed.pushed else "",
         )
         pack = _build(spec, plan.functions)
