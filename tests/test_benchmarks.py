@@ -26,7 +26,8 @@ PATIENCE_S = 280
         ("record_loop", "--megabytes 1 --rounds 1", ()),
         (
             "jobs",
-            "--only wordcount,sort,pagerank --peers= --size 0.001 --rounds 1",
+            # With less, the loop may take under one tick of the CPU clock.
+            "--only wordcount,sort,pagerank --peers= --size 0.05 --rounds 1",
             ("wordcount_x_loop", "sort_x_loop", "pagerank_x_loop"),
         ),
     ],
