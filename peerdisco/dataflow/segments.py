@@ -25,7 +25,7 @@ _COPY_BYTES = 1 << 20
 class Segment:
     """One finished record stream: its label, path, size in bytes and number of records.
 
-    `by_url` is that of `Output`.
+    `by_url` is that of `Output`. An `opaque` one is in a format of the job's own instead.
     """
 
     label: int
@@ -33,6 +33,7 @@ class Segment:
     size: int
     records: int
     by_url: bool = False
+    opaque: bool = False
 
 
 class _Extent(NamedTuple):

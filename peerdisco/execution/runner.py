@@ -316,6 +316,9 @@ class Runner:
             return Failed(error)
         if isinstance(completed.outcome, Failed):
             return self._explain(running.assignment, completed.outcome.error)
+        if not assignment.final:
+            for path in completed.opaque:  # or a power cut could shorten it unnoticed
+                await self._disk.sync(path)
         return completed.outcome
 
     async def _respond(self, running: Running, spool: Spool, response: Question) -> bytes | None:

@@ -1,7 +1,7 @@
 """Serves this node's segments to peers, and fetches theirs.
 
 Nothing is verified here: a record stream has its own checksums and end mark, so the worker detects
-any damage. Next: `staging.py`.
+any damage. Outputs in other formats are synced instead (`runner.py`). Next: `staging.py`.
 """
 
 from __future__ import annotations

@@ -88,10 +88,12 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
     Attributes:
         outcome: Finished, whose output URLs are paths in the output directory, or Failed.
         again: Whether the process may run another task of the same job.
+        opaque: The outputs that are no record streams, so that readers would not notice damage.
     """
 
     outcome: Finished | Failed
     again: bool = False
+    opaque: tuple[str, ...] = ()
 
 
 class Wanted(Message, frozen=True, array_like=True, tag="wanted"):

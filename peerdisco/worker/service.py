@@ -120,7 +120,8 @@ class Service:
             except Exception as error:  # a reader may still hold a view of its input
                 sys.stderr.write(f"cannot close an input: {type(error).__name__}: {error}\n")
         finished = attempt.finished(segments, self._cpu_clock() - cpu_start, self._warnings)
-        yield Completed(finished, again=not attempt.is_isolated)
+        opaque = tuple(part.path for part in segments if part.opaque)
+        yield Completed(finished, again=not attempt.is_isolated, opaque=opaque)
 
 
 class _Attempt:

@@ -110,7 +110,7 @@ class OwnSegments(SegmentWriter):
         out.close()
         file.close()
         self._files.remove(segment.path)
-        return Segment(segment.label, path, file.size, segment.records)
+        return Segment(segment.label, path, file.size, segment.records, opaque=True)
 
     def _opened(self, stream: Any, label: int, url: str) -> Any:
         for function in self._streams:

@@ -204,7 +204,7 @@ class ForeignTask(Task):
             raise _unreadable(output, error) from None
         if missing := getattr(source, "length", 0):  # a server's answer that ended early
             raise _unreadable(output, f"{missing} bytes are missing")
-        return Segment(output.label, path, size, 0, by_url="://" in output.location)
+        return Segment(output.label, path, size, 0, by_url="://" in output.location, opaque=True)
 
 
 def _tell(message: str) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from peerdisco.execution import ExecutionConfig, Runner
 from peerdisco.execution.pool import Pool
+from peerdisco.functions import plain_output_stream
 from peerdisco.messages import (
     GAVE_WAY,
     ErrorKind,
@@ -48,6 +49,23 @@ def segments(outcome, producer=0):
         Input((output.url,), output.label, output.size, producer, output.records)
         for output in outcome.outputs
     ]
+
+
+@pytest.mark.parametrize("streams", [(), (plain_output_stream,)])
+async def test_outputs_without_checksums_survive_a_power_cut(world, monkeypatch, streams):
+    """Readers would take what is left of them for all. Record streams need no sync."""
+    node, synced = await world.start("one"), []
+
+    async def sync(path):
+        synced.append(f"segment://one/{path}")
+
+    monkeypatch.setattr(node.disk, "sync", sync)
+    pack = world.pack({**SEED, "map_output_stream": streams})
+    text = Input(("raw://the quick brown fox",))
+    outcome = await node.runner.run(world.assignment(pack, "map", [text], partitions=2))
+    urls = [output.url for output in outcome.outputs]
+    assert urls
+    assert (urls if streams else []) == synced
 
 
 async def test_a_job_on_two_nodes_counts_exactly_and_leaves_nothing(world, until):
