@@ -10,7 +10,9 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 _PROCESSES = Path("/proc")
@@ -52,13 +54,9 @@ def descendants(root: int) -> list[Descendant]:
 
 def send(one: Descendant, number: signal.Signals) -> None:
     """Send a signal, unless the process has ended or has lost its parent."""
-    with contextlib.suppress(ProcessLookupError):
-        handle = os.pidfd_open(one.pid)
-        try:
-            if _parent_of(one.pid) == one.parent:
-                signal.pidfd_send_signal(handle, number)
-        finally:
-            os.close(handle)
+    with contextlib.suppress(ProcessLookupError), _held(one.pid) as deliver:
+        if _parent_of(one.pid) == one.parent:
+            deliver(number)
 
 
 def marked(*marks: str) -> dict[int, str]:
@@ -77,13 +75,22 @@ def marked(*marks: str) -> dict[int, str]:
 def end_marked(*marks: str) -> None:
     """Kill all that `marked` finds."""
     for pid in marked(*marks):
-        with contextlib.suppress(ProcessLookupError):
-            handle = os.pidfd_open(pid)
-            try:
-                if pid in marked(*marks):  # still, so the handle is that process's
-                    signal.pidfd_send_signal(handle, signal.SIGKILL)
-            finally:
-                os.close(handle)
+        with contextlib.suppress(ProcessLookupError), _held(pid) as deliver:
+            if pid in marked(*marks):  # still, so the handle is that process's
+                deliver(signal.SIGKILL)
+
+
+@contextlib.contextmanager
+def _held(pid: int) -> Iterator[Callable[[int], None]]:
+    """Sends signals to the process that has a number now, never to a later one."""
+    if not hasattr(os, "pidfd_open"):  # as in conda's builds: only the caller's check guards then
+        yield partial(os.kill, pid)
+        return
+    handle = os.pidfd_open(pid)
+    try:
+        yield partial(signal.pidfd_send_signal, handle)
+    finally:
+        os.close(handle)
 
 
 def _numbers() -> list[int]:
