@@ -65,8 +65,9 @@ def test_the_web_service_returns_results_by_the_name_of_the_job(environment, fol
                 time.sleep(0.1)
                 seen = answer(port, f"/jobs/{name}")
             assert shown == seen
-            with pytest.raises(urllib.error.HTTPError, match="404"):
+            with pytest.raises(urllib.error.HTTPError, match="404") as refused:
                 answer(port, "/jobs/unknown@1:2:3")
+            refused.value.close()
         finally:
             service.terminate()
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tarfile
+import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -11,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from peerdisco import DDFS, Job, result_iterator
-from peerdisco.client import Cluster, JobError
+from peerdisco.client import Cluster
 from peerdisco.client.errors import NotFound, Refused, TokenNeeded
 from peerdisco.client.resolve import connect
 from peerdisco.client.results import records_or_lines
@@ -122,5 +123,7 @@ def test_a_job_that_was_running_goes_on(cluster: Cluster) -> None:
         expected = Counter(word for url in contents.SLOW for word in url[len("raw://") :].split())
         assert expected == Counter(dict(result_iterator(results)))
     else:
-        with pytest.raises(JobError, match=f"Python {RECORDED_WITH}"):
-            Job(job.name, cluster).wait(timeout=90)
+        deadline = time.monotonic() + 90
+        while f"created with Python {RECORDED_WITH}" not in str([*Job(job.name, cluster).events()]):
+            assert time.monotonic() < deadline
+            time.sleep(0.1)
