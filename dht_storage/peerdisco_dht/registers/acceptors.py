@@ -96,14 +96,22 @@ class Acceptors:
             timer.cancel()
         return held
 
-    async def peek(self, sets: QuorumSets, ask: Ask) -> dict[NodeId, Held]:
-        """Answers until they show a settled value, or all acceptors answered or failed."""
+    async def peek(self, sets: QuorumSets, ask: Ask, *, hurry: bool = False) -> dict[NodeId, Held]:
+        """Answers until they show a settled value, or all acceptors answered or failed.
+
+        With `hurry`, a quorum does not wait for dead acceptors: a lost machine refuses nothing.
+        """
         held: dict[NodeId, Held] = {}
 
         def note(node: NodeId, answer: Held | None) -> bool:
             if answer is not None and answer.granted:
                 held[node] = answer
-            return quorum.settled(held, sets) is not None
+            if quorum.settled(held, sets) is not None:
+                return True
+            if not (hurry and quorum.reached(held, sets)):
+                return False
+            alive = self._site.members.alive()
+            return all(one in held or one not in alive for one in quorum.acceptors(sets))
 
         await self._poll(sets, ask, note)
         return held

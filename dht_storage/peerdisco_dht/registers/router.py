@@ -126,7 +126,7 @@ class Router:
         """
         sets, timeout_s = self._sets(name), None
         try:
-            held = await self._acceptors.peek(sets, Peek(name))
+            held = await self._acceptors.peek(sets, Peek(name), hurry=True)
         except StaleEpoch:
             pass
         else:
