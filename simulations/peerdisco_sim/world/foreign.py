@@ -47,7 +47,7 @@ class SimForeignTask(Task):
         assignment, segments = self._assignment, list[Segment]()
 
         def take(output: ForeignOutput) -> None:
-            segments.append(Segment(output.label, output.location, output.size, 0))
+            segments.append(Segment(output.label, output.location, output.size, 0, opaque=True))
 
         facts, inputs = {"stage": assignment.stage_name}, Inputs()
         self._give(inputs)
