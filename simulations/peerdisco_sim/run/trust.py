@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from peerdisco_sim.run.atlas import corrupt_copies, last_copies
+from peerdisco_sim.run.stored import blob_rows
 from peerdisco_webui.messages import ClusterFacts, Verdict
 from peerdisco_webui.verdict import judge
 
@@ -98,6 +99,11 @@ class Trust:
         ]
         if able:
             name, self._lost_at = self._draws.choice(able), self._world.now
+            # The status promises nothing for blobs whose tags request a single replica.
+            rows = dict(blob_rows(arena.cluster.node(name)))
+            for blob in last_copies(arena, name):
+                if rows[blob].replicas == 1:
+                    self._injector.give_up(name, blob)
             self._injector.lose(name, for_good=self._draws.random() < GONE_SHARE)
             self.marks["machine.lost"] += 1
 

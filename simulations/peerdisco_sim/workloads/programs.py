@@ -292,6 +292,7 @@ def write_totals(interface: Any, totals: Counter[str]) -> None:
 def pipeline(draws: Stream, inputs: int = 6) -> Program:
     """Word counts in four stages, whose functions depend on a server."""
     counted = word_count(draws, inputs)
+    cores = draws.choice((None, 2, 5))
     plan = planned(
         {
             "pipeline": [
@@ -310,7 +311,8 @@ def pipeline(draws: Stream, inputs: int = 6) -> Program:
             ],
             "retry_on": Throttled,
             "retries": 20,
-            "max_cores": draws.choice((None, 2, 5)),
+            "max_cores": cores,
+            "timeout": cores and 60,  # tasks that hang could leave no room for backups
             "priority": draws.choice((None, 1)),
         }
     )
