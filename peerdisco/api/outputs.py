@@ -13,7 +13,7 @@ from urllib.parse import quote
 from aiohttp import hdrs, web
 
 from peerdisco.coordination import JobUnreachable
-from peerdisco.coordination.inputs import BLOB
+from peerdisco.coordination.inputs.resolving import BLOB
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.coordination.state.kept_outputs import OutputAddress, output_url
 from peerdisco.execution.segments import SegmentMissing

@@ -13,7 +13,13 @@ from peerdisco.api.jobs import translated_jobs
 from peerdisco.api.submissions import PREFIX_CHARACTERS_MAX
 from peerdisco.coordination import Coordination
 from peerdisco.coordination.archive import INPUT_TAG
-from peerdisco.coordination.inputs import BLOB, Unresolvable, named_inputs, names_tag, resolve
+from peerdisco.coordination.inputs.resolving import (
+    BLOB,
+    Unresolvable,
+    named_inputs,
+    names_tag,
+    resolve,
+)
 from peerdisco.coordination.state.kept_outputs import SCHEME, output_address
 from peerdisco.messages import JobSpec
 from peerdisco_dht import Storage, StorageError

@@ -1,10 +1,10 @@
 """A job's replicated state, its scheduler, and the coordinator that drives both."""
 
+from peerdisco.coordination.errors import JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.job_records import owner_of
 from peerdisco.coordination.ports import Failures, Ports
 from peerdisco.coordination.service import Coordination
 from peerdisco.coordination.state.config import CoordinationConfig, Policy
-from peerdisco.coordination.state.errors import JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
     ArchivedJob,

@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 from peerdisco.codec import BadMessage, decode, encode
 from peerdisco.coordination.background import Spawn, background
+from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.leader_client import LeaderClient, Route
 from peerdisco.coordination.outputs import OutputReader
@@ -29,7 +30,6 @@ from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.shares import Claim, Shares
 from peerdisco.coordination.slot_queue import SlotQueue
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.state.history import PRINTED_MAX
 from peerdisco.coordination.state.log_events import Printed
 from peerdisco.coordination.state.messages import (

@@ -19,7 +19,7 @@ import msgspec
 
 from peerdisco.codec import decode, encode
 from peerdisco.coordination.background import each
-from peerdisco.coordination.inputs import BLOB
+from peerdisco.coordination.inputs.resolving import BLOB
 from peerdisco.coordination.ports import Blobs, Tags
 from peerdisco.coordination.state.messages import ArchivedJob
 

@@ -19,9 +19,9 @@ import msgspec
 from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.background import Bell, Spawn, background
 from peerdisco.coordination.details.live import archived_tasks
-from peerdisco.coordination.input_lister import InputLister
-from peerdisco.coordination.input_pins import InputPins
-from peerdisco.coordination.inputs import locator, named_inputs, names_tag
+from peerdisco.coordination.inputs.lister import InputLister
+from peerdisco.coordination.inputs.pins import InputPins
+from peerdisco.coordination.inputs.resolving import locator, named_inputs, names_tag
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.notices import Notices
 from peerdisco.coordination.ports import Ports

@@ -22,12 +22,12 @@ import msgspec
 from peerdisco.codec import BadMessage, decode, encode
 from peerdisco.coordination.archive import Archive, newest_first
 from peerdisco.coordination.background import Spawn, background, both, each, outliving
-from peerdisco.coordination.inputs import Unresolvable, check_limits, named_inputs
+from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
+from peerdisco.coordination.inputs.resolving import Unresolvable, check_limits, named_inputs
 from peerdisco.coordination.job_groups import JobGroups
 from peerdisco.coordination.leader_client import LeaderClient, Route
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.state.giving_up import abandoned
 from peerdisco.coordination.state.messages import (
     ArchivedJob,

@@ -13,10 +13,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from peerdisco.codec import BadMessage, decode
+from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.state.messages import RecordState, Reply, ReplyCode
 
 logger = logging.getLogger(__name__)

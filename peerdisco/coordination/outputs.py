@@ -12,10 +12,10 @@ from collections.abc import Sequence
 import msgspec
 
 from peerdisco.codec import decode, encode
+from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.leader_client import LeaderClient
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.state.kept_outputs import (
     SCHEME,
     KeptOutputs,

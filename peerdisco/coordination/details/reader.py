@@ -14,11 +14,11 @@ from peerdisco.coordination.details.messages import (
     TasksRequest,
 )
 from peerdisco.coordination.details.tasks import task_page
+from peerdisco.coordination.errors import JobOver, JobUnreachable
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.leader_client import LeaderClient
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.errors import JobOver, JobUnreachable
 from peerdisco.coordination.state.messages import JobRequest
 from peerdisco.coordination.state.task_blocks import BLOCK_TASKS
 

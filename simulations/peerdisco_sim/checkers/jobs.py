@@ -11,9 +11,9 @@ from collections.abc import Mapping
 
 from peerdisco.codec import decode
 from peerdisco.coordination import JobPhase, NoSuchJob
+from peerdisco.coordination.errors import JobUnreachable
 from peerdisco.coordination.job_records import PREFIX
 from peerdisco.coordination.replica import JobReplica
-from peerdisco.coordination.state.errors import JobUnreachable
 from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco.coordination import inputs as subject
-from peerdisco.coordination.inputs import (
+from peerdisco.coordination.inputs import resolving as subject
+from peerdisco.coordination.inputs.resolving import (
     Unresolvable,
     check_limits,
     in_one_entry,

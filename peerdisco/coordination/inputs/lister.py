@@ -10,7 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from itertools import islice
 
-from peerdisco.coordination.inputs import (
+from peerdisco.coordination.inputs.resolving import (
     Unresolvable,
     in_one_entry,
     named_inputs,

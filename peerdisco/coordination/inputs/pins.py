@@ -12,7 +12,7 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 
-from peerdisco.coordination.inputs import BLOB
+from peerdisco.coordination.inputs.resolving import BLOB
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.replica import JobReplica
 from peerdisco.messages import Input
