@@ -17,6 +17,11 @@ T = TypeVar("T")
 INPUTS_MAX = 100_000
 """Of one job, tags expanded."""
 
+LOGGED = "log:"
+"""Precedes the id of a job pack that is in its job's log, and later in the archive, not a blob."""
+LOGGED_BYTES_MAX = 64 << 10
+"""A smaller job pack travels in the job's log; likewise results that are smaller together."""
+
 WIRE = 2
 """The highest wire version of this release, which supports all since 1; see `wire_versions.py`."""
 
@@ -141,7 +146,7 @@ class Assignment(Message, frozen=True, array_like=True):
 
     Attributes:
         job: Name of the job.
-        pack: Blob id of the job pack.
+        pack: Id of the job pack: that of a blob, or see `LOGGED`.
         stage: Index in the pipeline.
         stage_name: Its name.
         task: Number of the task within its stage.
@@ -154,6 +159,7 @@ class Assignment(Message, frozen=True, array_like=True):
         timeout_s: As in the job's RunOptions.
         memory_bytes: Likewise.
         missing: Tasks of the stage before that still run: their outputs follow as `MoreInputs`.
+        logged_bytes_max: Results that are smaller together are reported with their bytes.
     """
 
     job: str
@@ -170,6 +176,7 @@ class Assignment(Message, frozen=True, array_like=True):
     timeout_s: float = 0.0
     memory_bytes: int = 0
     missing: tuple[int, ...] = ()
+    logged_bytes_max: int = 0
 
 
 class MoreInputs(Message, frozen=True, array_like=True):
@@ -271,6 +278,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
         warnings: Warnings about the input or the node; equal ones are reported once.
         side_results: What its functions `put`.
         bytes_in: Size of what it read, as stored.
+        logged_results: The bytes of the outputs, if the coordinator is to make the blobs.
     """
 
     outputs: tuple[Output, ...]
@@ -281,6 +289,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     warnings: tuple[str, ...] = ()
     side_results: SideResults | None = None
     bytes_in: int = 0
+    logged_results: tuple[bytes, ...] = ()
 
 
 class Failed(Message, frozen=True, array_like=True, tag="failed"):

@@ -186,6 +186,7 @@ class Node:
         self.coordination = Coordination(self._coordination_ports(), coordination)
         self.runner.side_result = self.coordination.outputs.side_result
         self.runner.more_inputs = self.coordination.agent.more_inputs
+        self.runner.logged_pack = self.coordination.jobs.logged_pack
         if is_loopback(config.http_host):
             self.runner.client = format_address(self.http_address)
         anew = {LAYOUT_GROUP: self.layout_group.found_again}

@@ -51,7 +51,7 @@ class RaftConfig:
     evidence_delay_min: float = 0.01
     evidence_delay_max: float = 0.1
     resend_interval: float = 0.1
-    first_entry_delay: float = 0.05
+    first_entry_delay: float = 0.15
     notice_delay: float = 0.05
     append_bytes_max: int = 1 << 20
     append_entries_max: int = 4096

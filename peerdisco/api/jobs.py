@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from aiohttp import web
 
 from peerdisco import jobpack
+from peerdisco.api.failures import translated
 from peerdisco.coordination import (
     JobPhase,
     JobRefused,
@@ -22,6 +23,7 @@ from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.history import numbered
 from peerdisco.messages import TaskError
 from peerdisco_webui import errors
+from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import (
@@ -89,6 +91,7 @@ class JobsApi:
             Route("DELETE", job, self._purge, Access.WRITE),
             Route("GET", f"{job}/results", self._results, Access.READ),
             Route("GET", f"{job}/events", self._events, Access.READ),
+            Route("GET", f"{job}/pack", self._send_pack, Access.READ),
             Route("POST", f"{job}/kill", self._kill, Access.WRITE),
         )
 
@@ -135,6 +138,11 @@ class JobsApi:
         )
         return json_response(EventList(events=tuple(events)))
 
+    async def _send_pack(self, request: web.Request) -> web.Response:
+        """The job pack, as it was submitted."""
+        pack = await self.pack(request.match_info["name"])
+        return bytes_response(request, pack, "application/octet-stream")
+
     async def _kill(self, request: web.Request) -> web.Response:
         """Stop the job; it becomes dead. An ended job stays as it is."""
         with translated_jobs():
@@ -165,6 +173,14 @@ class JobsApi:
         """The status once its version exceeds `since`, the job ends, or the time is over."""
         with translated_jobs():
             return self._view(await self._directory.wait(name, since=since, timeout_s=timeout_s))
+
+    async def pack(self, name: str) -> bytes:
+        """The job pack of a job."""
+        with translated_jobs(), translated(f"the functions of {name}"):
+            pack = await self._directory.pack(name)
+        if not pack:
+            raise errors.NotFound(f"the functions of {name} were never stored")
+        return pack
 
     async def events(self, name: str, *, after: int, limit: int) -> Sequence[EventView]:
         """Events with a number above `after`, oldest first."""
@@ -228,7 +244,6 @@ class JobsApi:
             results=job.results,
             error=_error(job.error) if job.error else None,
             side_results=tuple((key, one.url) for one in job.side_results for key in one.keys),
-            pack=job.pack,
         )
 
 

@@ -101,15 +101,14 @@ class RerunApi:
             raise _gone(name, error.detail) from error
 
     async def _pack_of(self, name: str) -> bytes:
-        status = await self._jobs.status(name)
-        blob = status.pack or (await self._jobs.archived(name)).pack
-        if not blob:
-            raise _gone(name, "its functions were never stored")
         try:
             with translated(f"the functions of {name}"):
-                return await self._files.blobs.read(blob, limit_bytes=jobpack.PACK_BYTES_MAX)
+                pack = await self._jobs.pack(name)
         except errors.NotFound as error:
             raise _gone(name, "its functions no longer exist") from error
+        if not pack:
+            raise _gone(name, "its functions were never stored")
+        return pack
 
     async def _check_inputs(self, name: str, spec: JobSpec) -> None:
         """Raise NotFound if a tag or a job that is read is gone; blobs are checked by tagging."""

@@ -15,6 +15,14 @@ from peerdisco.client.session import Session
 from peerdisco.client.storing.chunks import size_for
 from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
+from peerdisco.client.transport.paths import (
+    attribute_path,
+    blob_path,
+    job_path,
+    node_path,
+    raft_path,
+    tag_path,
+)
 from peerdisco.client.transport.remote_file import RemoteFile
 from peerdisco_webui.job_messages import (
     EventList,
@@ -122,11 +130,11 @@ class Cluster:
     def pause_node(self, node: str, reason: str = "") -> MemberView:
         """Give a node, named by name or id, no new tasks."""
         body = PauseRequest(reason=reason)
-        return self.session.call("POST", f"{_node(node)}/pause", MemberView, value=body)
+        return self.session.call("POST", f"{node_path(node)}/pause", MemberView, value=body)
 
     def resume_node(self, node: str) -> MemberView:
         """Give a paused node tasks again."""
-        return self.session.call("POST", f"{_node(node)}/resume", MemberView)
+        return self.session.call("POST", f"{node_path(node)}/resume", MemberView)
 
     def join_command(self) -> str:
         """What to type on another machine."""
@@ -146,12 +154,12 @@ class Cluster:
 
     def raft_group(self, name: str) -> GroupDetail:
         """One Raft group and its members."""
-        return self.session.call("GET", _raft(name), GroupDetail)
+        return self.session.call("GET", raft_path(name), GroupDetail)
 
     def recover(self, name: str, keep: str, *, confirmed: bool) -> Recovery:
         """What making one member the whole group would do; when confirmed, do it."""
         body = Recover(keep=keep, confirmed=confirmed)
-        return self.session.call("POST", f"{_raft(name)}/recover", Recovery, value=body)
+        return self.session.call("POST", f"{raft_path(name)}/recover", Recovery, value=body)
 
     def submit(self, pack: bytes) -> str:
         """Submit a job pack; the job's name. Repeating it is the same job."""
@@ -188,23 +196,33 @@ class Cluster:
         """
         query = {"since": since, "wait_s": wait_s} if wait_s > 0 else None
         return self.session.call(
-            "GET", _job(name), JobView, query=query, timeout_s=wait_s + 10, patience_s=patience_s
+            "GET",
+            job_path(name),
+            JobView,
+            query=query,
+            timeout_s=wait_s + 10,
+            patience_s=patience_s,
         )
 
     def events(self, name: str, *, after: int = 0, limit: int = 1000) -> tuple[EventView, ...]:
         """Events with a number above `after`, oldest first."""
         query = {"after": after, "limit": limit}
-        return self.session.call("GET", f"{_job(name)}/events", EventList, query=query).events
+        return self.session.call("GET", f"{job_path(name)}/events", EventList, query=query).events
+
+    def job_pack(self, name: str) -> bytes:
+        """The job pack of a job, as it was submitted."""
+        with RemoteFile(self.session, f"{job_path(name)}/pack", name) as file:
+            return file.read()
 
     def stage_outputs(self, name: str, stage: int) -> tuple[str, ...]:
         """The URLs of what a finished stage of a job keeps on the nodes. Raises NotFound."""
-        return self.session.call("GET", f"{_job(name)}/stages/{stage}", OutputList).outputs
+        return self.session.call("GET", f"{job_path(name)}/stages/{stage}", OutputList).outputs
 
     def ready_outputs(self, name: str, stage: int) -> tuple[str, ...]:
         """The URLs of those outputs of a stage that are there already."""
         query = {"partial": 1}
         try:
-            path = f"{_job(name)}/stages/{stage}"
+            path = f"{job_path(name)}/stages/{stage}"
             return self.session.call("GET", path, OutputList, query=query).outputs
         except NotFound:  # the job has just ended, or the node tells of finished stages only
             return ()
@@ -222,28 +240,28 @@ class Cluster:
         `first` and `limit` choose a page of them.
         """
         query = {"only": only, "first": first, "limit": limit}
-        path = f"{_job(name)}/stages/{stage}/tasks"
+        path = f"{job_path(name)}/stages/{stage}/tasks"
         return self.session.call("GET", path, TaskList, query=query)
 
     def timeline(self, name: str) -> JobTimeline:
         """What each node ran of a job, and which of its tasks are slow."""
-        return self.session.call("GET", f"{_job(name)}/timeline", JobTimeline)
+        return self.session.call("GET", f"{job_path(name)}/timeline", JobTimeline)
 
     def rerun(self, name: str) -> str:
         """Submit a job again as a new one, whose name is returned."""
         query = {"name": unique_job_name(name.partition("@")[0].replace(":", "-")[:100])}
-        path = f"{_job(name)}/rerun"
+        path = f"{job_path(name)}/rerun"
         return self.session.call(
             "POST", path, Submitted, query=query, timeout_s=SUBMIT_TIMEOUT_S
         ).name
 
     def kill(self, name: str) -> None:
         """Stop a job."""
-        self.session.command("POST", f"{_job(name)}/kill")
+        self.session.command("POST", f"{job_path(name)}/kill")
 
     def purge(self, name: str) -> None:
         """Stop and forget a job and delete its results."""
-        self.session.command("DELETE", _job(name))
+        self.session.command("DELETE", job_path(name))
 
     def collection(self) -> CollectionView:
         """The newest garbage collection."""
@@ -336,21 +354,21 @@ class Cluster:
 
         With `start` and `stop` only that part of it, which it must have.
         """
-        return RemoteFile(self.session, _blob(blob), start=start, stop=stop)
+        return RemoteFile(self.session, blob_path(blob), start=start, stop=stop)
 
     def blob_size(self, blob: str) -> int:
         """How many bytes a blob has."""
-        with self.session.stream("HEAD", _blob(blob)) as response:
+        with self.session.stream("HEAD", blob_path(blob)) as response:
             response.read()  # nothing, and the connection is kept
             return int(response.headers.get("Content-Length", "0"))
 
     def tag(self, name: str, *, token: str | None = None) -> TagView:
         """A tag. `token` is one of the tag's own here and below; TokenNeeded without it."""
-        return self.session.call("GET", _tag(name), TagView, headers=_proof(token))
+        return self.session.call("GET", tag_path(name), TagView, headers=_proof(token))
 
     def attributes(self, name: str, *, token: str | None = None) -> dict[str, str]:
         """All attributes of a tag, without what may be a million entries."""
-        path = f"{_tag(name)}/attributes"
+        path = f"{tag_path(name)}/attributes"
         return self.session.call("GET", path, Attributes, headers=_proof(token)).attributes
 
     def tags(
@@ -362,7 +380,7 @@ class Cluster:
 
     def tag_history(self, name: str, *, token: str | None = None) -> TagHistory:
         """The last changes of a tag, newest first."""
-        path = f"{_tag(name)}/history"
+        path = f"{tag_path(name)}/history"
         return self.session.call("GET", path, TagHistory, headers=_proof(token))
 
     def append(
@@ -396,7 +414,7 @@ class Cluster:
             sequence=sequence,
         )
         headers = self._change(token, sequence)
-        return self.session.call("POST", _tag(name), TagView, value=change, headers=headers)
+        return self.session.call("POST", tag_path(name), TagView, value=change, headers=headers)
 
     def replace(
         self,
@@ -409,37 +427,39 @@ class Cluster:
         """Exchange all URLs of a tag."""
         change = Replace(urls=tuple(map(tuple, urls)), if_version=if_version)
         headers = self._change(token)
-        return self.session.call("PUT", _tag(name), TagView, value=change, headers=headers)
+        return self.session.call("PUT", tag_path(name), TagView, value=change, headers=headers)
 
     def delete_tag(self, name: str, *, now: bool = False, token: str | None = None) -> None:
         """Delete a tag, with `now` for good; a missing one is no error."""
         query = {"now": int(now)}
-        self.session.command("DELETE", _tag(name), query=query, headers=self._change(token))
+        self.session.command("DELETE", tag_path(name), query=query, headers=self._change(token))
 
     def undelete_tag(self, name: str, *, token: str | None = None) -> TagView:
         """Bring a deleted tag back."""
-        path, headers = f"{_tag(name)}/undelete", self._change(token)
+        path, headers = f"{tag_path(name)}/undelete", self._change(token)
         return self.session.call("POST", path, TagView, headers=headers)
 
     def set_attribute(self, name: str, key: str, value: str, *, token: str | None = None) -> None:
         """Set an attribute of a tag."""
         body = AttributeValue(value=value)
-        self.session.command("PUT", _attribute(name, key), value=body, headers=self._change(token))
+        self.session.command(
+            "PUT", attribute_path(name, key), value=body, headers=self._change(token)
+        )
 
     def delete_attribute(self, name: str, key: str, *, token: str | None = None) -> None:
         """Delete an attribute of a tag."""
-        self.session.command("DELETE", _attribute(name, key), headers=self._change(token))
+        self.session.command("DELETE", attribute_path(name, key), headers=self._change(token))
 
     def token(self, name: str, kind: TagTokenKind, *, token: str | None = None) -> str | None:
         """The read or the write token of a tag, None if it is not set."""
-        path = f"{_tag(name)}/tokens/{kind.value}"
+        path = f"{tag_path(name)}/tokens/{kind.value}"
         return self.session.call("GET", path, TagToken, headers=_proof(token)).token
 
     def set_token(
         self, name: str, kind: TagTokenKind, value: str | None, *, token: str | None = None
     ) -> None:
         """Set the read or the write token of a tag, or remove it with None."""
-        path, headers = f"{_tag(name)}/tokens/{kind.value}", self._change(token)
+        path, headers = f"{tag_path(name)}/tokens/{kind.value}", self._change(token)
         if value is None:
             self.session.command("DELETE", path, headers=headers)
         else:
@@ -473,27 +493,3 @@ def _user() -> dict[str, str]:
 
 def _proof(token: str | None) -> dict[str, str]:
     return {} if token is None else {PROOF_HEADER: quote(token, safe="", errors="surrogatepass")}
-
-
-def _node(name: str) -> str:
-    return f"/api/v1/nodes/{quote(name, safe='')}"
-
-
-def _job(name: str) -> str:
-    return f"/api/v1/jobs/{quote(name, safe='')}"
-
-
-def _blob(blob: str) -> str:
-    return f"/api/v1/blobs/{quote(blob, safe='')}"
-
-
-def _raft(name: str) -> str:
-    return f"/api/v1/raft/{quote(name, safe='')}"
-
-
-def _tag(name: str) -> str:
-    return f"/api/v1/tags/{quote(name, safe='')}"
-
-
-def _attribute(name: str, key: str) -> str:
-    return f"{_tag(name)}/attributes/{quote(key, safe='')}"

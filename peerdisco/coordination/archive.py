@@ -1,8 +1,8 @@
 """The archive of ended jobs: an `ArchivedJob` in DDFS, under a tag that any node can read.
 
-The tag `disco:job:<name>` lists the blob of the `ArchivedJob` first, then the pack and the results,
-so that garbage collection keeps them for as long as the tag exists; before that it keeps them
-because the job owns them and its job record says that it is active. A purge releases the job's
+The tag `disco:job:<name>` lists the blob of the `ArchivedJob` first, then a large pack and the
+results, so that garbage collection keeps them for as long as the tag exists; before that it keeps
+them because the job owns them and its job record says that it is active. A purge releases the job's
 ownership, and the blobs are deleted at once unless another owner or tag refers to them. If a job
 asked for it, its results are also listed by Disco's `disco:results:<name>`, so that a purge does
 not delete them.
@@ -66,7 +66,7 @@ class Archive:
         stored = await self._blobs.put_bytes(encode(job), owner=name, vital=True)
         side_results = [(one.url,) for one in job.status.side_results]
         urls = [(BLOB + stored.id,), *results, *side_results]
-        if job.pack:
+        if job.pack and not job.logged_pack:
             urls.insert(1, (BLOB + job.pack,))
         if job.tasks_blob:
             urls.append((BLOB + job.tasks_blob,))

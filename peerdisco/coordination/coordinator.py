@@ -3,22 +3,20 @@
 It passes incoming calls to its `CoordinatorCore`, commits what the core decides, and responds once
 that is committed. What arrives during a commit goes into the next one. It also resolves the job's
 inputs, sends offers and maintains the group's voters (`voters.py`). It ends when it has archived
-the ended job, or when the node is no longer the leader: its successor starts from the log.
+the ended job (`ending.py`), or when another node leads: its successor starts from the log.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 import msgspec
 
-from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.background import Bell, Spawn, background
-from peerdisco.coordination.details.live import archived_tasks
+from peerdisco.coordination.ending import Ending
 from peerdisco.coordination.inputs.lister import InputLister
 from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.inputs.resolving import locator, named_inputs, names_tag
@@ -27,23 +25,27 @@ from peerdisco.coordination.notices import Notices
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.replica import JobGroup, command, commands
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.core import Answer, CoordinatorCore
+from peerdisco.coordination.state.core import Answer, CoordinatorCore, Turn
 from peerdisco.coordination.state.giving_up import abandoned
 from peerdisco.coordination.state.input_list import PIECE_INPUTS
 from peerdisco.coordination.state.kept_outputs import KeptOutputs, OutputsRequest
-from peerdisco.coordination.state.log_events import CoordinatorElected, JobPhase
+from peerdisco.coordination.state.log_events import (
+    AttemptEnded,
+    CoordinatorElected,
+    JobPhase,
+    LogEvent,
+)
 from peerdisco.coordination.state.messages import (
-    ArchivedJob,
     Heartbeat,
     HeartbeatResponse,
     InputsRequest,
     JobStatus,
-    RecordState,
+    Start,
 )
 from peerdisco.coordination.state.view import job_status
 from peerdisco.coordination.state.wire_versions import supporting_nodes
 from peerdisco.coordination.voters import VoterUpkeep
-from peerdisco.messages import JobSpec, MoreInputs, TaskError
+from peerdisco.messages import Finished, MoreInputs, TaskError
 
 logger = logging.getLogger(__name__)
 
@@ -94,12 +96,11 @@ class Coordinator:
         self._wire = group.wire
         self._locate = locator(ports.blobs.replica_set)
         self._lister = InputLister(group.job, ports, config, group.wire, self._locate)
-        self._job_records = job_records
         self._notices = Notices(group.job, ports, config.call_timeout_s)
-        self._archive = Archive(ports.blobs, ports.tags, config.records_cached_max)
         self._core: CoordinatorCore | None = None
         self._work = asyncio.Event()
         self._changed = Bell()
+        self._ending = Ending(group, ports, job_records, config, self._changed.ring)
         self._over = asyncio.Event()
         self._pending: dict[str, _Pending] = {}
         self._commits: list[asyncio.Future[None]] = []
@@ -107,17 +108,13 @@ class Coordinator:
         """Living nodes that cannot run this job."""
         self._unfit_until = float("-inf")
         """When to update that: a node announces its Python version shortly after it has joined."""
-        self._has_saved = False
-        """Whether the results are saved under a tag, if the job asks for that."""
         self._closed = False
-        self._released = asyncio.Event()
-        """The job was killed or purged."""
         self._is_first = is_first
         self._is_new = False
 
     # Calls.
 
-    async def start(self, spec: JobSpec, pack: str) -> None:
+    async def start(self, request: Start) -> None:
         """Accept the job; returns when that is committed.
 
         Raises Deposed, also when the job was abandoned before: the job record will say so.
@@ -126,7 +123,8 @@ class Coordinator:
         if core.ended and not core.submitted:
             raise Deposed
         if not core.submitted:
-            core.start(spec, pack, self._ports.wall_time(), wire=self._wire)
+            spec, wall = request.spec, self._ports.wall_time()
+            core.start(spec, request.pack, wall, wire=self._wire, logged_pack=request.logged_pack)
             if len(spec.inputs) <= PIECE_INPUTS and not any(map(names_tag, spec.inputs)):
                 self._lister.list_some(core, named_inputs(spec), is_last=True)
             self._changed.ring()
@@ -137,7 +135,7 @@ class Coordinator:
     async def _offer_own(self, core: CoordinatorCore) -> None:
         """Offer a new job to this node first: its assignments are committed together with the job.
 
-        So a small job needs no other node, and one disk sync less.
+        So a small job needs no other node, and can run ahead of its log (`state/gathering.py`).
         """
         me = self._ports.me
         await self._notices.offer(me, self._group.voters, core)
@@ -146,18 +144,22 @@ class Coordinator:
                 return
             await asyncio.sleep(0)
 
+    async def logged_pack(self) -> bytes:
+        """The job pack; empty unless it is in the log. Raises Deposed."""
+        return (await self._ready()).logged_pack
+
     async def kill(self) -> None:
         """End the job as killed; returns when that is committed. Raises Deposed.
 
         A job that has ended stays as it is, but its kept outputs are released.
         """
-        self._released.set()
+        self._ending.released.set()
         core = await self._ready()
         core.end(JobPhase.KILLED, None, self._ports.wall_time())
         await self._committed()
 
     async def heartbeat(self, node: str, request: Heartbeat) -> HeartbeatResponse:
-        """Process a node's reports and assign work to it; both are committed. Raises Deposed."""
+        """Process a node's reports and assign work to it. Raises Deposed."""
         core = await self._ready()
         if not core.heartbeat(node, request, asyncio.get_running_loop().time()):
             return HeartbeatResponse()
@@ -227,13 +229,7 @@ class Coordinator:
     def _has_visibly_ended(self) -> bool:
         """Whether clients may see that the job has ended."""
         state = self._replica.state
-        return state.is_kept or (state.ended and not self._is_saving())
-
-    def _is_saving(self) -> bool:
-        """Whether the job is ready, but its results are not saved under their tag yet."""
-        state = self._replica.state
-        saves = state.spec is not None and state.spec.save_results
-        return saves and state.phase is JobPhase.READY and not self._has_saved
+        return state.is_kept or (state.ended and not self._ending.is_saving)
 
     def _has_committed(self) -> bool:
         return self._core is not None and self._replica.state.version > 0
@@ -248,10 +244,7 @@ class Coordinator:
 
     def view(self) -> JobStatus:
         """The committed status now; a job is ready when its results can be found."""
-        status = self._committed_status()
-        if not self._is_saving():
-            return status
-        return msgspec.structs.replace(status, status=JobPhase.ACTIVE, ended=0.0, results=())
+        return self._ending.shown(self._committed_status())
 
     def _committed_status(self) -> JobStatus:
         me, group, state = self._ports.me, self._group, self._replica.state
@@ -308,6 +301,7 @@ class Coordinator:
             core.elected(self._elected())
         self._core = core
         self._changed.ring()
+        self._ending.begin_to_store(self._replica.state.logged_results, spawn)
         spawn(self._list_inputs(core))
         pins = InputPins(self._job, self._ports, is_new=is_new)
         spawn(pins.keep(self._replica, self._config.keep_inputs_after_s))
@@ -362,20 +356,28 @@ class Coordinator:
             spawn(self._notices.offer(node, self._group.voters, core))
         for node in turn.faulty:
             spawn(self._notices.report_fault(node))
-        if turn.events:
-            try:
-                for entry in commands(turn.events):
-                    await self._group.propose(entry, timeout=self._config.commit_timeout_s)
-            except self._ports.failures.election as error:
-                logger.info("event=commit_failed job=%s error=%s", self._job, error)
-                self._commits.extend(commits)
-                return FAILED
-        for committed in commits:
-            if not committed.done():
-                committed.set_result(None)
+        self._ending.begin_to_store(_logged_results(turn.events), spawn)
+        if not await self._commit(turn):
+            self._commits.extend(commits)
+            return FAILED
+        if turn.is_ahead:
+            self._commits.extend(commits)
+        else:
+            for committed in commits:
+                if not committed.done():
+                    committed.set_result(None)
         for answer in turn.answers:
             self._answer(answer)
         return turn.again_at
+
+    async def _commit(self, turn: Turn) -> bool:
+        try:
+            for entry in commands(turn.events) if turn.events else ():
+                await self._group.propose(entry, timeout=self._config.commit_timeout_s)
+        except self._ports.failures.election as error:
+            logger.info("event=commit_failed job=%s error=%s", self._job, error)
+            return False
+        return True
 
     def _find_unfit(self, python: str, alive: Sequence[str]) -> list[str]:
         """Nodes that are paused, or lack the job's wire version or a Python that others have."""
@@ -455,37 +457,12 @@ class Coordinator:
     # The end.
 
     async def _close(self, pins: InputPins) -> None:
-        """Archive the job and update the job record, with retries while DDFS is unavailable."""
-        state = self._replica.state
-        tasks = await archived_tasks(state)
-        record = ArchivedJob(self._committed_status(), state.spec, state.pack, tasks)
-        logger.info("event=job_ended job=%s phase=%s", self._job, state.phase)
-        if state.keeps_stages and state.spec is not None:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(state.spec.keep_s):
-                    await self._released.wait()
-        while not self._closed:
-            try:
-                if self._is_new or await self._is_active():
-                    if self._is_saving():
-                        await self._archive.save_results(record)
-                        self._results_saved()
-                    await self._archive.write(record)
-                    await pins.release()
-                    if not await self._job_records.finish(self._job, RecordState.DONE):
-                        await self._archive.delete(self._job)  # it was purged meanwhile
-                self._results_saved()
-                self._closed = True
-            except self._ports.failures.storage as error:
-                logger.warning("event=archive_failed job=%s error=%s", self._job, error)
-                await asyncio.sleep(self._config.archive_pause_s)
+        await self._ending.close(self._committed_status(), pins, is_new=self._is_new)
+        self._closed = True
         self._work.set()
 
-    def _results_saved(self) -> None:
-        self._has_saved = True
-        self._changed.ring()
 
-    async def _is_active(self) -> bool:
-        """Whether the job record is active. Otherwise the job is archived, and maybe purged."""
-        record = await self._job_records.read(self._job)
-        return record is not None and record.state is RecordState.ACTIVE
+def _logged_results(events: Sequence[LogEvent]) -> Iterator[bytes]:
+    for event in events:
+        if isinstance(event, AttemptEnded) and isinstance(event.outcome, Finished):
+            yield from event.outcome.logged_results

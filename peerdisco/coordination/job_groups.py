@@ -360,6 +360,7 @@ class JobGroups:
         rpc.serve("job/over", self._serve_over)
         rpc.serve("job/list", self._serve_list)
         rpc.serve("job/start", self._serve_start)
+        rpc.serve("job/pack", self._serve_pack)
         rpc.serve("job/kill", self._serve_kill)
         rpc.serve("job/status", self._serve_status)
         rpc.serve("job/outputs", self._serve_outputs)
@@ -396,10 +397,13 @@ class JobGroups:
         request = decode(body, Start)
 
         async def start(coordinator: Coordinator) -> bytes:
-            await coordinator.start(request.spec, request.pack)
+            await coordinator.start(request)
             return b""
 
         return await self._coordinated(request.job, start)
+
+    async def _serve_pack(self, _peer: str, body: bytes) -> bytes:
+        return await self._coordinated(decode(body, JobRequest).job, Coordinator.logged_pack)
 
     async def _serve_kill(self, _peer: str, body: bytes) -> bytes:
         async def kill(coordinator: Coordinator) -> bytes:

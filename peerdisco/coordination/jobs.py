@@ -1,9 +1,9 @@
 """`Jobs`: submits, finds and stops jobs by name, whichever node coordinates them.
 
-A submission is one pack and one name. The pack is stored while the job record is created and the
-group formed. Then the coordinator receives the job, and once it has committed that, the submission
-is acknowledged. Every step may be repeated, on this node or another, and leads to the same job.
-Ended jobs are read from the archive.
+A submission is one pack and one name. A large pack is stored while the job record is created and
+the group formed. Then the coordinator receives the job, with a small pack, and once it has
+committed that, the submission is acknowledged. Every step may be repeated, on this node or another,
+and leads to the same job. Ended jobs are read from the archive.
 """
 
 from __future__ import annotations
@@ -45,9 +45,15 @@ from peerdisco.coordination.state.messages import (
     StatusRequest,
 )
 from peerdisco.coordination.state.view import job_summary
-from peerdisco.coordination.state.wire_versions import common_wire, form_method, supporting_nodes
+from peerdisco.coordination.state.wire_versions import (
+    SMALL_JOBS_WIRE,
+    common_wire,
+    form_method,
+    supporting_nodes,
+)
 from peerdisco.coordination.voters import choose_voters
-from peerdisco.messages import JobSpec
+from peerdisco.jobpack import PACK_BYTES_MAX
+from peerdisco.messages import LOGGED, LOGGED_BYTES_MAX, JobSpec
 
 logger = logging.getLogger(__name__)
 
@@ -110,15 +116,16 @@ class Jobs:
                 # A job record without a group could never be removed, so the group is formed in any
                 # case.
                 formed = self._formed(spec, hashlib.sha256(pack).digest())
-                stored, record = await both(
-                    self._ports.blobs.put_bytes(pack, owner=spec.name),
-                    outliving(self._spawn, formed),
+                may_log = common_wire(self._ports.members.wires()) >= SMALL_JOBS_WIRE
+                start, record = await both(
+                    self._with_pack(spec, pack, may_log=may_log), outliving(self._spawn, formed)
                 )
+                if start.logged_pack and record.wire < SMALL_JOBS_WIRE:
+                    start = await self._with_pack(spec, pack, may_log=False)
                 if record.state is RecordState.DONE:
                     return await self._taken_before(spec.name)
                 route = Route(record.voters[0], record.voters)
-                start = encode(Start(spec.name, spec, stored.id))
-                await self._ask(spec.name, "job/start", start, route)
+                await self._ask(spec.name, "job/start", encode(start), route)
         except JobOver:
             return await self._taken_before(spec.name)
         except self._ports.failures.storage as error:
@@ -126,6 +133,13 @@ class Jobs:
             why = str(error) or f"timed out after {self._config.submit_timeout_s:.0f} s"
             raise JobUnreachable(f"job {spec.name!r} may not have been accepted: {why}") from None
         return JobHandle(spec.name, route.leader, route.voters)
+
+    async def _with_pack(self, spec: JobSpec, pack: bytes, *, may_log: bool) -> Start:
+        """The job for its coordinator: with its pack, or with the id of the blob that has it."""
+        blobs = self._ports.blobs
+        if may_log and len(pack) < LOGGED_BYTES_MAX:
+            return Start(spec.name, spec, LOGGED + await blobs.admit(pack), pack)
+        return Start(spec.name, spec, (await blobs.put_bytes(pack, owner=spec.name)).id)
 
     async def _taken_before(self, name: str) -> JobHandle:
         """The handle of a job that has ended already, unless it was abandoned before acceptance.
@@ -275,6 +289,23 @@ class Jobs:
     async def results(self, name: str) -> tuple[tuple[str, ...], ...]:
         """A job's results, as lists of replica URLs; empty until it is ready."""
         return (await self.status(name)).results
+
+    async def pack(self, name: str) -> bytes:
+        """A job's pack; empty if it was never stored. Also raises what the storage raises."""
+        pack = (await self.status(name)).pack or (await self.archived(name)).pack
+        if pack.startswith(LOGGED):
+            return await self.logged_pack(name)
+        return await self._ports.blobs.read(pack, limit_bytes=PACK_BYTES_MAX) if pack else b""
+
+    async def logged_pack(self, name: str) -> bytes:
+        """A job's pack, if its id begins with `LOGGED`."""
+        try:
+            pack = await self._ask(name, "job/pack", encode(JobRequest(name)), self._route(name))
+        except JobOver:
+            pack = (await self.archived(name)).logged_pack
+        if not pack:  # an attempt ran ahead of a submission that was never committed
+            raise NoSuchJob(name)
+        return pack
 
     async def list(self, prefix: str = "", *, after: str = "", limit: int = LIST_MAX) -> JobList:
         """Jobs whose names begin with the prefix, active and archived ones, newest first.

@@ -186,6 +186,9 @@ class Blobs(Protocol):
     async def put_bytes(self, data: bytes, *, owner: str, vital: bool = False) -> BlobInfo:
         """Store bytes for an owner; returns when a quorum of replicas is durable."""
 
+    async def admit(self, data: bytes) -> str:
+        """The id of bytes that are stored elsewhere or later, if this node may store any now."""
+
     async def delete(self, blob_id: str, /, *, owner: str) -> None:
         """Release the owner's claim; without another owner the blob is deleted."""
 

@@ -261,8 +261,7 @@ class Job(client.Job):
         from peerdisco.jobpack import parse  # it loads cloudpickle
 
         job = self.jobinfo()
-        with self.cluster.open_blob(self.status().pack) as file:
-            spec = parse(file.read()).spec
+        spec = parse(self.cluster.job_pack(self.name)).spec
         stages = [[stage.name, stage.grouping.value, stage.concurrent] for stage in spec.stages]
         prefix = self.name.partition("@")[0]
         jobdict = {

@@ -26,6 +26,9 @@ class Blobs(Protocol):
         The file may be moved, and must not be changed any more.
         """
 
+    async def admit(self, data: bytes, /) -> str:
+        """The id of bytes that another node is to store, if this one may store any now."""
+
     def get(self, blob_id: str, /) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """A blob's bytes, verified."""
 

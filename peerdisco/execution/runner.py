@@ -1,9 +1,8 @@
 """`Runner`: runs an attempt, from its Assignment to its Outcome.
 
-It stages the inputs, runs a worker, publishes the outputs and cleans up. Intermediate outputs stay
-here as segments, which peers read until the job is over; final ones become blobs. `run` returns an
-Outcome unless it is cancelled, which kills the worker. The files of an ended attempt are removed by
-`serve`, so that cancelling is quick.
+It stages the inputs, runs a worker, publishes the outputs (`publishing.py`) and cleans up. `run`
+returns an Outcome unless it is cancelled, which kills the worker. The files of an ended attempt are
+removed by `serve`, so that cancelling is quick.
 """
 
 from __future__ import annotations
@@ -24,18 +23,19 @@ from peerdisco.execution.paths import (
     job_directory,
     job_of,
     pack_name,
-    segment_url,
     work_directory,
 )
 from peerdisco.execution.pool import NoSlot, Pool, WorkerLost
 from peerdisco.execution.ports import Blobs, NodeId, Rpc
 from peerdisco.execution.printed import Printed
+from peerdisco.execution.publishing import Publisher, Unpublished
 from peerdisco.execution.segments import SegmentServer
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.execution.staging import GONE, Stager, Unreadable
 from peerdisco.machine import Disk, Processes
 from peerdisco.messages import (
     GAVE_WAY,
+    LOGGED,
     Assignment,
     ErrorKind,
     Failed,
@@ -44,7 +44,6 @@ from peerdisco.messages import (
     InputsLost,
     MoreInputs,
     Outcome,
-    Output,
     TaskError,
 )
 from peerdisco.worker.messages import (
@@ -118,6 +117,10 @@ async def _no_more_inputs(_assignment: Assignment) -> MoreInputs:
     return MoreInputs((), gives_way=True)
 
 
+async def _no_logged_pack(job: str) -> bytes:
+    raise LookupError(job)
+
+
 class _Unfed(Exception):
     """An attempt cannot get the inputs that it waits for; `args` has its outcome."""
 
@@ -128,6 +131,7 @@ class Runner:
     Attributes:
         side_result: Finds what tasks of a job have `put`; set by `node.py`.
         more_inputs: Finds inputs that are made while the attempt runs; likewise.
+        logged_pack: Finds the pack of a job that has it in its log; likewise.
         client: Where clients in tasks reach the cluster, if they need no client string.
         ended: How many attempts have succeeded, failed in a way that may pass, and failed for good.
 
@@ -146,14 +150,13 @@ class Runner:
         rpc: Rpc,
         config: ExecutionConfig,
     ) -> None:
-        self._me = me
         self._name = name
         self._disk = disk
-        self._blobs = blobs
         self._config = config
         self._slots = config.slots
         self._pool = Pool(processes, config)
         self._stager = Stager(me, disk, rpc, blobs, config)
+        self._publisher = Publisher(me, disk, blobs)
         self._running: dict[int, Running] = {}
         self._packs: dict[tuple[str, str], _Pack] = {}
         self._left: dict[str, None] = {}
@@ -166,6 +169,7 @@ class Runner:
         SegmentServer(disk).serve(rpc)
         self.side_result: SideResult = _no_side_result
         self.more_inputs: MoreInputsOf = _no_more_inputs
+        self.logged_pack: Callable[[str], Awaitable[bytes]] = _no_logged_pack
         self.client = ""
         self.ended = (0, 0, 0)
 
@@ -275,7 +279,11 @@ class Runner:
         try:
             inputs = await self._stage(assignment, assignment.inputs, spool)
             outcome = await self._work(running, pack, inputs, spool, target, work)
-            return self._with_log(running, await self._publish(assignment, outcome))
+            if isinstance(outcome, Finished):
+                outcome = await self._publisher.publish(assignment, outcome)
+            return self._with_log(running, outcome)
+        except Unpublished as error:
+            return self._with_log(running, self._failed(ErrorKind.NODE, str(error)))
         except _Unfed as unfed:
             lost: Outcome = unfed.args[0]
             return lost
@@ -391,32 +399,6 @@ class Runner:
         gone = {one.input.producer for one in missing if one.is_gone}
         return InputsLost(tuple(producers), tuple(one for one in producers if one not in gone))
 
-    async def _publish(self, assignment: Assignment, outcome: Outcome) -> Outcome:
-        if not isinstance(outcome, Finished):
-            return outcome
-        if (side := outcome.side_results) is not None:
-            try:
-                stored = await self._store(assignment.job, Output(0, side.url, side.size, 0))
-            except Exception as error:  # the blobs' own errors
-                return self._failed(ErrorKind.NODE, f"cannot store the side results: {error}")
-            side = msgspec.structs.replace(side, url=stored.url)
-            outcome = msgspec.structs.replace(outcome, side_results=side)
-        if not assignment.final:
-            outputs = [
-                msgspec.structs.replace(output, url=segment_url(self._me, output.url))
-                for output in outcome.outputs
-            ]
-            return msgspec.structs.replace(outcome, outputs=tuple(outputs))
-        try:
-            outputs = [await self._store(assignment.job, output) for output in outcome.outputs]
-        except Exception as error:  # the blobs' own errors
-            return self._failed(ErrorKind.NODE, f"cannot store the result: {error}")
-        return msgspec.structs.replace(outcome, outputs=tuple(outputs))
-
-    async def _store(self, job: str, output: Output) -> Output:
-        info = await self._blobs.adopt(output.url, output.size, owner=job)
-        return msgspec.structs.replace(output, url=f"blob:{info.id}")
-
     async def _pack(self, assignment: Assignment) -> str:
         pack = self._packs.setdefault((assignment.job, assignment.pack), _Pack())
         async with pack.lock:
@@ -425,7 +407,10 @@ class Runner:
                 directory = job_directory(SPOOL, assignment.job)
                 spool = Spool(self._disk, directory, self._config.spool_bytes_max)
                 name = pack_name(assignment.pack)
-                pack.path = await self._stager.blob(assignment.pack, spool, name)
+                if assignment.pack.startswith(LOGGED):
+                    pack.path = await spool.save(name, await self.logged_pack(assignment.job))
+                else:
+                    pack.path = await self._stager.blob(assignment.pack, spool, name)
             return pack.path
 
     def _begin(self, number: int, assignment: Assignment) -> Running:

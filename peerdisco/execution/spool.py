@@ -35,6 +35,15 @@ class Spool:
         path = f"{self.directory}/{name}"
         return SpoolFile(self, path, await self._disk.create(path))
 
+    async def save(self, name: str, data: bytes) -> str:
+        """The path of a new file with these bytes. Raises OSError."""
+        file = await self.create(name)
+        try:
+            await file.write(data)
+        finally:
+            await file.close()
+        return file.path
+
     def reserve(self, size: int) -> None:
         """Count bytes about to be written. Raises SpoolFull."""
         self._bytes += size

@@ -138,7 +138,6 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         error: Why it died.
         side_results: Keys under which tasks kept something, each with the URL of the blob that has
             it; of equal ones the last counts.
-        pack: The blob that holds its functions.
     """
 
     version: int = 0
@@ -149,7 +148,6 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     results: tuple[tuple[str, ...], ...] = ()
     error: ErrorView | None = None
     side_results: tuple[tuple[str, str], ...] = ()
-    pack: str = ""
 
 
 class JobPage(View, frozen=True, kw_only=True):

@@ -13,7 +13,7 @@ from contextlib import aclosing, asynccontextmanager
 
 from peerdisco_dht.blobs.acknowledgement import Durability
 from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
-from peerdisco_dht.blobs.identity import CHUNK_BYTES, check_id, partition_of_blob
+from peerdisco_dht.blobs.identity import CHUNK_BYTES, check_id, chunk_list_of, partition_of_blob
 from peerdisco_dht.blobs.messages import Held, Ids, Release
 from peerdisco_dht.blobs.pinning import Pinner
 from peerdisco_dht.blobs.putting import BlobInfo, PutOptions, Putter
@@ -84,6 +84,11 @@ class Blobs:
         await self._admit()
         options = PutOptions(owner=owner)
         return await self._noted(options, self._putter.adopt(path, size, options))
+
+    async def admit(self, data: bytes) -> str:
+        """The id of bytes that are stored elsewhere or later. Raises StorageFull, as `put` does."""
+        await self._admit()
+        return chunk_list_of(data).id
 
     async def _noted(self, options: PutOptions, storing: Awaitable[BlobInfo]) -> BlobInfo:
         """Store a blob in the foreground, and remember that it is pinned."""

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 import msgspec
-from aiohttp import hdrs, web
+from aiohttp import web
 
 from peerdisco import jobpack
 from peerdisco.api.disco.cleaned import cleaned_jobs, is_cleaned, mark_cleaned
@@ -27,13 +27,13 @@ from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.foreign.packs import BadDiscoPack, DiscoPack, parse_disco
-from peerdisco.messages import Grouping, JobSpec, RunOptions, Stage
+from peerdisco.messages import LOGGED, Grouping, JobSpec, RunOptions, Stage
 from peerdisco_dht import Storage
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.disco_urls import calendar
 from peerdisco_webui.errors import ApiError
 from peerdisco_webui.file_names import safe_name
-from peerdisco_webui.http.conditions import byte_range
+from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import aside, json_response, query_int, read_body
@@ -165,7 +165,7 @@ class DiscoJobs:
         inputs: list[str] = []
         worker = ""
         with suppress(ApiError, jobpack.BadPack):  # it may just have been purged
-            spec = await self._spec(status.pack)
+            spec = await self._spec(status)
             inputs, worker = [url for urls in spec.inputs for url in urls], spec.worker
         results = await self._results(request, status)
         return json_response(
@@ -193,7 +193,7 @@ class DiscoJobs:
 
     async def pack(self, request: web.Request) -> web.StreamResponse:
         """The job pack, as it was submitted."""
-        data = await self._read((await self._named(request)).pack)
+        data = await self._views.pack((await self._named(request)).name)
         return web.Response(body=_disco_pack(data) or data, content_type="application/octet-stream")
 
     async def raw_events(self, request: web.Request) -> web.StreamResponse:
@@ -202,14 +202,7 @@ class DiscoJobs:
         job = status.name, status.submitted
         news = await self._views.events(status.name, after=self._logs.last(job), limit=NEVER)
         text = self._logs.extended(job, news)
-        wanted = byte_range(request.headers.get(hdrs.RANGE, ""), len(text))
-        if wanted is None:
-            return web.Response(body=bytes(text), content_type="text/plain")
-        start, stop = wanted
-        place = {hdrs.CONTENT_RANGE: f"bytes {start}-{stop - 1}/{len(text)}"}
-        return web.Response(
-            status=206, body=bytes(text[start:stop]), headers=place, content_type="text/plain"
-        )
+        return bytes_response(request, text, "text/plain")
 
     async def events(self, request: web.Request) -> web.StreamResponse:
         """The latest events that contain a text, newest first."""
@@ -293,7 +286,7 @@ class DiscoJobs:
         """The results of a job; of one without stages they are its inputs."""
         names = [stage.name for stage in status.stages]
         if names == [INPUT_STAGE] and _word(status) == JobState.READY.value:
-            data = _disco_pack(await self._read(status.pack))
+            data = _disco_pack(await self._views.pack(status.name))
             if data and not (pack := await aside(len(data), parse_disco, data)).stages:
                 return [list(one.urls) for one in pack.inputs]
         return results_of(request, status)
@@ -309,9 +302,11 @@ class DiscoJobs:
             for task in tasks:
                 task.cancel()
 
-    async def _spec(self, blob: str) -> JobSpec:
+    async def _spec(self, status: JobStatus) -> JobSpec:
         """A job from the beginning of its pack."""
-        data = b""
+        blob, data = status.pack, b""
+        if blob.startswith(LOGGED):
+            return jobpack.parse(await self._views.pack(status.name), python=None).spec
         with translated(f"the blob {blob}"):
             async with self._storage.blobs.get(blob) as pieces:
                 async for piece in pieces:
@@ -319,10 +314,6 @@ class DiscoJobs:
                     if len(data) > jobpack.header_end(data):
                         break
         return jobpack.parse(data, python=None).spec
-
-    async def _read(self, blob: str) -> bytes:
-        with translated(f"the blob {blob}"):
-            return await self._storage.blobs.read(blob, limit_bytes=jobpack.PACK_BYTES_MAX)
 
 
 def _runnable(pack: DiscoPack) -> DiscoPack:

@@ -31,12 +31,7 @@ def run_again(
             f"this program has not submitted {job}: pass trusted=True to load and run the "
             "functions that the cluster has of it"
         )
-    if not view.pack:
-        raise BadJob(
-            f"the node did not say where the functions of {job} are; it may run an older version"
-        )
-    with cluster.open_blob(view.pack) as file:
-        data = file.read()
+    data = cluster.job_pack(job)
     pack = parse(data)
     functions = _loaded(data, pack) if arguments is None else planned(arguments).functions
     return InlineCluster(cluster).run_one(pack.spec, functions, names.index(stage), int(number))

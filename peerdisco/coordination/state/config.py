@@ -73,6 +73,9 @@ class CoordinationConfig:
         status_wait_max_s: The longest that a status request may wait for changes.
         status_pace_s: How long such a request waits for further changes, unless the job has ended.
         gather_s: How long successes that nothing depends on yet wait for a common commit.
+        run_ahead_s: How long a job that its first coordinator runs alone may take, so that it is
+            committed together with its end. The answer to its submission waits that long at most.
+            Keep it below `raft.first_entry_delay`, or an empty entry takes a sync before it.
         slot_work_s: How long several short attempts that share a slot may take together.
         inputs_wait_s: How long an attempt that has read all its inputs waits for more, before it is
             checked whether others need its slot.
@@ -122,6 +125,7 @@ class CoordinationConfig:
     status_wait_max_s: float = 30.0
     status_pace_s: float = 0.1
     gather_s: float = 0.25
+    run_ahead_s: float = 0.1
     slot_work_s: float = 0.25
     inputs_wait_s: float = 2.0
     settle_s: float = 1.0

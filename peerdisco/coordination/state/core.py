@@ -6,10 +6,8 @@ replicated state with the events that are not committed yet. So one commit can h
 stage that it completes, and that stage's first assignments. When a commit fails, the draft is
 invalid and with it the core: the driver creates a new one.
 
-A success that nothing depends on yet need not be committed at once. It waits a moment for others,
-and its node keeps the report.
-
-Next: `coordinator.py`, the driver; `scheduler.py` for who gets what.
+Next: `coordinator.py`, the driver; `scheduler.py` for who gets what; `gathering.py` for the events
+that need not be committed at once.
 """
 
 from __future__ import annotations
@@ -21,6 +19,7 @@ from msgspec.structs import replace
 
 from peerdisco.codec import encode
 from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.state.gathering import Gathering
 from peerdisco.coordination.state.history import PRINTED_MAX
 from peerdisco.coordination.state.log_events import (
     Assigned,
@@ -79,6 +78,7 @@ class Turn:
         offers: Nodes to send an offer to.
         again_at: When the next turn is due even if nothing arrives; None for never.
         faulty: Nodes that failed a task which then succeeded on another one, each once.
+        is_ahead: The job itself is not committed yet, so nothing may be acknowledged.
     """
 
     events: tuple[LogEvent, ...]
@@ -86,6 +86,7 @@ class Turn:
     offers: tuple[str, ...]
     again_at: float | None
     faulty: tuple[str, ...] = ()
+    is_ahead: bool = False
 
 
 @dataclass(slots=True)
@@ -116,8 +117,7 @@ class CoordinatorCore:
         self._peers: dict[str, Peer] = {}
         self._offers = Offers(job, draft, self._peers, self._scheduler, config)
         self._heartbeats: dict[str, Heartbeat] = {}
-        self._events: list[LogEvent] = []
-        self._gather_until: float | None = None
+        self._gathering = Gathering(draft, config)
         self._began_at = now
         self._seen: dict[str, None] = {}
         self._present: dict[str, None] = {}
@@ -165,6 +165,11 @@ class CoordinatorCore:
         return self._draft.spec.python if self._draft.spec is not None else ""
 
     @property
+    def logged_pack(self) -> bytes:
+        """The job pack, unless it is a blob or was not received."""
+        return self._draft.logged_pack
+
+    @property
     def wants_inputs(self) -> JobSpec | None:
         """The spec whose inputs are to be resolved, if that is still to be done."""
         draft = self._draft
@@ -175,13 +180,16 @@ class CoordinatorCore:
 
     def elected(self, event: CoordinatorElected) -> None:
         """This node leads a new group; that is committed with the job, or soon without it."""
+        self._gathering.is_first = True
         self._record(event)
 
-    def start(self, spec: JobSpec, pack: str, wall: float, *, wire: int = 1) -> None:
+    def start(
+        self, spec: JobSpec, pack: str, wall: float, *, wire: int = 1, logged_pack: bytes = b""
+    ) -> None:
         """The job was received. Idempotent."""
         if self._draft.spec is None:
             spec = replace(spec, options=self._config.job.fill_in(spec.options))
-            self._record(JobSubmitted(spec, pack, wall, wire))
+            self._record(JobSubmitted(spec, pack, wall, wire, logged_pack))
 
     def resolved(self, inputs: Sequence[Input], nodes: Sequence[str], wall: float) -> None:
         """All of the job's inputs are known. For jobs of wire version 1 only."""
@@ -250,14 +258,15 @@ class CoordinatorCore:
         self._advance(now)
         self._assign([pull for pull in pulls if pull.node not in others], able, now)
         offers, again_at = self._offers.choose(alive, able, now)
-        events = self._due_events(now)
+        events = self._gathering.take_due(now)
         if self._heartbeats:
             again_at = now
         elif not self._draft.ended:
-            dues = (again_at, self._check_dead_at, self._gather_until)
+            dues = (again_at, self._check_dead_at, self._gathering.due_at)
             again_at = min(due for due in dues if due is not None)
         faulty = tuple(self._faulty)[known_faulty:]
-        return Turn(events, tuple(map(self._answer, pulls)), offers, again_at, faulty)
+        answers = tuple(map(self._answer, pulls))
+        return Turn(events, answers, offers, again_at, faulty, self._gathering.is_first)
 
     def _take_heartbeats(self) -> list[_Pull]:
         """The heartbeats of this turn, oldest first."""
@@ -269,16 +278,6 @@ class CoordinatorCore:
             attempts += len(request.reports) + request.slots
         return pulls
 
-    def _due_events(self, now: float) -> tuple[LogEvent, ...]:
-        """The events to commit now: none, while all of them may wait for more."""
-        if self._events and all(map(_may_wait, reversed(self._events))):
-            if self._gather_until is None:
-                self._gather_until = now + self._config.gather_s
-            if now < self._gather_until:
-                return ()
-        events, self._events, self._gather_until = tuple(self._events), [], None
-        return events
-
     def needs_slot(self, node: str, stage: int, now: float) -> bool:
         """Whether a node's attempt of a stage that waits for inputs must leave its slot."""
         return self._offers.needs_slot(node, stage, self._present, now)
@@ -289,7 +288,7 @@ class CoordinatorCore:
 
     def _record(self, event: LogEvent) -> None:
         self._draft.apply(event)
-        self._events.append(event)
+        self._gathering.events.append(event)
 
     def _remove_dead(self, alive: Sequence[str], now: float) -> None:
         """Record the loss of dead nodes that have attempts or segments of the job.
@@ -458,7 +457,7 @@ class CoordinatorCore:
         draft = self._draft
         assert draft.spec is not None
         stage, task = key
-        number = draft.attempts_given + 1
+        number = self._gathering.next_attempt
         given = draft.first_inputs(key)
         self._record(Assigned(stage, task, number, node, self._wall, choice.backup))
         self._began(number, stage, now)
@@ -472,11 +471,12 @@ class CoordinatorCore:
             label=draft.task(key).label,
             inputs=given.inputs,
             partitions=draft.spec.partitions,
-            final=stage == len(draft.spec.stages) - 1 and not draft.spec.temporary,
+            final=draft.is_final(stage),
             wire=draft.wire,
             timeout_s=draft.spec.options.timeout_s or 0.0,
             memory_bytes=draft.spec.options.memory_bytes or 0,
             missing=given.missing,
+            logged_bytes_max=draft.logged_bytes_max(stage),
         )
 
     def _answer(self, pull: _Pull) -> Answer:
@@ -486,14 +486,7 @@ class CoordinatorCore:
             for number in pull.request.running
             if number not in draft.attempts and number not in draft.lost_attempts
         ]
-        keep = bool(self._events and (pull.request.reports or pull.request.printed))
+        keep = bool(self._gathering.events and (pull.request.reports or pull.request.printed))
         is_over = draft.ended and not draft.keeps_stages
         answer = HeartbeatResponse(tuple(pull.assignments), tuple(unwanted), is_over, keep)
         return Answer(pull.node, pull.request.session, pull.request.number, answer)
-
-
-def _may_wait(event: LogEvent) -> bool:
-    """Whether no work is lost if this event is never committed."""
-    if isinstance(event, AttemptEnded):
-        return isinstance(event.outcome, Finished)
-    return isinstance(event, CoordinatorElected | LinesPrinted)

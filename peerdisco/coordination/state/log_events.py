@@ -41,15 +41,17 @@ class JobSubmitted(Message, frozen=True, array_like=True, tag="submitted"):
 
     Attributes:
         spec: The job's specification.
-        pack: The blob that holds its functions.
+        pack: Id of the job pack, which holds its functions.
         at: Wall time at the leader.
         wire: The wire version that the job uses until its end.
+        logged_pack: The job pack, unless it is a blob.
     """
 
     spec: JobSpec
     pack: str
     at: float
     wire: int = 1
+    logged_pack: bytes = b""
 
 
 class InputsResolved(Message, frozen=True, array_like=True, tag="inputs"):

@@ -140,7 +140,7 @@ class JobStatus(Message, frozen=True, array_like=True):
         running: Attempts that run now (the first hundred).
         inputs: Number of inputs, tags expanded.
         side_results: What tasks stored with `put`, in the order in which they succeeded.
-        pack: Blob of the job pack; empty until the job has one.
+        pack: Id of the job pack, as in an Assignment; empty until the job has one.
         saved: Whether the results get a tag.
         sources: For each result of a worker in another language, how it was made.
     """
@@ -188,9 +188,10 @@ class ArchivedJob(Message, frozen=True, array_like=True):
     Attributes:
         status: Its last status, including events and results.
         spec: The job's specification; None when it was never received.
-        pack: Blob of the job pack.
+        pack: Id of the job pack.
         tasks: The details of its tasks, encoded (`TaskArchive`), if they are few.
         tasks_blob: The blob that has them, if they are many.
+        logged_pack: The job pack, unless it is a blob.
     """
 
     status: JobStatus
@@ -198,6 +199,7 @@ class ArchivedJob(Message, frozen=True, array_like=True):
     pack: str
     tasks: bytes = b""
     tasks_blob: str = ""
+    logged_pack: bytes = b""
 
 
 class RecordState(enum.StrEnum):
@@ -276,11 +278,12 @@ class Form(Message, frozen=True, array_like=True):
 
 
 class Start(Message, frozen=True, array_like=True):
-    """Sends the job to its coordinator. Idempotent."""
+    """Sends the job to its coordinator; see `JobSubmitted`. Idempotent."""
 
     job: str
     spec: JobSpec
     pack: str
+    logged_pack: bytes = b""
 
 
 class JobRequest(Message, frozen=True, array_like=True):
@@ -378,7 +381,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
     """The coordinator's response to a heartbeat.
 
     Attributes:
-        assignments: New attempts, committed.
+        assignments: New attempts; committed, unless they run ahead (`gathering.py`).
         unwanted: Attempts of the node that can stop: their tasks are done.
         over: The job has ended, and the node can delete it.
         keep: Reports and lines are not committed yet, and the next heartbeat must repeat them.

@@ -40,9 +40,11 @@ from peerdisco.coordination.state.tasks import (
     output_as_inputs,
     sources_of,
 )
-from peerdisco.coordination.state.wire_versions import RETRYING_WIRE
-from peerdisco.messages import Grouping, Input, JobSpec, MoreInputs, TaskError
+from peerdisco.coordination.state.wire_versions import RETRYING_WIRE, SMALL_JOBS_WIRE
+from peerdisco.messages import LOGGED_BYTES_MAX, Grouping, Input, JobSpec, MoreInputs, TaskError
 
+LOGGING_TASKS_MAX = 16
+"""More tasks store their results themselves, which one coordinator would do slower."""
 COPIED = [name for name in Snapshot.__struct_fields__ if name not in ("listed", "blocks")]
 
 
@@ -70,12 +72,16 @@ class Progress(History):
         input_error: Why the last one failed.
         ready_at: When a job with temporary results had them for the first time.
         coordinators: The last of them, each with the wall time from which it led.
+        logged_pack: The job pack, unless it is a blob.
+        logged_results: The results that the coordinator has to make blobs of.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.spec: JobSpec | None = None
         self.pack = ""
+        self.logged_pack = b""
+        self.logged_results: tuple[bytes, ...] = ()
         self.submitted_at = 0.0
         self.inputs: Sequence[Input] | None = None
         self.lacks_inputs = False
@@ -248,6 +254,18 @@ class Progress(History):
             for item in output_as_inputs(producers[producer], producer, label)
         )
 
+    def is_final(self, stage: int) -> bool:
+        """Whether the outputs of a stage become blobs."""
+        assert self.spec is not None
+        return stage == len(self.spec.stages) - 1 and not self.spec.temporary
+
+    def logged_bytes_max(self, stage: int) -> int:
+        """Each task's share of what the log takes of results."""
+        known = self.stages[stage]
+        is_small = not known.is_growing and len(known.tasks) <= LOGGING_TASKS_MAX
+        may_log = is_small and self.is_final(stage) and self.wire >= SMALL_JOBS_WIRE
+        return LOGGED_BYTES_MAX // len(known.tasks) if may_log else 0
+
     def final_results(self) -> tuple[tuple[str, ...], ...]:
         """The results of a complete job."""
         assert self.complete
@@ -363,6 +381,9 @@ class Progress(History):
 
     def _name(self, stage: int, task: int) -> str:
         return f"{self._stage_name(stage)}:{task}"
+
+    def _add_ready(self, at: float) -> None:
+        self.add_event(at, "", "READY: Job done in %.3f s", at - self.submitted_at)
 
     def _at(self, attempt: Attempt, error: TaskError) -> TaskError:
         """The error, with the stage and task that it belongs to."""

@@ -108,9 +108,6 @@ class JobState(Progress):
             self.ready_at, self.results = event.at, self.final_results()
             self._add_ready(event.at)
 
-    def _add_ready(self, at: float) -> None:
-        self.add_event(at, "", "READY: Job done in %.3f s", at - self.submitted_at)
-
     def _elected(self, event: CoordinatorElected) -> None:
         if self.coordinator and self.coordinator != event.node:
             self.add_event(event.at, event.node, "Took over from %s", self.coordinator)
@@ -121,7 +118,7 @@ class JobState(Progress):
     def _submitted(self, event: JobSubmitted) -> None:
         if self.spec is None:
             self.spec, self.pack, self.submitted_at = event.spec, event.pack, event.at
-            self.wire = event.wire
+            self.wire, self.logged_pack = event.wire, event.logged_pack
             self.add_event(event.at, "", "New job initialized!")
 
     def _resolved(self, event: InputsResolved) -> None:
@@ -263,6 +260,7 @@ class JobState(Progress):
         name, seconds = self._stage_name(attempt.stage), at - attempt.at
         message = "DONE: [%s:%d] Task finished in %.3f s"
         self.add_event(at, attempt.node, message, name, attempt.task, seconds)
+        self.logged_results += outcome.logged_results
         if outcome.side_results:
             self.with_side_results[attempt.stage, attempt.task] = None
         self._complete(

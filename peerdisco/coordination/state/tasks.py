@@ -252,6 +252,8 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     coordinators: list[tuple[float, str]] = []
     failed_inputs: int = 0
     input_error: TaskError | None = None
+    logged_pack: bytes = b""
+    logged_results: tuple[bytes, ...] = ()
 
 
 def input_task(number: int) -> Task:

@@ -7,7 +7,8 @@ new version. Only nodes that support a job's version hold its log or run its tas
 
 - 1: the first release.
 - 2: equal keys go to the same partition, whatever their zone and type; lines are reported while a
-  task runs; a job's inputs are listed in pieces, and there may be millions.
+  task runs; a job's inputs are listed in pieces, and there may be millions; small packs and
+  results are in the log.
 
 A node that has not announced its versions yet is excluded from jobs above version 1. The first
 release announces none, and knows no version 2. So above version 1 a group is formed by another
@@ -27,6 +28,9 @@ RETRYING_WIRE = 2
 
 LISTING_WIRE = 2
 """From this version on, a job's inputs are committed in pieces."""
+
+SMALL_JOBS_WIRE = 2
+"""From this version on, small packs and results are in the log, and a new job runs ahead of it."""
 
 Wires = Mapping[str, tuple[int, int]]
 """The lowest and the highest version of each node that has announced them."""

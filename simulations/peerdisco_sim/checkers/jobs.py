@@ -131,6 +131,7 @@ class JobChecker:
                 self.marks["job.inputs_lost"] += isinstance(event.outcome, InputsLost)
                 if isinstance(event.outcome, Finished):
                     self.marks["job.late"] += not rules.is_running(job, event.attempt)
+                    self.marks["job.result_logged"] += bool(event.outcome.logged_results)
                     rules.finished(job, event.attempt)
                 else:
                     rules.retired(job, event.attempt)
@@ -159,6 +160,7 @@ class JobChecker:
         key = (assignment.stage, assignment.task)
         busy, slots = len(node.runner._running) + 1, node.runner.slots
         self.rules.runs(job, attempt, key, me, self._arena.world.now, busy=busy, slots=slots)
+        self.marks["job.ran_ahead"] += attempt in self.rules.job(job).ahead
 
         def ended(outcome: Outcome) -> None:
             if isinstance(outcome, Finished) and assignment.stage > 0:

@@ -36,6 +36,8 @@ MARKS: Mapping[str, str] = {
     "member.dead": "a node was declared dead",
     "member.refuted": "a node refuted a suspicion",
     "member.returned": "a node came back from the dead",
+    "job.ran_ahead": "an attempt of a new job began before anything was committed",
+    "job.result_logged": "a result was small enough for the log of its job",
     "job.fed": "an attempt got inputs that were made while it ran",
     "job.gave_way": "an attempt that waited for inputs left its slot to others",
     "job.backup": "a slow attempt got a second copy",

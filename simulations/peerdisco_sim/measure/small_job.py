@@ -21,6 +21,8 @@ from peerdisco_sim.world.world import World
 NODES = ("n1", "n2", "n3")
 SYNC_S = (0.05, 0.15)
 """Both far above the time of messages, and below an election timeout."""
+FORK_S = 0.03
+"""What a real node takes to start the process of a task."""
 JOBS = 5
 """Names decide which nodes are involved: the mean of some jobs counts."""
 
@@ -28,7 +30,7 @@ JOBS = 5
 def measure() -> float:
     """Syncs in series from the submission to the result, of two maps and a reduce."""
     with World(1) as world:
-        free = WorkerCosts(frame_s=0.0, byte_s=0.0, jitter=0.0)
+        free = WorkerCosts(start_s=FORK_S, frame_s=0.0, byte_s=0.0, jitter=0.0)
         cluster, ready = started(world, Plan(nodes=len(NODES), slots=2), Service, free)
         fast, slow = (_seconds(world, cluster, ready, sync_s) for sync_s in SYNC_S)
     return round((slow - fast) / (SYNC_S[1] - SYNC_S[0]), 1)

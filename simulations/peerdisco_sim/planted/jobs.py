@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from peerdisco.coordination.coordinator import FAILED, Coordinator
-from peerdisco.coordination.replica import command
-from peerdisco.coordination.state.core import CoordinatorCore
+from peerdisco.coordination.coordinator import Coordinator
+from peerdisco.coordination.state.core import Turn
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt
 from peerdisco.messages import Finished
@@ -24,29 +23,14 @@ SLOW = 25
 @bug("F1", schedule=with_work("small_jobs", "wordcount"))
 def no_fencing() -> None:
     """A coordinator assigns work before that is committed, even after it was deposed."""
+    original = Coordinator._commit
 
-    async def turn(self: Coordinator, core: CoordinatorCore, spawn: object) -> float | None:
-        assert callable(spawn)
-        commits, self._commits = self._commits, []
-        now = asyncio.get_running_loop().time()
-        turn = core.turn(self._ports.members.alive(), now, self._ports.wall_time())
-        for node in turn.offers:
-            spawn(self._notices.offer(node, self._group.voters, core))
+    async def commit(self: Coordinator, turn: Turn) -> bool:
         for answer in turn.answers:
             self._answer(answer)
-        if turn.events:
-            entry = command(turn.events)
-            try:
-                await self._group.propose(entry, timeout=self._config.commit_timeout_s)
-            except self._ports.failures.election:
-                self._commits.extend(commits)
-                return FAILED
-        for committed in commits:
-            if not committed.done():
-                committed.set_result(None)
-        return turn.again_at
+        return await original(self, turn)
 
-    put(Coordinator, "_turn", turn)
+    put(Coordinator, "_commit", commit)
 
 
 def _slow_workers(seed: int) -> Schedule:

@@ -3,7 +3,7 @@
 The events are log entries that a job's group has committed, attempts that nodes run, and responses
 to clients. `checkers/jobs.py` observes the real ones, tests make them up.
 
-    F1  a node runs what was committed as assigned to it, and nothing else
+    F1  a node runs what was committed as assigned to it; only one may run ahead of a new log
     J2  an attempt runs at most once, and reads exactly the records that its producers wrote
     J3  a job fails only for a reason   J4  time goes forward, and an end is final
     J5  an acknowledged job survives    J6  nothing of a job starts long after its end
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from peerdisco.coordination.state.gathering import AHEAD_MAX
 from peerdisco.coordination.state.scheduler import SchedulerConfig
 from peerdisco.coordination.state.tasks import STARVED_MAX
 from peerdisco_sim.rules.raft import Fail
@@ -41,6 +42,7 @@ class _Job:
     running: dict[TaskKey, dict[int, None]] = field(default_factory=dict)
     given: dict[TaskKey, list[float]] = field(default_factory=dict)
     ran: dict[int, str] = field(default_factory=dict)
+    ahead: dict[int, tuple[TaskKey, str]] = field(default_factory=dict)
     exact: bool = False
     temporary: bool = False
     ended: str = ""
@@ -48,6 +50,11 @@ class _Job:
     acknowledged: bool = False
     purged: bool = False
     told: tuple[int, str] = (-1, "")
+
+    def may_run_ahead(self, attempt: int, node: str) -> bool:
+        """Whether the first assignments are uncommitted, and no other node has run any of them."""
+        is_early = attempt <= AHEAD_MAX < next(iter(self.assigned), AHEAD_MAX + 1)
+        return is_early and all(node == other for _, other in self.ahead.values())
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +109,9 @@ class JobRules:
             return
         if job.assigned and attempt <= next(reversed(job.assigned)):
             self._fail("J2 number used twice", f"{name}: attempt {attempt}", node)
+        if job.ahead.get(attempt, (key, node)) != (key, node):
+            detail = f"{name}: attempt {attempt} ran ahead as {job.ahead[attempt]}"
+            self._fail("J2 number used twice", detail, node)
         job.assigned[attempt] = (key, node)
         self.attempts += 1
         self.backups += backup
@@ -157,7 +167,9 @@ class JobRules:
     ) -> None:
         """A node starts an attempt, its `busy`-th at a time (F1, J2, J6, J7)."""
         job = self.job(name)
-        if job.assigned.get(attempt) != (key, node):
+        if job.may_run_ahead(attempt, node):
+            job.ahead[attempt] = (key, node)
+        elif job.assigned.get(attempt) != (key, node):
             detail = f"{name}: attempt {attempt} of {key}, committed is {job.assigned.get(attempt)}"
             self._fail("F1 not assigned", detail, node)
         if attempt in job.ran:

@@ -74,6 +74,7 @@ KNOBS: Mapping[str, Range] = {
     "coordination.call_timeout_s": Range(0.5, 4.0),
     "coordination.commit_timeout_s": Range(2.0, 8.0),
     "coordination.inputs_wait_s": Range(0.02, 2.0),
+    "coordination.run_ahead_s": Range(0.01, 1.0),
     "coordination.offer_interval_s": Range(0.2, 2.0),
     "coordination.silence_s": Range(1.0, 6.0),
     "coordination.keepalive_s": Range(0.5, 2.5),

@@ -1,6 +1,7 @@
 """REST of jobs: real jobs on a whole node, and the translation of pages and events."""
 
 import asyncio
+import os
 import time
 
 import pytest
@@ -58,6 +59,19 @@ async def test_a_long_poll_returns_at_a_change_at_the_end_or_after_its_timeout(w
         async with web.post(f"{path}/kill") as response:
             assert response.status == 204
     assert end.result()["state"] == "dead"
+
+
+@pytest.mark.parametrize("ballast", [0, 100_000])
+async def test_the_pack_of_a_job_can_be_read_whole_and_from_the_middle(web, ballast):
+    name = unique_job_name("pack")
+    spec = JobSpec(name, "ann@here", (Stage("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
+    pack = jobpack.build(spec, {"map": count, "params": os.urandom(ballast)})
+    async with web.post("/api/v1/jobs", data=pack) as response:
+        assert response.status == 201
+    async with web.get(f"/api/v1/jobs/{name}/pack") as response:
+        assert await response.read() == pack
+    async with web.get(f"/api/v1/jobs/{name}/pack", headers={"Range": "bytes=9-"}) as response:
+        assert await response.read() == pack[9:]
 
 
 async def test_a_finished_job_has_results_and_events(web):

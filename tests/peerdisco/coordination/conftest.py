@@ -30,6 +30,7 @@ from peerdisco.coordination import (
 from peerdisco.coordination.state.scheduler import SchedulerConfig
 from peerdisco.messages import (
     GAVE_WAY,
+    LOGGED_BYTES_MAX,
     WIRE,
     Assignment,
     ErrorKind,
@@ -292,10 +293,16 @@ class FakeBlobs:
         self.world = world
         self.data: dict[str, bytes] = {}
         self.owners: dict[str, dict[str, None]] = {}
+        self.refusal = ""
+
+    async def admit(self, data):
+        return f"b3-{zlib.crc32(data):08x}{len(data):056x}"
 
     async def put_bytes(self, data, *, owner, vital=False):
         await asyncio.sleep(0)
-        name = f"b3-{zlib.crc32(data):08x}{len(data):056x}"
+        if self.refusal:
+            raise Unavailable(self.refusal)
+        name = await self.admit(data)
         self.data[name] = data
         self.owners.setdefault(name, {})[owner] = None
         return SimpleNamespace(id=name)
@@ -500,8 +507,12 @@ class FakeExecution:
     async def _publish(self, assignment, counts):
         if assignment.final:
             content = encode(dict(sorted(counts.items())))
-            blob = await self.world.blobs.put_bytes(content, owner=assignment.job)
-            return Finished((Output(assignment.label, f"blob:{blob.id}", 1, len(counts)),), 1, 1)
+            blob = await self.world.blobs.admit(content)
+            outputs = (Output(assignment.label, f"blob:{blob}", 1, len(counts)),)
+            if len(content) < assignment.logged_bytes_max:
+                return Finished(outputs, 1, 1, logged_results=(content,))
+            await self.world.blobs.put_bytes(content, owner=assignment.job)
+            return Finished(outputs, 1, 1)
         outputs = []
         for label in range(2):
             part = {word: n for word, n in counts.items() if zlib.crc32(word.encode()) % 2 == label}
@@ -698,9 +709,12 @@ def pack():
         name="job@1",
         inputs=("raw://a b a", "raw://b c"),
         stages=MAP_REDUCE,
+        is_large=False,
         **options,
     ):
         urls = tuple((url,) for url in inputs)
+        if is_large:
+            options["worker"] = "w" * LOGGED_BYTES_MAX
         return encode(JobSpec(name, "me@here", tuple(stages), urls, 2, "3.11", **options))
 
     return make

@@ -714,7 +714,7 @@ async def test_a_job_that_was_given_up_is_not_accepted_after_all(world, pack, mo
     """Its functions are stored at last, in the moment before DDFS takes its record too."""
     world.config = replace(world.config, abandoned_s=0.02)
     await world.start("n0", "n1", "n2")
-    data, put = pack(), world.blobs.put_bytes
+    data, put = pack(is_large=True), world.blobs.put_bytes
 
     async def slow(content, *, owner, vital=False):
         if content == data:

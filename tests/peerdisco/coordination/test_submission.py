@@ -37,7 +37,7 @@ async def test_a_submission_whose_pack_cannot_be_stored_leaves_nothing_for_ever(
     with monkeypatch.context() as now:
         now.setattr(world.blobs, "put_bytes", full)
         with pytest.raises(JobUnreachable, match="no space"):
-            await world.nodes["n0"].jobs.submit(pack())
+            await world.nodes["n0"].jobs.submit(pack(is_large=True))
     await world.until(lambda: state_of(world, "job@1") is RecordState.DONE)
 
 
@@ -50,7 +50,7 @@ async def test_a_submission_that_takes_too_long_says_so(world, pack, monkeypatch
 
     monkeypatch.setattr(world.blobs, "put_bytes", hang)
     with pytest.raises(JobUnreachable, match="timed out after"):
-        await world.nodes["n0"].jobs.submit(pack())
+        await world.nodes["n0"].jobs.submit(pack(is_large=True))
 
 
 async def test_a_job_without_its_majority_is_said_to_stand_still(world, pack):

@@ -41,9 +41,11 @@ class MemoryBlobs:
         self.away = False
 
     def add(self, data):
-        blob_id = f"b3-{hashlib.sha256(data).hexdigest()}"
-        self.contents[blob_id] = data
-        return blob_id
+        self.contents[_id_of(data)] = data
+        return _id_of(data)
+
+    async def admit(self, data, /):
+        return _id_of(data)
 
     async def adopt(self, path, size, /, *, owner):
         [file] = self._root.glob(f"**/{path}")
@@ -64,6 +66,10 @@ class MemoryBlobs:
 
     async def local_path(self, blob_id, /):
         return self.paths.get(blob_id)
+
+
+def _id_of(data):
+    return f"b3-{hashlib.sha256(data).hexdigest()}"
 
 
 async def _pieces(data, size):

@@ -51,6 +51,18 @@ def segments(outcome, producer=0):
     ]
 
 
+@pytest.mark.parametrize(("room", "is_logged"), [(0, False), (10, False), (10_000, True)])
+async def test_a_result_that_fits_into_the_log_is_left_to_the_coordinator(world, room, is_logged):
+    node = await world.start("one")
+    task = world.assignment(world.pack(SEED), "map", [Input(("raw://a b",))], final=True)
+    outcome = await node.runner.run(msgspec.structs.replace(task, logged_bytes_max=room))
+    assert (outcome.outputs[0].url.removeprefix("blob:") in world.blobs.contents) != is_logged
+    assert len(outcome.logged_results) == is_logged
+    for data in outcome.logged_results:
+        world.blobs.add(data)
+    assert sorted(world.results(outcome)) == [("a", 1), ("b", 1)]
+
+
 @pytest.mark.parametrize("streams", [(), (plain_output_stream,)])
 async def test_outputs_without_checksums_survive_a_power_cut(world, monkeypatch, streams):
     """Readers would take what is left of them for all. Record streams need no sync."""

@@ -8,6 +8,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+from aiohttp import hdrs, web
+
 from peerdisco_webui.errors import BadRequest, PreconditionFailed, RangeNotSatisfiable
 
 ANY = "*"
@@ -60,6 +62,19 @@ def byte_range(header: str, size: int) -> tuple[int, int] | None:
     if start >= stop:
         raise RangeNotSatisfiable(size)
     return start, stop
+
+
+def bytes_response(
+    request: web.Request, data: bytes | bytearray, content_type: str
+) -> web.Response:
+    """All of the data, or the range that the request asks for. Raises as `byte_range`."""
+    wanted = byte_range(request.headers.get(hdrs.RANGE, ""), len(data))
+    if wanted is None:
+        return web.Response(body=bytes(data), content_type=content_type)
+    start, stop = wanted
+    place = {hdrs.CONTENT_RANGE: f"bytes {start}-{stop - 1}/{len(data)}"}
+    part = bytes(data[start:stop])
+    return web.Response(status=206, body=part, headers=place, content_type=content_type)
 
 
 def expected_version(headers: Mapping[str, str]) -> int | None:

@@ -1,0 +1,135 @@
+"""`Ending`: what a coordinator leaves in DDFS: the results that are in the log, and the archive.
+
+Small results travel in the job's log, and become blobs while they are committed. Clients see that
+a job is ready only when its results can be read, by their URLs and under their tag. Every step may
+be repeated by a later coordinator.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from peerdisco.coordination.archive import Archive
+from peerdisco.coordination.background import Spawn, each
+from peerdisco.coordination.details.live import archived_tasks
+from peerdisco.coordination.inputs.pins import InputPins
+from peerdisco.coordination.job_records import JobRecords
+from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.replica import JobGroup
+from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.coordination.state.messages import ArchivedJob, Event, JobStatus, RecordState
+
+logger = logging.getLogger(__name__)
+
+
+class Ending:
+    """The end of one job. `on_saved` is called when clients may see that it is ready.
+
+    Attributes:
+        released: Set it when the job is killed or purged: outputs that it keeps can go.
+    """
+
+    def __init__(
+        self,
+        group: JobGroup,
+        ports: Ports,
+        job_records: JobRecords,
+        config: CoordinationConfig,
+        on_saved: Callable[[], None],
+    ) -> None:
+        self._job = group.job
+        self._replica = group.replica
+        self._ports = ports
+        self._job_records = job_records
+        self._config = config
+        self._on_saved = on_saved
+        self._archive = Archive(ports.blobs, ports.tags, config.records_cached_max)
+        self._begun: dict[bytes, asyncio.Future[None]] = {}
+        self._stored: dict[bytes, None] = {}
+        self._has_saved = False
+        self._warning: tuple[Event, ...] = ()
+        self.released = asyncio.Event()
+
+    @property
+    def is_saving(self) -> bool:
+        """Whether the job is ready, but its results cannot be read yet."""
+        state = self._replica.state
+        saves = bool(state.logged_results) or (state.spec is not None and state.spec.save_results)
+        return saves and state.phase is JobPhase.READY and not self._has_saved
+
+    def shown(self, status: JobStatus) -> JobStatus:
+        """The committed status as clients may see it."""
+        if not self.is_saving:
+            return status
+        events = (*status.events, *self._warning)
+        return replace(status, status=JobPhase.ACTIVE, ended=0.0, results=(), events=events)
+
+    def begin_to_store(self, results: Iterable[bytes], spawn: Spawn) -> None:
+        """Make blobs of results in the background; `close` repeats what fails."""
+
+        async def try_to_store(data: bytes) -> None:
+            with suppress(*self._ports.failures.storage):
+                await self._store(data)
+
+        for data in results:
+            if data not in self._begun:
+                self._begun[data] = spawn(try_to_store(data))
+
+    async def close(self, status: JobStatus, pins: InputPins, *, is_new: bool) -> None:
+        """Archive the job and update the job record, with retries while DDFS is unavailable.
+
+        `is_new` says that no earlier coordinator can have done that.
+        """
+        state = self._replica.state
+        tasks = await archived_tasks(state)
+        record = ArchivedJob(status, state.spec, state.pack, tasks, logged_pack=state.logged_pack)
+        logger.info("event=job_ended job=%s phase=%s", self._job, state.phase)
+        if state.keeps_stages and state.spec is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(state.spec.keep_s):
+                    await self.released.wait()
+        if self._begun:
+            await asyncio.wait(self._begun.values())
+        while True:
+            try:
+                if is_new or await self._is_active():
+                    await self._leave(record, pins)
+                self._saved()
+                return
+            except self._ports.failures.storage as error:
+                logger.warning("event=archive_failed job=%s error=%s", self._job, error)
+                text = f"WARNING: the results cannot be stored yet, retrying: {error}"
+                self._warning = (Event(self._ports.wall_time(), "", text, status.events_total + 1),)
+                await asyncio.sleep(self._config.archive_pause_s)
+
+    async def _leave(self, record: ArchivedJob, pins: InputPins) -> None:
+        if self.is_saving:
+            await each(self._replica.state.logged_results, self._store)
+            if record.status.saved:
+                await self._archive.save_results(record)
+            self._saved()
+        await self._archive.write(record)
+        await pins.release()
+        if not await self._job_records.finish(self._job, RecordState.DONE):
+            await self._archive.delete(self._job)  # it was purged meanwhile
+
+    async def _store(self, data: bytes) -> None:
+        if data not in self._stored:
+            # Vital: the node that made it had room, and the job cannot end without it.
+            await self._ports.blobs.put_bytes(data, owner=self._job, vital=True)
+            self._stored[data] = None
+
+    def _saved(self) -> None:
+        self._has_saved = True
+        self._on_saved()
+
+    async def _is_active(self) -> bool:
+        """Whether the job record is active. Otherwise the job is archived, and maybe purged."""
+        record = await self._job_records.read(self._job)
+        return record is not None and record.state is RecordState.ACTIVE

@@ -1,0 +1,67 @@
+"""Gives the files of a successful attempt the URLs by which others read them.
+
+Intermediate outputs stay on this node as segments. Results become blobs: here, or if they are small
+by the coordinator, which gets their bytes with the report and stores them while it commits that.
+"""
+
+from __future__ import annotations
+
+import errno
+
+from msgspec.structs import replace
+
+from peerdisco.execution.paths import segment_url
+from peerdisco.execution.ports import Blobs, NodeId
+from peerdisco.machine import Disk
+from peerdisco.messages import Assignment, Finished, Output
+
+LOGGED_OUTPUTS_MAX = 16
+"""Of one attempt: each becomes a blob of its own."""
+
+
+class Unpublished(Exception):
+    """What an attempt made cannot be stored; the message is for the user."""
+
+
+class Publisher:
+    """Publishes the outputs of this node's attempts."""
+
+    def __init__(self, me: NodeId, disk: Disk, blobs: Blobs) -> None:
+        self._me = me
+        self._disk = disk
+        self._blobs = blobs
+
+    async def publish(self, assignment: Assignment, outcome: Finished) -> Finished:
+        """The outcome with URLs instead of paths. Raises Unpublished."""
+        job, outputs = assignment.job, outcome.outputs
+        if (side := outcome.side_results) is not None:
+            try:
+                stored = await self._store(job, Output(0, side.url, side.size, 0))
+            except Exception as error:  # the blobs' own errors
+                raise Unpublished(f"cannot store the side results: {error}") from error
+            outcome = replace(outcome, side_results=replace(side, url=stored.url))
+        if not assignment.final:
+            kept = (replace(output, url=segment_url(self._me, output.url)) for output in outputs)
+            return replace(outcome, outputs=tuple(kept))
+        fits = sum(output.size for output in outputs) < assignment.logged_bytes_max
+        try:
+            if fits and len(outputs) <= LOGGED_OUTPUTS_MAX:
+                return await self._logged(outcome)
+            return replace(outcome, outputs=tuple([await self._store(job, one) for one in outputs]))
+        except Exception as error:  # the blobs' own errors
+            raise Unpublished(f"cannot store the result: {error}") from error
+
+    async def _store(self, job: str, output: Output) -> Output:
+        info = await self._blobs.adopt(output.url, output.size, owner=job)
+        return replace(output, url=f"blob:{info.id}")
+
+    async def _logged(self, outcome: Finished) -> Finished:
+        outputs, contents = [], []
+        for output in outcome.outputs:
+            data = await self._disk.read(output.url, 0, output.size)
+            if len(data) != output.size:
+                message = f"{output.url} has {len(data)} bytes instead of {output.size}"
+                raise OSError(errno.EIO, message)
+            outputs.append(replace(output, url=f"blob:{await self._blobs.admit(data)}"))
+            contents.append(data)
+        return replace(outcome, outputs=tuple(outputs), logged_results=tuple(contents))

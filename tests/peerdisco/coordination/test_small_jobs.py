@@ -1,0 +1,98 @@
+"""Small jobs: pack and results are in the log, and the first coordinator runs ahead of it."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from peerdisco.coordination import JobPhase, NoSuchJob
+from peerdisco.coordination.state.gathering import AHEAD_MAX
+
+NODES = ("n0", "n1", "n2")
+COUNTS = {"a": 2, "b": 2, "c": 1}
+
+
+async def test_a_trivial_job_is_committed_once(world, pack):
+    await world.start(*NODES)
+    await world.nodes["n0"].jobs.submit(pack())
+    assert world.counts(await world.ended("n0", "job@1")) == COUNTS
+    assert world.commits == 1
+
+
+async def test_a_job_that_goes_on_is_committed_before_it_is_acknowledged(world, pack):
+    await world.start(*NODES)
+    world.gates["map"] = asyncio.Event()
+    await world.nodes["n0"].jobs.submit(pack())
+    await world.crash("n0")
+    world.gates["map"].set()
+    assert world.counts(await world.ended("n1", "job@1")) == COUNTS
+
+
+async def test_what_ran_ahead_of_a_lost_commit_does_not_pass_for_other_tasks(world, pack):
+    """The next coordinator gives the same tasks to other nodes, in another order."""
+    world.config = replace(world.config, run_ahead_s=5.0)
+    await world.start(*NODES, slots=1)
+    for name in NODES[1:]:
+        world.nodes[name].pauses.change("paused")
+    world.gates["map"] = asyncio.Event()
+    submission = world.spawn(world.nodes["n0"].jobs.submit(pack()))
+    await world.until(lambda: world.nodes["n0"].execution.ran)
+    assert not world.commits
+    for name in NODES[1:]:
+        world.nodes[name].pauses.change(None)
+    world.groups["job/job@1"].elect("n1")
+    await submission
+    world.gates["map"].set()
+    assert world.counts(await world.ended("n2", "job@1")) == COUNTS
+    first, *later = [one.attempt for node in world.nodes.values() for one in node.execution.ran]
+    assert first == 1
+    assert min(later) > AHEAD_MAX
+
+
+async def test_nothing_runs_ahead_while_a_node_of_the_first_release_could_take_over(world, pack):
+    world.wires["n2"] = 1
+    await world.start(*NODES)
+    commits = []
+    world.misbehave = lambda _node, _assignment: commits.append(world.commits)
+    await world.nodes["n0"].jobs.submit(pack())
+    status = await world.ended("n0", "job@1")
+    assert min(commits) > 0
+    assert world.blobs.data[status.pack] == pack()
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+async def test_every_node_finds_the_pack_until_the_job_is_purged(world, pack, is_large):
+    await world.start(*NODES, "n3")
+    world.gates["map"] = asyncio.Event()
+    data = pack(is_large=is_large)
+    await world.nodes["n0"].jobs.submit(data)
+    assert (data in world.blobs.data.values()) == is_large
+    assert [await node.jobs.pack("job@1") for node in world.nodes.values()] == [data] * 4
+    world.gates["map"].set()
+    await world.until(lambda: not any(world.stored.values()))
+    assert await world.nodes["n3"].jobs.pack("job@1") == data
+    await world.nodes["n1"].jobs.purge("job@1")
+    with pytest.raises(NoSuchJob):
+        await world.nodes["n3"].jobs.pack("job@1")
+    assert not world.blobs.data
+
+
+async def test_a_job_is_ready_only_when_its_results_are_blobs_and_says_why_not(world, pack):
+    await world.start(*NODES)
+    world.blobs.refusal = "no node has room"
+    await world.nodes["n0"].jobs.submit(pack())
+    await asyncio.sleep(1.0)
+    status = await world.nodes["n1"].jobs.status("job@1")
+    assert (status.status, status.results) == (JobPhase.ACTIVE, ())
+    assert "cannot be stored yet, retrying: no node has room" in status.events[-1].message
+
+
+async def test_results_in_the_log_survive_the_node_that_made_them(world, pack):
+    await world.start(*NODES)
+    world.blobs.refusal = "no node has room"
+    await world.nodes["n0"].jobs.submit(pack())
+    await asyncio.sleep(1.0)
+    await world.crash("n0")
+    world.blobs.refusal = ""
+    assert world.counts(await world.ended("n1", "job@1")) == COUNTS
+    assert not any(world.nodes[name].execution.ran for name in NODES[1:])
