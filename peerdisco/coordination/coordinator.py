@@ -1,9 +1,10 @@
 """`Coordinator`: drives a job while this node leads its group.
 
 It passes incoming calls to its `CoordinatorCore`, commits what the core decides, and responds once
-that is committed. What arrives during a commit goes into the next one. It also resolves the job's
-inputs, sends offers and maintains the group's voters (`voters.py`). It ends when it has archived
-the ended job (`ending.py`), or when another node leads: its successor starts from the log.
+what the response promises is committed. What arrives during a commit goes into the next one. It
+also resolves the job's inputs, sends offers and maintains the group's voters (`voters.py`). It ends
+when it has archived the ended job (`ending.py`), or when another node leads: its successor starts
+from the log.
 """
 
 from __future__ import annotations
@@ -177,7 +178,12 @@ class Coordinator:
         if request.lost:
             core.outputs_lost(request.stage, request.tasks, request.lost)
             await self._committed()
-        return self._replica.state.kept_outputs(request.stage, request.tasks)
+        state = self._replica.state
+        if state.logged_results and state.is_final(request.stage):
+            is_readable = await self._ending.are_stored()
+            if not is_readable:
+                return KeptOutputs((), False)
+        return state.kept_outputs(request.stage, request.tasks)
 
     async def more_inputs(self, node: str, request: InputsRequest) -> MoreInputs:
         """The inputs that an attempt on a node waits for, once there are any. Raises Deposed."""
@@ -204,8 +210,8 @@ class Coordinator:
         now = asyncio.get_running_loop().time()
         deadline = now + timeout_s
         # A leader that has committed nothing yet may lack its predecessor's last commit.
-        await self._until(self._has_committed, max(deadline, now + self._config.settle_s))
-        if not self._has_committed():
+        await self._until(self._knows_status, max(deadline, now + self._config.settle_s))
+        if not self._knows_status():
             raise Deposed
         await self._until(
             lambda: self._has_visibly_ended() or self._replica.state.version > since, deadline
@@ -231,8 +237,12 @@ class Coordinator:
         state = self._replica.state
         return state.is_kept or (state.ended and not self._ending.is_saving)
 
-    def _has_committed(self) -> bool:
-        return self._core is not None and self._replica.state.version > 0
+    def _knows_status(self) -> bool:
+        return (
+            self._core is not None
+            and self._replica.state.version > 0
+            and not self._ending.is_unknown
+        )
 
     async def _until(self, condition: Callable[[], bool], deadline: float) -> None:
         """Return when the condition on the replica holds, at the deadline, or when deposed."""
@@ -301,7 +311,7 @@ class Coordinator:
             core.elected(self._elected())
         self._core = core
         self._changed.ring()
-        self._ending.begin_to_store(self._replica.state.logged_results, spawn)
+        self._ending.take_over(spawn)
         spawn(self._list_inputs(core))
         pins = InputPins(self._job, self._ports, is_new=is_new)
         spawn(pins.keep(self._replica, self._config.keep_inputs_after_s))

@@ -53,6 +53,7 @@ class Ending:
         self._begun: dict[bytes, asyncio.Future[None]] = {}
         self._stored: dict[bytes, None] = {}
         self._has_saved = False
+        self._was_ready = False
         self._warning: tuple[Event, ...] = ()
         self.released = asyncio.Event()
 
@@ -63,6 +64,11 @@ class Ending:
         saves = bool(state.logged_results) or (state.spec is not None and state.spec.save_results)
         return saves and state.phase is JobPhase.READY and not self._has_saved
 
+    @property
+    def is_unknown(self) -> bool:
+        """Whether an earlier coordinator may have shown the job as ready, and this one cannot."""
+        return self._was_ready and not self._has_saved
+
     def shown(self, status: JobStatus) -> JobStatus:
         """The committed status as clients may see it."""
         if not self.is_saving:
@@ -70,16 +76,23 @@ class Ending:
         events = (*status.events, *self._warning)
         return replace(status, status=JobPhase.ACTIVE, ended=0.0, results=(), events=events)
 
+    def take_over(self, spawn: Spawn) -> None:
+        """Continue what earlier coordinators have begun."""
+        self._was_ready = self.is_saving
+        if not self._replica.state.ended:  # else it may be purged, which `close` finds out
+            self.begin_to_store(self._replica.state.logged_results, spawn)
+
     def begin_to_store(self, results: Iterable[bytes], spawn: Spawn) -> None:
-        """Make blobs of results in the background; `close` repeats what fails."""
-
-        async def try_to_store(data: bytes) -> None:
-            with suppress(*self._ports.failures.storage):
-                await self._store(data)
-
+        """Make blobs of results in the background, with retries until the job has ended."""
         for data in results:
             if data not in self._begun:
-                self._begun[data] = spawn(try_to_store(data))
+                self._begun[data] = spawn(self._keep_storing(data))
+
+    async def are_stored(self) -> bool:
+        """Whether all results in the log are blobs; it waits a moment for that."""
+        if self._begun:
+            await asyncio.wait(self._begun.values(), timeout=self._config.settle_s)
+        return all(data in self._stored for data in self._replica.state.logged_results)
 
     async def close(self, status: JobStatus, pins: InputPins, *, is_new: bool) -> None:
         """Archive the job and update the job record, with retries while DDFS is unavailable.
@@ -118,6 +131,14 @@ class Ending:
         await pins.release()
         if not await self._job_records.finish(self._job, RecordState.DONE):
             await self._archive.delete(self._job)  # it was purged meanwhile
+
+    async def _keep_storing(self, data: bytes) -> None:
+        while True:
+            with suppress(*self._ports.failures.storage):
+                await self._store(data)
+            if data in self._stored or self._replica.state.ended:
+                return
+            await asyncio.sleep(self._config.archive_pause_s)
 
     async def _store(self, data: bytes) -> None:
         if data not in self._stored:

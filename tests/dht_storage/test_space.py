@@ -365,3 +365,13 @@ def test_disks_that_fill_up_and_nodes_that_crash_lose_nothing_together(world, se
             assert set(counting(cluster, blob)) == set(cluster[0].storage.blobs.replica_set(blob))
 
     world(story, 6, seed=seed, config=stormy)
+
+
+@in_cluster(2)
+async def test_what_jobs_need_to_end_is_taken_by_a_node_that_is_low_on_space(cluster):
+    first, second = cluster.nodes.values()
+    fill_up(second, 8 * MIB)
+    await asyncio.sleep(space.AGE_S)
+    with pytest.raises(Unavailable, match="low disk space"):
+        await first.storage.blobs.put_bytes(b"data")
+    assert (await first.storage.blobs.put_bytes(b"result", vital=True)).copies == 2

@@ -65,14 +65,14 @@ class Blobs:
         When this returns, as many nodes as `durability` says have verified the hash and synced
         their copies; the others follow. Equal content gives the same blob; each owner's claim to
         it is kept apart, see `delete`. What is `vital` for the cluster to go on is taken by a
-        read-only node too: space is held back for it.
+        read-only node too, and copies of a small one by nodes that are low on space.
 
         Raises StorageFull when this node has no room, Unavailable when too few nodes could store
         it, Limit when it is too large, and whatever `source` raises.
         """
         if not vital:
             await self._admit()
-        options = PutOptions(replicas, durability, owner)
+        options = PutOptions(replicas, durability, owner, vital)
         return await self._noted(options, self._putter.put(source, options))
 
     async def adopt(self, path: str, size: int, *, owner: str = "") -> BlobInfo:

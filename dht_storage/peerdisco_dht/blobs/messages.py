@@ -186,13 +186,14 @@ class StoredItems(Message, frozen=True, array_like=True):
 
 
 class Keep(Message, frozen=True, array_like=True):
-    """Store this small blob as a replica."""
+    """Store this small blob as a replica; a `vital` one also on a disk that is low on space."""
 
     id: str
     pins: Pins
     data: bytes
     lease: float = 0.0
     replicas: int = 0
+    vital: bool = False
 
 
 class Offer(Message, frozen=True, array_like=True):

@@ -19,6 +19,8 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from peerdisco_dht.blobs.acknowledgement import Durability, Targets, choose_targets
 from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore, Spool
 from peerdisco_dht.blobs.identity import (
@@ -65,11 +67,13 @@ class PutOptions:
         replicas: Requested copies, at most the replica set; None for the layout's number.
         durability: What the acknowledgement guarantees.
         owner: Whose pin holds the blob.
+        vital: Whether a small blob may take space that is held back.
     """
 
     replicas: int | None = None
     durability: Durability = Durability.QUORUM
     owner: str = ""
+    vital: bool = False
 
 
 class Putter:
@@ -129,7 +133,7 @@ class Putter:
 
     async def _put_small(self, data: bytes, options: PutOptions) -> BlobInfo:
         """Each replica keeps it in the index."""
-        small = self._blob_store.small_copy(data, self._pins(options))
+        small = replace(self._blob_store.small_copy(data, self._pins(options)), vital=options.vital)
         targets = self._targets(small.id, options)
         return await self._spread(small.id, len(data), small.pins, targets, small)
 

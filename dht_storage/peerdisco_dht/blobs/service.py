@@ -67,7 +67,7 @@ class BlobService:
         blob_store: The copies on this node.
         verification: Knows which of them are good.
         replica_sets: Which nodes should have copies, and which know the requested number.
-        refusal: Why this node accepts no new copies now; empty when it does.
+        refusal: Why this node accepts no new copy now, vital or not; empty when it does.
         traffic: Records foreground work.
         throttle: Limits how fast background copies are received.
     """
@@ -78,7 +78,7 @@ class BlobService:
         blob_store: BlobStore,
         verification: Verification,
         replica_sets: ReplicaSets,
-        refusal: Callable[[], Awaitable[str]],
+        refusal: Callable[[bool], Awaitable[str]],
         traffic: Traffic,
         throttle: Throttle,
     ) -> None:
@@ -133,9 +133,9 @@ class BlobService:
         except OSError as error:
             return Stored(Copy.FAILED, reason=str(error))
 
-    async def _full(self) -> Stored | None:
+    async def _full(self, *, vital: bool = False) -> Stored | None:
         """The answer to a new copy while this node must not accept any."""
-        reason = await self._refusal()
+        reason = await self._refusal(vital)
         return Stored(Copy.FULL, reason=reason) if reason else None
 
     def _missing(self, blob: str) -> Stored:
@@ -156,7 +156,11 @@ class BlobService:
         try:
             _check(len(request.data) <= INLINE_BYTES_MAX, "blob too large for this call")
             _check(chunk_list_of(request.data).id == request.id, "hash mismatch")
-            full = None if self._blob_store.holds(request.id) else await self._full()
+            full = (
+                None
+                if self._blob_store.holds(request.id)
+                else await self._full(vital=request.vital)
+            )
             return full or await self._blob_store.keep_inline(
                 request.id,
                 request.data,

@@ -105,10 +105,10 @@ class DiskSpace:
                 f"of {space.total >> 20} MB free. Free some space, or use another node."
             )
 
-    async def refusal(self) -> str:
-        """Why this node takes no new copies; empty when it does."""
+    async def refusal(self, vital: bool) -> str:
+        """Why this node takes no new copy; empty when it does."""
         space = await self.look()
-        if space.state is SpaceState.OK:
+        if space.state is SpaceState.OK or (vital and space.state is SpaceState.LOW):
             return ""
         return f"low disk space: {space.free} of {space.total} bytes free"
 

@@ -118,7 +118,7 @@ class DiscoJobs:
         body = await read_body(request, jobpack.PACK_BYTES_MAX)
         digest = await aside(len(body), _digest, body)
         if (job := self._repeated.take(digest)) is not None:
-            with suppress(JobRefused):  # it was given up meanwhile, and will never run
+            with suppress(JobRefused):  # it was given up meanwhile, and will never be accepted
                 return await self._start(request, digest, job, body)
         try:
             pack = _runnable(await aside(len(body), parse_disco, body))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import BadJob
+from peerdisco.client.errors import BadJob, NotFound
 from peerdisco.client.jobs.inline import InlineCluster
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.packing import planned
@@ -31,7 +31,12 @@ def run_again(
             f"this program has not submitted {job}: pass trusted=True to load and run the "
             "functions that the cluster has of it"
         )
-    data = cluster.job_pack(job)
+    try:
+        data = cluster.job_pack(job)
+    except NotFound as error:
+        raise BadJob(
+            f"cannot read the functions of {job}, perhaps from a node of an older version: {error}"
+        ) from error
     pack = parse(data)
     functions = _loaded(data, pack) if arguments is None else planned(arguments).functions
     return InlineCluster(cluster).run_one(pack.spec, functions, names.index(stage), int(number))

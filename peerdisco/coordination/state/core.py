@@ -74,7 +74,7 @@ class Turn:
 
     Attributes:
         events: To commit in this order; empty when there is nothing to commit.
-        answers: To send after that.
+        answers: To send after that; they promise nothing that waits for a later commit.
         offers: Nodes to send an offer to.
         again_at: When the next turn is due even if nothing arrives; None for never.
         faulty: Nodes that failed a task which then succeeded on another one, each once.

@@ -81,6 +81,8 @@ class Gathering:
             return False
         if any(stage.concurrent for stage in draft.spec.stages):  # they read the committed state
             return False
+        if draft.with_side_results:  # likewise
+            return False
         return all(
             event.node == draft.coordinator and event.attempt <= AHEAD_MAX
             if isinstance(event, Assigned)

@@ -7,6 +7,7 @@ import pytest
 
 from peerdisco.coordination import JobPhase, NoSuchJob
 from peerdisco.coordination.state.gathering import AHEAD_MAX
+from peerdisco.messages import Finished, Output, SideResults
 
 NODES = ("n0", "n1", "n2")
 COUNTS = {"a": 2, "b": 2, "c": 1}
@@ -96,3 +97,63 @@ async def test_results_in_the_log_survive_the_node_that_made_them(world, pack):
     world.blobs.refusal = ""
     assert world.counts(await world.ended("n1", "job@1")) == COUNTS
     assert not any(world.nodes[name].execution.ran for name in NODES[1:])
+
+
+async def test_a_finished_partition_is_listed_only_when_it_can_be_read(world, pack):
+    await world.start(*NODES)
+    world.gates["reduce:1"] = asyncio.Event()
+    world.blobs.refusal = "no node has room"
+    await world.nodes["n0"].jobs.submit(pack())
+    await asyncio.sleep(1.0)
+    assert (await world.nodes["n1"].jobs.status("job@1")).stages[1].done == 1
+    outputs = world.nodes["n1"].room.outputs.outputs
+    assert not (await outputs("job@1", 1)).outputs
+    world.blobs.refusal = ""
+    [listed] = (await outputs("job@1", 1)).outputs
+    assert listed.output.url.removeprefix("blob:") in world.blobs.data
+
+
+async def test_a_job_that_was_ready_is_never_active_again(world, pack, monkeypatch):
+    await world.start(*NODES)
+    world.tags.fail = 10**9  # so it is not archived
+    await world.nodes["n0"].jobs.submit(pack())
+    ready, put = await world.ended("n0", "job@1"), world.blobs.put_bytes
+
+    async def slow(data, **options):
+        await asyncio.sleep(0.3)
+        return await put(data, **options)
+
+    monkeypatch.setattr(world.blobs, "put_bytes", slow)
+    await world.crash("n0")
+    status = await world.nodes["n2"].jobs.status("job@1")
+    assert (status.status, status.results) == (JobPhase.READY, ready.results)
+
+
+async def test_the_next_coordinator_does_not_store_the_results_of_a_purged_job(world, pack, faults):
+    world.fault = lambda method: faults[0] if method == "job/over" else None
+    world.config = replace(world.config, sweep_interval_s=9.0)
+    await world.start(*NODES)
+    await world.nodes["n0"].jobs.submit(pack())
+    await world.until(lambda: not world.stored["n0"])
+    await world.nodes["n0"].jobs.purge("job@1")
+    world.groups["job/job@1"].elect("n1")
+    await world.until(lambda: not world.stored["n1"])
+    assert not world.blobs.data
+
+
+async def test_a_side_result_is_committed_before_the_next_stage_begins(world, pack):
+    """Tasks read it from the committed state."""
+    await world.start("n0")
+    commits = []
+
+    def put(_node, assignment):
+        if assignment.stage:
+            commits.append(world.commits)
+            return None
+        outputs = (Output(0, "raw://a", 1, 1),)
+        return Finished(outputs, side_results=SideResults("blob:b3-side", 1, ("key",)))
+
+    world.misbehave = put
+    await world.nodes["n0"].jobs.submit(pack(inputs=["raw://a"]))
+    await world.ended("n0", "job@1")
+    assert commits == [1]
