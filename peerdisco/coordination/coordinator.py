@@ -150,7 +150,7 @@ class Coordinator:
         return (await self._ready()).logged_pack
 
     async def kill(self) -> None:
-        """End the job as killed; returns when that is committed. Raises Deposed.
+        """End the job as killed; returns when it is no longer active. Raises Deposed.
 
         A job that has ended stays as it is, but its kept outputs are released.
         """
@@ -158,6 +158,10 @@ class Coordinator:
         core = await self._ready()
         core.end(JobPhase.KILLED, None, self._ports.wall_time())
         await self._committed()
+        deadline = asyncio.get_running_loop().time() + self._config.settle_s
+        await self._until(self._has_visibly_ended, deadline)
+        if not self._has_visibly_ended():  # it was ready before, and still looks active
+            raise Deposed
 
     async def heartbeat(self, node: str, request: Heartbeat) -> HeartbeatResponse:
         """Process a node's reports and assign work to it. Raises Deposed."""

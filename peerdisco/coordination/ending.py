@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 
 
 class Ending:
-    """The end of one job. `on_saved` is called when clients may see that it is ready.
+    """The end of one job. `on_saved` is called when more of its results can be read.
 
     Attributes:
         released: Set it when the job is killed or purged: outputs that it keeps can go.
@@ -61,13 +61,14 @@ class Ending:
     def is_saving(self) -> bool:
         """Whether the job is ready, but its results cannot be read yet."""
         state = self._replica.state
-        saves = bool(state.logged_results) or (state.spec is not None and state.spec.save_results)
-        return saves and state.phase is JobPhase.READY and not self._has_saved
+        if state.phase is not JobPhase.READY or self._has_saved:
+            return False
+        return not self._has_stored() or (state.spec is not None and state.spec.save_results)
 
     @property
     def is_unknown(self) -> bool:
         """Whether an earlier coordinator may have shown the job as ready, and this one cannot."""
-        return self._was_ready and not self._has_saved
+        return self._was_ready and self.is_saving
 
     def shown(self, status: JobStatus) -> JobStatus:
         """The committed status as clients may see it."""
@@ -92,7 +93,7 @@ class Ending:
         """Whether all results in the log are blobs; it waits a moment for that."""
         if self._begun:
             await asyncio.wait(self._begun.values(), timeout=self._config.settle_s)
-        return all(data in self._stored for data in self._replica.state.logged_results)
+        return self._has_stored()
 
     async def close(self, status: JobStatus, pins: InputPins, *, is_new: bool) -> None:
         """Archive the job and update the job record, with retries while DDFS is unavailable.
@@ -145,6 +146,10 @@ class Ending:
             # Vital: the node that made it had room, and the job cannot end without it.
             await self._ports.blobs.put_bytes(data, owner=self._job, vital=True)
             self._stored[data] = None
+            self._on_saved()
+
+    def _has_stored(self) -> bool:
+        return all(data in self._stored for data in self._replica.state.logged_results)
 
     def _saved(self) -> None:
         self._has_saved = True

@@ -70,6 +70,9 @@ class JobChecker:
         self._coordinators: dict[str, str] = {}
         self._followed: Counter[tuple[str, int]] = Counter()
         """Records that were written for an attempt after it had begun."""
+        self._logged: dict[str, list[bytes]] = {}
+        self._stored_at: dict[str, float] = {}
+        """When results from the log of a job last became blobs: it may look active until then."""
         arena.observe(self._observe)
 
     # -- listening ---------------------------------------------------------------------------
@@ -97,6 +100,14 @@ class JobChecker:
 
             return told
 
+        def put(data: bytes, *, owner: str = "", **_: object) -> taps.Observer:
+            def stored(_: object) -> None:
+                if data in self._logged.get(owner, ()):
+                    self._stored_at[owner] = self._arena.world.now
+
+            return stored
+
+        taps.around_async(node.storage.blobs, "put_bytes", put)
         taps.before(node.groups, "_admit", admitted)
         taps.around_async(node.runner, "run", lambda assignment: self._runs(node, assignment))
         taps.around_async(node.runner, "more_inputs", self._waits)
@@ -132,6 +143,7 @@ class JobChecker:
                 if isinstance(event.outcome, Finished):
                     self.marks["job.late"] += not rules.is_running(job, event.attempt)
                     self.marks["job.result_logged"] += bool(event.outcome.logged_results)
+                    self._logged.setdefault(job, []).extend(event.outcome.logged_results)
                     rules.finished(job, event.attempt)
                 else:
                     rules.retired(job, event.attempt)
@@ -218,7 +230,8 @@ class JobChecker:
             was_ready = job.temporary and any(each.result == READY for each in operations)
             phase = READY if was_ready else job.ended
             if phase in (READY, DEAD):
-                operations.append(Operation(operations[0].call, job.ended_at, End(phase)))
+                ended_at = max(job.ended_at, self._stored_at.get(name.removeprefix("job "), 0.0))
+                operations.append(Operation(operations[0].call, ended_at, End(phase)))
         decision = decide(operations, JobModel())
         self.histories += 1
         self.undecided += decision.verdict is Verdict.UNDECIDED

@@ -2,7 +2,7 @@
 
 A job is submitted once, ends once, by itself or because it is killed, and may be purged then.
 Its end by itself is no client's operation; the checker adds it, from when the job was
-submitted to when its end was committed.
+submitted to when its end was committed and its results were stored.
 """
 
 from __future__ import annotations

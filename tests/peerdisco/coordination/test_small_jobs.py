@@ -157,3 +157,15 @@ async def test_a_side_result_is_committed_before_the_next_stage_begins(world, pa
     await world.nodes["n0"].jobs.submit(pack(inputs=["raw://a"]))
     await world.ended("n0", "job@1")
     assert commits == [1]
+
+
+async def test_a_kill_is_not_acknowledged_while_the_job_looks_active(world, pack):
+    await world.start(*NODES)
+    world.blobs.refusal = "no node has room"
+    await world.nodes["n0"].jobs.submit(pack())
+    kill = world.spawn(world.nodes["n1"].jobs.kill("job@1"))
+    await asyncio.sleep(3.0)
+    assert not kill.done()
+    world.blobs.refusal = ""
+    await kill
+    assert (await world.nodes["n1"].jobs.status("job@1")).status is JobPhase.READY
