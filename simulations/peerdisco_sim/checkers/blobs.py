@@ -169,7 +169,7 @@ class BlobChecker:
             )
         taps.before(storage._repair, "_send", lambda _: self._mark("blob.repaired"))
         taps.around_async(storage.health._disk_space, "look", lambda: self._see_space)
-        taps.before(blob_store, "_remove", lambda blob, *_: self._dropped(name, blob_store, blob))
+        taps.before(blob_store, "_remove", lambda blob, *_: self._dropped(name, node, blob))
         self._observe_collection(name, blob_store, storage.tags)
         self._inspect(name)
 
@@ -202,10 +202,11 @@ class BlobChecker:
             taps.before(tags, change, lambda tag, *_, **__: self.rules.changed(tag))
         taps.around_async(blob_store, "judge", judge)
 
-    def _dropped(self, name: str, blob_store: BlobStore, blob: str) -> None:
-        """A cache has the pins of its own writer only; the replicas have those of all owners."""
-        row = blob_store.row(blob)
-        if row is not None and row.role is Role.REPLICA:
+    def _dropped(self, name: str, node: Node, blob: str) -> None:
+        """A cache or a stand-in has the pins of its own writer only; replicas have all."""
+        row = node.storage._blob_store.row(blob)
+        is_home = node.identity.node_id in node.storage.blobs.replica_set(blob)
+        if row is not None and row.role is Role.REPLICA and is_home:
             self.rules.dropped(name, blob)
 
     def _newest_generation(self) -> int:
