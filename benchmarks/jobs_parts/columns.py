@@ -1,8 +1,9 @@
 """Jobs on whole tables beside polars alone: a group-by and a join over Parquet.
 
-Both read the same files, and their results must be equal. The functions of the jobs use pyarrow,
-and add up each file before its rows travel. Loading libraries and three idle daemons are part of
-a job's cost, so the tables are large enough for a few seconds of work.
+Both read the same files, and their results must be equal. The functions of the jobs use polars
+too, and once more pyarrow; they add up each file before its rows travel. Loading libraries and
+three idle daemons are part of a job's cost, so the tables are large enough for a few seconds of
+work.
 """
 
 from __future__ import annotations
@@ -19,7 +20,9 @@ ORDERS, CUSTOMERS, COUNTRIES = 80_000_000, 200_000, 200
 PARTS = 8
 """Files of orders; the customers are in one."""
 WORKS = ("groupby", "join")
-LIBRARIES = ("numpy", "pyarrow")
+LIBRARIES = ("numpy", "polars", "pyarrow")
+JOBS = {"polars_jobs": "columns", "arrow_jobs": "columns_arrow"}
+"""Our systems, and how the keys of their figures begin."""
 
 
 def measure(folder: Path, size: float, rounds: int, limit_s: float) -> dict[str, float | None]:
@@ -28,17 +31,16 @@ def measure(folder: Path, size: float, rounds: int, limit_s: float) -> dict[str,
     Raises SystemFailed if a job fails or has another result.
     """
     if any(find_spec(name) is None for name in LIBRARIES):
-        print("without tables: .venv/bin/python -m pip install numpy pyarrow", flush=True)
+        print(f"without tables: .venv/bin/python -m pip install {' '.join(LIBRARIES)}", flush=True)
         return {}
     tables = folder.with_name(f"tables-{size:g}")
     make_once(tables, make, size)
     ratios: dict[str, float | None] = {}
-    with (
-        closing(System("tables", tables, limit_s)) as ours,
-        closing(System("polars", tables, limit_s)) as polars,
-    ):
-        for work in WORKS:
-            ratios[f"columns_{work}_x_polars"] = _ratio(ours, polars, work, rounds)
+    with closing(System("polars", tables, limit_s)) as polars:
+        for name, key in JOBS.items():
+            with closing(System(name, tables, limit_s)) as ours:
+                for work in WORKS:
+                    ratios[f"{key}_{work}_x_polars"] = _ratio(ours, polars, work, rounds)
     return ratios
 
 
@@ -55,7 +57,7 @@ def _ratio(ours: System, polars: System, work: str, rounds: int) -> float | None
             raise SystemFailed(f"another result of {work} on tables than that of polars")
         costs.append((answer["cpu_s"], expected["cpu_s"]))
     cost, alone = map(statistics.median, zip(*costs, strict=True))
-    print(f"{work:20}peerdisco {cost:.2f}, polars {alone:.2f} CPU s", flush=True)
+    print(f"{work:20}{ours.name} {cost:.2f}, polars {alone:.2f} CPU s", flush=True)
     return round(cost / alone, 2) if alone else None
 
 

@@ -13,10 +13,7 @@ from typing import Any
 
 from peerdisco.dataflow.collect import entry_bytes
 from peerdisco.dataflow.format import Batch
-from peerdisco.dataflow.runs import expand, new_counts, sorted_runs
-
-REPETITIONS_MIN = 4
-"""Batches whose records occur less often, on average, cost more to gather than that saves."""
+from peerdisco.dataflow.runs import REPETITIONS_MIN, expand, new_counts, sorted_runs
 
 
 def gathered_records(batches: Iterable[Batch], memory_bytes_max: int) -> Iterator[Any]:

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import chain, repeat
+from itertools import chain, repeat, starmap
 from operator import itemgetter
 from types import NoneType
 from typing import Any
@@ -28,6 +28,9 @@ TRIAL_RECORDS = 1 << 15
 
 DISTINCT_SHARE_MAX = 0.7
 """Above this share of distinct records the hash table costs more than it saves."""
+
+REPETITIONS_MIN = 4
+"""Records that occur less often, on average, cost more to sort and gather than that saves."""
 
 TOTAL_MAX = 1 << 62
 """Counts stay within what a machine adds."""
@@ -64,9 +67,13 @@ class RunLengths:
         return True
 
     def drain(self) -> Iterator[Batch]:
-        """Hand out all that was counted, as sorted runs where the keys have an order."""
+        """Hand out all that was counted; if it repeats often, as sorted runs.
+
+        Readers gather those (`merging.py`). Sorting others costs a third of their task's time.
+        """
+        repeats = self._added >= REPETITIONS_MIN * self.entries
         self._added = 0
-        return (_in_order(*columns) for columns in self._counts.drain())
+        return starmap(_in_order if repeats else Batch, self._counts.drain())
 
 
 def sorted_runs(counts: native.Counts) -> Iterator[Batch]:

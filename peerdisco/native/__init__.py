@@ -54,6 +54,9 @@ class Loops(Protocol):
     def is_small(self, column: list[Any], characters_max: int) -> bool:
         """Whether a column has only texts of that length and numbers, or tuples of these."""
 
+    def line_ends(self, text: bytes, /) -> int:
+        """How many newlines a text has."""
+
     def combine(
         self,
         combiner: Callable[..., Any],

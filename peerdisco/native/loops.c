@@ -1,4 +1,4 @@
-/* The module, and calling combiners. The other files have its hot loops. */
+/* The module, calling combiners and counting lines. The other files have its hot loops. */
 
 #include "loops.h"
 
@@ -53,6 +53,24 @@ combine(PyObject *Py_UNUSED(module), PyObject *arguments)
     Py_RETURN_NONE;
 }
 
+static PyObject *
+line_ends(PyObject *Py_UNUSED(module), PyObject *text)
+{
+    char *data;
+    Py_ssize_t size, count = 0, index = 0;
+    if (PyBytes_AsStringAndSize(text, &data, &size) < 0)
+        return NULL;
+    for (; index + 64 <= size; index += 64) { /* in a shape that compilers make vectors of */
+        unsigned char some = 0;
+        for (int step = 0; step < 64; step++)
+            some += data[index + step] == '\n';
+        count += some;
+    }
+    for (; index < size; index++)
+        count += data[index] == '\n';
+    return PyLong_FromSsize_t(count);
+}
+
 /* ---- The module ---- */
 
 #ifndef SOURCE
@@ -76,6 +94,7 @@ static PyMethodDef methods[] = {
     {"split", split, METH_VARARGS, NULL},
     {"is_small", is_small, METH_VARARGS, NULL},
     {"combine", combine, METH_VARARGS, NULL},
+    {"line_ends", line_ends, METH_O, NULL},
     {NULL, NULL, 0, NULL},
 };
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain
@@ -54,6 +54,23 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         for folder in sorted(data.iterdir()):
             storage.chunk(f"bench:{folder.name}", files(data, folder.name))
         yield _works(peers, data)
+
+
+@contextmanager
+def table_jobs(data: Path, reader: Callable[..., Any]) -> Iterator[Callable[..., Any]]:
+    """Yields what runs a job over some of the stored tables; its result is one of Arrow."""
+    with cluster() as nodes:
+        peers = ",".join(node.http for node in nodes)
+        for name in ("orders", "customers"):
+            DDFS(peers).push(f"bench:{name}", sorted((data / name).iterdir()))
+
+        def run(*names: str, **functions: Any) -> Any:
+            inputs = [f"tag://bench:{name}" for name in names]
+            job = Job("tables", peer=peers)
+            job.run(input=inputs, map_reader=reader, partitions=PARTS, **functions)
+            return job.result().to_arrow()
+
+        yield run
 
 
 def _works(peers: str, data: Path) -> Mapping[str, Work]:

@@ -15,6 +15,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import BinaryIO, cast
 
+from peerdisco import native
 from peerdisco.dataflow.texts.streams import READ_BYTES, Joined, beginning_of, buffered, rewound
 
 Warn = Callable[[str], object]
@@ -186,7 +187,7 @@ def _checked(file: BinaryIO, flaws: _Flaws, encoding: str | None) -> Iterator[by
         block, held = block[:end], block[end:]
         if block:
             yield _clean(block, flaws, ends, encoding)
-            ends += block.count(b"\n")
+            ends += block.count(b"\n") if native.loops is None else native.loops.line_ends(block)
     if held:
         yield _clean(held, flaws, ends, encoding)
 

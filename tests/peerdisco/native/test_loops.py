@@ -247,3 +247,8 @@ def test_no_reference_is_kept_or_lost():
             function(*arguments)
     del rest, function, arguments
     assert before == list(map(sys.getrefcount, parts))
+
+
+@given(st.lists(st.sampled_from([b"\n", b"\n" * 300, b"a", b"\x8a" * 70])).map(b"".join))
+def test_line_ends_are_counted(text):
+    assert native.loops.line_ends(text) == text.count(b"\n")

@@ -10,29 +10,16 @@ from typing import Any, BinaryIO
 import pyarrow as pa
 import pyarrow.compute as pc
 from jobs_parts.session import Work
-from jobs_parts.systems.peerdisco import PARTS, cluster
+from jobs_parts.systems.peerdisco import table_jobs
 from pyarrow import parquet
 
-from peerdisco import DDFS, Columns, Job
+from peerdisco import Columns
 
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
     """See jobs_parts.session."""
-    with cluster() as nodes:
-        peers = ",".join(node.http for node in nodes)
-        for name in ("orders", "customers"):
-            DDFS(peers).push(f"bench:{name}", sorted((data / name).iterdir()))
-
-        def run(*names: str, **functions: Any) -> pa.Table:
-            job = Job("tables", peer=peers).run(
-                input=[f"tag://bench:{name}" for name in names],
-                map_reader=table_in,
-                partitions=PARTS,
-                **functions,
-            )
-            return job.result().to_arrow()
-
+    with table_jobs(data, table_in) as run:
         yield {
             "groupby": lambda: checks(run("orders", map=by_customer, reduce=add_up)),
             "join": lambda: countries(run("orders", "customers", map=by_table, reduce=join)),
