@@ -23,6 +23,7 @@ from typing import Any
 
 from peerdisco.codec import encode
 from peerdisco.host.disk import HostDisk
+from peerdisco.host.memory import collect_seldom
 from peerdisco.host.store import SqliteStore
 from peerdisco_dht import (
     AddNodes,
@@ -239,6 +240,7 @@ async def play(root: Path) -> float:
         with timed("fill"):
             await fill(cluster, blobs)
         del blobs
+        collect_seldom()  # as a daemon does when it has started
         longest.install()
         await sweep_for_a_while(first.storage)
         found.append(longest.take("collection"))

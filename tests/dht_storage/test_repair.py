@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import structs
 
 from peerdisco.codec import encode
 from peerdisco_dht import Durability, RemoveNodes, SetVoters
@@ -43,7 +44,7 @@ def test_a_copy_that_is_known_already_is_not_sent_twice():
     backlog = Backlog()
     transfer = Transfer(1, 10, "a", "n")
     backlog.add(transfer, 0.0)
-    backlog.add(replace(transfer, copies=2), 0.0)
+    backlog.add(structs.replace(transfer, copies=2), 0.0)
     assert len(backlog) == 1
     assert backlog.take() == transfer
     backlog.add(transfer, 0.0)
@@ -75,7 +76,7 @@ def test_to_whom_a_copy_could_not_be_given_it_is_offered_ever_more_seldom():
         assert backlog.take() is transfer
         backlog.finish(transfer, now, sent=False, failed=True)
         failed = now
-        while not backlog.add(replace(transfer, asked=now), now):
+        while not backlog.add(structs.replace(transfer, asked=now), now):
             assert len(backlog) == 0
             now += 0.25
         taken = backlog.take()
@@ -87,7 +88,7 @@ def test_to_whom_a_copy_could_not_be_given_it_is_offered_ever_more_seldom():
     assert backlog.add(Transfer(1, 10, "a", "m"), 0.0), "others do not suffer for it"
 
 
-def test_an_errand_becomes_more_urgent_when_copies_are_lost():
+def test_a_transfer_becomes_more_urgent_when_copies_are_lost():
     backlog = Backlog()
     for blob in "abc":
         backlog.add(Transfer(2, 10, blob, "n"), 0.0)

@@ -9,14 +9,15 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import OrderedDict
-from dataclasses import dataclass, field
 from typing import TypeVar
+
+from msgspec import Struct
 
 from peerdisco.codec import Message
 from peerdisco_dht.ports import NodeId
 
 BACKLOG_MAX = 100_000
-"""Errands that may wait."""
+"""Transfers that may wait."""
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.5, 30.0
 """How long a node is not offered a copy again that could not be given to it; doubles each time."""
 REMEMBERED_MAX = 10_000
@@ -26,9 +27,10 @@ T = TypeVar("T")
 _Copy = tuple[str, NodeId]
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class Transfer:
+class Transfer(Struct, frozen=True, order=True, gc=False):
     """One copy of one blob for one node. Transfers sort by urgency.
+
+    Python's garbage collector skips them: a full backlog would hold the event loop.
 
     Attributes:
         copies: Nodes that are known to have it.
@@ -44,7 +46,7 @@ class Transfer:
     blob: str
     node: NodeId
     stand_in: bool = False
-    asked: float = field(default=0.0, compare=False)
+    asked: float = 0.0
 
 
 class RepairProgress(Message, frozen=True, array_like=True):
@@ -103,7 +105,7 @@ class Backlog:
         self._latest = 0.0
 
     def __len__(self) -> int:
-        """Errands that wait or are under way."""
+        """Transfers that wait or are under way."""
         return len(self._known)
 
     def __contains__(self, blob: str) -> bool:
@@ -115,7 +117,7 @@ class Backlog:
         return (blob, node) in self._known or (blob, node) in self._delivered
 
     def add(self, transfer: Transfer, now: float) -> bool:
-        """Put an transfer in its place, unless the copy has arrived since it was asked for.
+        """Put a transfer in its place, unless the copy has arrived since it was asked for.
 
         One that waits already becomes more urgent when fewer copies are left. False when the last
         one failed a moment ago: find out later whether there is still need.
@@ -144,7 +146,7 @@ class Backlog:
         return self._waiting.pop(0) if self._waiting else None
 
     def finish(self, transfer: Transfer, now: float, *, sent: bool, failed: bool = False) -> None:
-        """An transfer that was taken is over; `sent`: the node has its copy now.
+        """A transfer that was taken is over; `sent`: the node has its copy now.
 
         `failed`: it could not be sent, and the next one shall wait a little.
         """
@@ -180,7 +182,7 @@ class Backlog:
         insort(self._waiting, transfer)
 
     def _withdraw(self, transfer: Transfer) -> bool:
-        """Take an transfer back that waits; False when it is under way."""
+        """Take a transfer back that waits; False when it is under way."""
         place = bisect_left(self._waiting, transfer)
         if self._waiting[place : place + 1] != [transfer]:
             return False
