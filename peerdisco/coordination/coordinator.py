@@ -62,7 +62,10 @@ FAILED = float("-inf")
 
 
 class Deposed(Exception):
-    """This node does not lead the job any more; the request may have taken effect."""
+    """This node does not lead the job any more, or cannot answer yet; a message says why not.
+
+    The request may have taken effect.
+    """
 
 
 @dataclass(slots=True)
@@ -161,7 +164,7 @@ class Coordinator:
         deadline = asyncio.get_running_loop().time() + self._config.settle_s
         await self._until(self._has_visibly_ended, deadline)
         if not self._has_visibly_ended():  # it was ready before, and still looks active
-            raise Deposed
+            raise Deposed(self._ending.hindrance)
 
     async def heartbeat(self, node: str, request: Heartbeat) -> HeartbeatResponse:
         """Process a node's reports and assign work to it. Raises Deposed."""
@@ -216,7 +219,7 @@ class Coordinator:
         # A leader that has committed nothing yet may lack its predecessor's last commit.
         await self._until(self._knows_status, max(deadline, now + self._config.settle_s))
         if not self._knows_status():
-            raise Deposed
+            raise Deposed(self._ending.hindrance)
         await self._until(
             lambda: self._has_visibly_ended() or self._replica.state.version > since, deadline
         )
@@ -225,7 +228,7 @@ class Coordinator:
         pace_s = self._config.status_pace_s * max(1.0, tasks / PACED_TASKS)
         pace = asyncio.get_running_loop().time() + pace_s
         await self._until(self._has_visibly_ended, min(pace, deadline))
-        if not self._replica.state.ended:
+        if not self._replica.state.ended or self._ending.is_saving:
             await self._confirm()
         return self.view()
 

@@ -1,8 +1,8 @@
 """`Ending`: what a coordinator leaves in DDFS: the results that are in the log, and the archive.
 
-Small results travel in the job's log, and become blobs while they are committed. Clients see that
-a job is ready only when its results can be read, by their URLs and under their tag. Every step may
-be repeated by a later coordinator.
+Small results travel in the job's log, and become blobs while they are committed. A status says
+that a job is ready only when its results can be read, by their URLs and under their tag. Every step
+may be repeated by a later coordinator.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ class Ending:
 
     Attributes:
         released: Set it when the job is killed or purged: outputs that it keeps can go.
+        hindrance: Why the results are not stored yet, once that has failed.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class Ending:
         self._stored: dict[bytes, None] = {}
         self._has_saved = False
         self._was_ready = False
-        self._warning: tuple[Event, ...] = ()
+        self.hindrance = ""
         self.released = asyncio.Event()
 
     @property
@@ -72,16 +73,18 @@ class Ending:
 
     def shown(self, status: JobStatus) -> JobStatus:
         """The committed status as clients may see it."""
-        if not self.is_saving:
+        if not self.is_saving or self.is_unknown:
             return status
-        events = (*status.events, *self._warning)
+        warning = Event(status.ended, "", f"WARNING: {self.hindrance}", status.events_total + 1)
+        events = (*status.events, warning) if self.hindrance else status.events
         return replace(status, status=JobPhase.ACTIVE, ended=0.0, results=(), events=events)
 
     def take_over(self, spawn: Spawn) -> None:
         """Continue what earlier coordinators have begun."""
         self._was_ready = self.is_saving
-        if not self._replica.state.ended:  # else it may be purged, which `close` finds out
-            self.begin_to_store(self._replica.state.logged_results, spawn)
+        state = self._replica.state
+        if state.keeps_stages or not state.ended:  # else it may be purged, which `close` finds out
+            self.begin_to_store(state.logged_results, spawn)
 
     def begin_to_store(self, results: Iterable[bytes], spawn: Spawn) -> None:
         """Make blobs of results in the background, with retries until the job has ended."""
@@ -118,8 +121,7 @@ class Ending:
                 return
             except self._ports.failures.storage as error:
                 logger.warning("event=archive_failed job=%s error=%s", self._job, error)
-                text = f"WARNING: the results cannot be stored yet, retrying: {error}"
-                self._warning = (Event(self._ports.wall_time(), "", text, status.events_total + 1),)
+                self.hindrance = f"the results cannot be stored yet, retrying: {error}"
                 await asyncio.sleep(self._config.archive_pause_s)
 
     async def _leave(self, record: ArchivedJob, pins: InputPins) -> None:

@@ -117,6 +117,9 @@ class JobGroups:
             return Reply(
                 ReplyCode.DAMAGED, reason=f"this node does not support wire version {request.wire}"
             )
+        is_late = not (request.campaign or request.candidate or job in self._hosted)
+        if is_late and await self.job_records.may_be_over(job, self._ports.failures.storage):
+            return Reply(ReplyCode.UNKNOWN)  # this node may have deleted the group, and its votes
         try:
             async with self._forming.setdefault(job, asyncio.Lock()):
                 await self._join(request)
@@ -470,14 +473,15 @@ class JobGroups:
         if hosted is None:
             return encode(Reply(ReplyCode.UNKNOWN))
         await self._settled(hosted)
+        reason = ""
         if hosted.coordinator is not None:
             try:
                 body = await serve(hosted.coordinator)
                 return encode(Reply(ReplyCode.OK, body, self._ports.me, hosted.group.voters))
-            except Deposed:
-                pass
+            except Deposed as deposed:
+                reason = str(deposed)
         leader = hosted.group.leader or ""
-        return encode(Reply(ReplyCode.NOT_LEADER, b"", leader, hosted.group.voters))
+        return encode(Reply(ReplyCode.NOT_LEADER, b"", leader, hosted.group.voters, reason))
 
     async def _settled(self, hosted: _Hosted) -> None:
         """Wait a little for an election to end."""

@@ -61,6 +61,14 @@ class JobRecords:
         register = await self._registers.read(PREFIX + job)
         return None if register is None else self._decoded(register.value)
 
+    async def may_be_over(self, job: str, failures: tuple[type[Exception], ...]) -> bool:
+        """Whether the record says that a job is over, or cannot be read."""
+        try:
+            record = await self.read(job)
+        except failures:
+            return True
+        return record is not None and record.state is not RecordState.ACTIVE
+
     async def founders(self, job: str) -> tuple[str, ...]:
         """The group's first voters, or () once a change of voters has begun.
 

@@ -27,10 +27,11 @@ HOPS_MAX = 3
 
 @dataclass(slots=True)
 class Route:
-    """The last known leader and voters of a job's group."""
+    """The last known leader and voters of a job's group, and why that could not answer."""
 
     leader: str = ""
     voters: tuple[str, ...] = ()
+    hindrance: str = ""
 
     def targets(self) -> list[str]:
         """The nodes to call, best first, each once."""
@@ -111,6 +112,8 @@ class LeaderClient:
 
     def unreachable(self, job: str, route: Route) -> JobUnreachable:
         """Why no coordinator responds, as far as this node knows."""
+        if route.hindrance:
+            return JobUnreachable(f"job {job!r}: {route.hindrance}")
         alive = self._ports.members.alive()
         away = sum(node not in alive for node in route.voters)
         if not route.voters:
@@ -138,6 +141,8 @@ class LeaderClient:
             reply = await self._call(target, method, request(), timeout_s)
             if reply is None:
                 continue
+            if reply.leader == target:
+                route.hindrance = reply.reason
             if reply.code is ReplyCode.OK:
                 route.leader, route.voters = target, reply.voters or route.voters
                 return reply.body

@@ -248,7 +248,7 @@ class Reply(Message, frozen=True, array_like=True):
         body: The encoded response.
         leader: The group's leader, as far as this node knows.
         voters: The group's members, as far as this node knows.
-        reason: Why the request was refused, as a message for users.
+        reason: Why the request was refused or cannot be served yet, as a message for users.
     """
 
     code: ReplyCode

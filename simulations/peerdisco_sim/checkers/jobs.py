@@ -230,7 +230,8 @@ class JobChecker:
             was_ready = job.temporary and any(each.result == READY for each in operations)
             phase = READY if was_ready else job.ended
             if phase in (READY, DEAD):
-                ended_at = max(job.ended_at, self._stored_at.get(name.removeprefix("job "), 0.0))
+                stored_at = self._stored_at.get(name.removeprefix("job "), 0.0)
+                ended_at = max(job.ended_at, stored_at) if phase == READY else job.ended_at
                 operations.append(Operation(operations[0].call, ended_at, End(phase)))
         decision = decide(operations, JobModel())
         self.histories += 1

@@ -541,7 +541,7 @@ async def test_a_group_may_be_over_before_a_restarted_node_has_read_whether_it_i
     world.registers.answer.clear()
     await world.restart("n0")
     rpc = world.nodes["n0"].rpc
-    await rpc.call("n0", "job/form", encode(Form("job@1", ("n0",), campaign=False)), timeout=1.0)
+    await rpc.call("n0", "job/form", encode(Form("job@1", ("n0",), campaign=True)), timeout=1.0)
     await rpc.call("n0", "job/over", encode(JobRequest("job@1")), timeout=1.0)
     world.registers.answer.set()
     world.gates.clear()
@@ -574,7 +574,7 @@ async def test_who_joins_a_group_that_is_over_forgets_it_although_it_believes_in
     outsider = next(name for name in world.nodes if name not in handle.voters)
     await world.crash(outsider)
     await world.restart(outsider)
-    form = encode(Form("job@1", handle.voters, campaign=False))
+    form = encode(Form("job@1", handle.voters, campaign=False, candidate=handle.voters[0]))
     await world.nodes["n0"].rpc.call(outsider, "job/form", form, timeout=1.0)
     assert world.groups["job/job@1"].leader, "the leader that it believes in"
     assert world.stored[outsider]

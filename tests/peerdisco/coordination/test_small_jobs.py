@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.coordination import JobPhase, NoSuchJob
+from peerdisco.coordination import JobPhase, JobUnreachable, NoSuchJob
 from peerdisco.coordination.state.gathering import AHEAD_MAX
 from peerdisco.messages import Finished, Output, SideResults
 
@@ -94,6 +94,8 @@ async def test_results_in_the_log_survive_the_node_that_made_them(world, pack):
     await world.nodes["n0"].jobs.submit(pack())
     await asyncio.sleep(1.0)
     await world.crash("n0")
+    with pytest.raises(JobUnreachable, match="cannot be stored yet, retrying: no node has room"):
+        await world.nodes["n2"].jobs.status("job@1")
     world.blobs.refusal = ""
     assert world.counts(await world.ended("n1", "job@1")) == COUNTS
     assert not any(world.nodes[name].execution.ran for name in NODES[1:])
@@ -169,3 +171,14 @@ async def test_a_kill_is_not_acknowledged_while_the_job_looks_active(world, pack
     world.blobs.refusal = ""
     await kill
     assert (await world.nodes["n1"].jobs.status("job@1")).status is JobPhase.READY
+
+
+async def test_a_coordinator_without_a_majority_does_not_call_an_ended_job_active(world, pack):
+    """Its successor may have stored the results, and said that the job is ready."""
+    await world.start(*NODES)
+    world.blobs.refusal = "no node has room"
+    await world.nodes["n0"].jobs.submit(pack())
+    for name in NODES[1:]:
+        await world.crash(name, elect=False)
+    with pytest.raises(JobUnreachable):
+        await world.nodes["n0"].jobs.status("job@1")

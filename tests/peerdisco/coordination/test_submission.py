@@ -10,7 +10,7 @@ from peerdisco.codec import encode
 from peerdisco.coordination import JobUnreachable
 from peerdisco.coordination.coordinator import Coordinator
 from peerdisco.coordination.job_records import JobRecords, decode_record
-from peerdisco.coordination.state.messages import JobRecord, RecordState
+from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, ReplyCode
 
 VOTERS = ("n0", "n1", "n2")
 
@@ -114,3 +114,15 @@ async def test_a_submission_that_meets_the_end_of_a_coordinator_goes_on_with_the
     async with asyncio.timeout(10):
         await world.nodes["n0"].jobs.submit(pack())
     assert ended
+
+
+async def test_a_restarted_voter_does_not_join_the_group_of_an_ended_job_again(world, pack):
+    """A leader that missed the end asks it to, and would get a vote that it has cast before."""
+    await world.start(*VOTERS)
+    await world.nodes["n0"].jobs.submit(pack())
+    await world.until(lambda: not any(world.stored.values()))
+    await world.crash("n2")
+    await world.restart("n2")
+    reply = await world.nodes["n2"].room.groups.form(Form("job@1", (), campaign=False))
+    assert reply.code is ReplyCode.UNKNOWN
+    assert not world.stored["n2"]
