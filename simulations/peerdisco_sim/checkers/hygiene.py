@@ -85,6 +85,8 @@ class HygieneChecker:
             for _, _, function, handle in self._arena.world._heap
             if function is None and handle._loop is loop and not handle._cancelled
         ]
+        # aiohttp keeps this timer for a connection that arrives while its server stops.
+        timers = [one for one in timers if "RequestHandler._process_keepalive" not in repr(one)]
         if timers and not handlers:
             self._arena.fail("N2 timers left", f"{len(timers)}: {timers[0]!r}", name)
 
