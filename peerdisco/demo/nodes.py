@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
@@ -82,7 +82,7 @@ class DaemonProcess:
 
     def wait_ready(self, members: int = 1, timeout_s: float = START_TIMEOUT_S) -> None:
         """Wait until it is ready: PeerdiscoError when it ended, TimedOut with its last lines."""
-        _wait_all_ready([self], members, timeout_s)
+        _wait_for_all([self], lambda node: node.is_ready(members), timeout_s)
 
     def kill(self) -> None:
         """End the process as a power cut would: SIGKILL."""
@@ -134,17 +134,28 @@ def daemons(root: Path, count: int, options: Sequence[str] = ()) -> Iterator[lis
         nodes[0].wait_ready()
         for node in nodes[1:]:
             node.start(join_token_of(nodes[0]))
-        _wait_all_ready(nodes, count, START_TIMEOUT_S)
+        _wait_for_all(nodes, lambda node: node.is_ready(count), START_TIMEOUT_S)
+        # Until then only the first node has the tags and jobs, and it may not be killed.
+        _wait_for_all(nodes, _has_handed_over, START_TIMEOUT_S)
         yield nodes
     finally:
         for node in nodes:
             node.stop()
 
 
-def _wait_all_ready(nodes: Sequence[DaemonProcess], members: int, timeout_s: float) -> None:
+def _has_handed_over(node: DaemonProcess) -> bool:
+    try:
+        return not node.ask("GET", "/api/v1/layout")["moving"]
+    except OSError:
+        return False
+
+
+def _wait_for_all(
+    nodes: Sequence[DaemonProcess], is_ready: Callable[[DaemonProcess], bool], timeout_s: float
+) -> None:
     deadline = time.monotonic() + timeout_s
     waiting = list(nodes)
-    while waiting := [node for node in waiting if not node.is_ready(members)]:
+    while waiting := [node for node in waiting if not is_ready(node)]:
         if time.monotonic() > deadline:
             tails = "\n".join(f"{node.name}:\n{node.tail()}" for node in nodes)
             raise TimedOut(f"{waiting[0].name} was not ready within {timeout_s:.0f} s\n{tails}")
