@@ -137,8 +137,10 @@ class Ending:
 
     async def _keep_storing(self, data: bytes) -> None:
         while True:
-            with suppress(*self._ports.failures.storage):
+            try:
                 await self._store(data)
+            except self._ports.failures.storage as error:
+                logger.info("event=storing_result_failed job=%s error=%s", self._job, error)
             if data in self._stored or self._replica.state.ended:
                 return
             await asyncio.sleep(self._config.archive_pause_s)
