@@ -30,7 +30,8 @@ def press(browser, label, within="body"):
     find = (
         f"[...document.querySelectorAll('{within} button')].find(b => b.textContent == '{label}')"
     )
-    while not browser.script(f"{find}?.checkVisibility() ?? false"):
+    is_loaded = "document.readyState == 'complete'"  # before that, nothing listens to the button
+    while not browser.script(f"{is_loaded} && ({find}?.checkVisibility() ?? false)"):
         time.sleep(0.05)
     browser.script(f"{find}.click()")
 
