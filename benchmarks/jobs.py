@@ -53,7 +53,6 @@ WORKS = {
 }
 """The works, and the loop's name for each."""
 MEMORY, COLUMNS = "memory", "columns"
-COLUMN_KEYS = ("columns_groupby_x_polars", "columns_join_x_polars")
 Costs = dict[str, dict[str, list[float]]]
 """CPU seconds of each run, by work and system."""
 
@@ -151,7 +150,7 @@ def main() -> None:
             print(f"without {name}: {reason}", flush=True)
         else:
             others.append(name)
-    figures: dict[str, Any] = dict.fromkeys(("worker_mb_500", *COLUMN_KEYS))
+    figures: dict[str, Any] = dict.fromkeys(("worker_mb_500", *columns.KEYS))
     with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         folder = (options.inputs or Path(directory)) / f"inputs-{options.size:g}"
         data.make_once(folder, data.make, options.size)

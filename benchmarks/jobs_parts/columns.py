@@ -23,6 +23,7 @@ WORKS = ("groupby", "join")
 LIBRARIES = ("numpy", "polars", "pyarrow")
 JOBS = {"polars_jobs": "columns", "arrow_jobs": "columns_arrow"}
 """Our systems, and how the keys of their figures begin."""
+KEYS = [f"{key}_{work}_x_polars" for key in JOBS.values() for work in WORKS]
 
 
 def measure(folder: Path, size: float, rounds: int, limit_s: float) -> dict[str, float | None]:

@@ -1,9 +1,9 @@
 """How full this node's disk is, and what it therefore refuses.
 
-Below the *low* mark a node accepts no new copies: writers and repair use the next node in the
-blob's order, and repair moves the copies back later. Caches are evicted, the oldest first. Below
-the *read-only* mark clients cannot put blobs through this node either. Reading, deleting, tags,
-jobs and garbage collection always continue: space is reserved for them.
+Below the *low* mark a node accepts no new copies, but small ones that jobs need to end: writers and
+repair use the next node in the blob's order, and repair moves the copies back later. Caches are
+evicted, the oldest first. Below the *read-only* mark it accepts none, and clients cannot put blobs
+through it. Reading, deleting, tags and garbage collection always continue: space is reserved.
 
 `state_of` is pure; `DiskSpace` asks the disk, at most once a second.
 """

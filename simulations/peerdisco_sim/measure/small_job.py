@@ -22,7 +22,7 @@ NODES = ("n1", "n2", "n3")
 SYNC_S = (0.05, 0.15)
 """Both far above the time of messages, and below an election timeout."""
 FORK_S = 0.03
-"""What a real node takes to start the process of a task."""
+"""Several times what a real node takes to fork a task's process and run a trivial task."""
 JOBS = 5
 """Names decide which nodes are involved: the mean of some jobs counts."""
 
