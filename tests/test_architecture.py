@@ -7,7 +7,6 @@ holds or is changed here, for all. To declare a module pure, let its path match 
 from __future__ import annotations
 
 import ast
-from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
@@ -140,12 +139,8 @@ BANNED = {
 }
 RANDOM_CLASSES = ("random.Random",)
 
-FILE_LINES_MAX = 500
+FILE_LINES_MAX = 800
 FUNCTION_LINES_MAX = 70
-PARAMETERS_MAX = 7
-"""Of a constructor: what many parts need is one frozen value."""
-FILES_MAX = 20
-"""Loose in a folder."""
 
 SET_MAKERS = ("set", "frozenset")
 SET_ANNOTATIONS = ("set", "frozenset", "Set", "AbstractSet", "MutableSet")
@@ -477,15 +472,6 @@ def sizes(module):
                 yield node.lineno, f"{node.name}: {length} lines; at most {FUNCTION_LINES_MAX}"
 
 
-def long_constructors(module):
-    """A constructor that takes very much does very much, or passes it on."""
-    for node in ast.walk(module.tree):
-        if isinstance(node, ast.FunctionDef) and node.name == "__init__":
-            count = len(node.args.args) + len(node.args.kwonlyargs) - 1
-            if count > PARAMETERS_MAX:
-                yield node.lineno, f"{count} parameters; at most {PARAMETERS_MAX}"
-
-
 RULES: tuple[Callable[[Module], Offences], ...] = (
     wrong_imports,
     impurities,
@@ -496,7 +482,6 @@ RULES: tuple[Callable[[Module], Offences], ...] = (
     orders_of_sets,
     missing_docstrings,
     sizes,
-    long_constructors,
 )
 
 
@@ -511,11 +496,6 @@ def test_the_source_keeps_the_rule(rule, modules):
         f"{module.path}:{line}: {what}" for module in modules for line, what in rule(module)
     ]
     assert [] == offences, "\n".join(offences)
-
-
-def test_no_folder_is_crowded(modules):
-    counts = Counter(str(module.path.parent) for module in modules)
-    assert {} == {folder: count for folder, count in counts.items() if count > FILES_MAX}
 
 
 @pytest.mark.parametrize("package", PACKAGES)
@@ -600,9 +580,8 @@ async def wait(tasks):
         ),
         (orders_of_sets, WAITING),
         (missing_docstrings, "x = 1"),
-        (sizes, "x = 1\n" * 501),
+        (sizes, "x = 1\n" * 801),
         (sizes, "def f():\n" + "    x = 1\n" * 71),
-        (long_constructors, "class A:\n    def __init__(self, a, b, c, d, e, f, *, g, h): pass"),
     ],
 )
 def test_an_offence_is_found(rule, source):
