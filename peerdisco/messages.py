@@ -22,7 +22,7 @@ LOGGED = "log:"
 LOGGED_BYTES_MAX = 64 << 10
 """A smaller job pack travels in the job's log; likewise results that are smaller together."""
 
-WIRE = 2
+WIRE = 3
 """The highest wire version of this release, which supports all since 1; see `wire_versions.py`."""
 
 

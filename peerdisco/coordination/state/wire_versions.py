@@ -9,6 +9,8 @@ new version. Only nodes that support a job's version hold its log or run its tas
 - 2: equal keys go to the same partition, whatever their zone and type; lines are reported while a
   task runs; a job's inputs are listed in pieces, and there may be millions; small packs and
   results are in the log.
+- 3: outputs have checksums, and what has read one version of an output runs again when its task
+  makes another.
 
 A node that has not announced its versions yet is excluded from jobs above version 1. The first
 release announces none, and knows no version 2. So above version 1 a group is formed by another
@@ -31,6 +33,9 @@ LISTING_WIRE = 2
 
 SMALL_JOBS_WIRE = 2
 """From this version on, small packs and results are in the log, and a new job runs ahead of it."""
+
+EXACT_WIRE = 3
+"""From this version on, all results of a job come from one version of each task's outputs."""
 
 Wires = Mapping[str, tuple[int, int]]
 """The lowest and the highest version of each node that has announced them."""

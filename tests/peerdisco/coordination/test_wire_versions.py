@@ -48,7 +48,7 @@ async def test_who_is_away_for_a_short_while_counts(world, pack):
     """It is named as a voter, and what it speaks is what the job gets."""
     await world.start("n0", "n1", "n2")
     await world.crash("n2")
-    for name, wire in (("newer@1", 2), ("older@1", 1)):
+    for name, wire in (("newer@1", WIRE), ("older@1", 1)):
         handle = await world.nodes["n0"].jobs.submit(pack(name))
         assert {"n0", "n1", "n2"} == {*handle.voters}
         assert wire == decode_record(world.registers.values[f"job/{name}"].value).wire
