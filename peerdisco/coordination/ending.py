@@ -24,6 +24,7 @@ from peerdisco.coordination.replica import JobGroup
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import ArchivedJob, Event, JobStatus, RecordState
+from peerdisco.coordination.state.view import before_ready
 
 logger = logging.getLogger(__name__)
 
@@ -73,11 +74,11 @@ class Ending:
 
     def shown(self, status: JobStatus) -> JobStatus:
         """The committed status as clients may see it."""
-        if not self.is_saving or self.is_unknown:
+        if not self.is_saving:
             return status
-        warning = Event(status.ended, "", f"WARNING: {self.hindrance}", status.events_total + 1)
-        events = (*status.events, warning) if self.hindrance else status.events
-        return replace(status, status=JobPhase.ACTIVE, ended=0.0, results=(), events=events)
+        shown = before_ready(status)
+        warning = Event(status.ended, "", f"WARNING: {self.hindrance}", status.events_total)
+        return replace(shown, events=(*shown.events, warning)) if self.hindrance else shown
 
     def take_over(self, spawn: Spawn) -> None:
         """Continue what earlier coordinators have begun."""

@@ -41,7 +41,7 @@ from peerdisco.coordination.state.messages import (
     Start,
     StatusRequest,
 )
-from peerdisco.coordination.state.view import job_status, job_summary
+from peerdisco.coordination.state.view import before_ready, job_status, job_summary
 from peerdisco.coordination.state.wire_versions import form_method
 from peerdisco.messages import ErrorKind, TaskError
 
@@ -394,7 +394,10 @@ class JobGroups:
         if group.leader not in (None, self._ports.me):
             return None
         state = hosted.replica.state
-        return job_status(hosted.job, state, coordinator="", term=group.term, voters=group.voters)
+        status = job_status(hosted.job, state, coordinator="", term=group.term, voters=group.voters)
+        # Only a coordinator can know whether the results are stored.
+        may_be_saving = state.phase is JobPhase.READY and (state.logged_results or status.saved)
+        return before_ready(status) if may_be_saving else status
 
     async def _serve_start(self, _peer: str, body: bytes) -> bytes:
         request = decode(body, Start)

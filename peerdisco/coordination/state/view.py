@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from itertools import islice
 
+from msgspec.structs import replace
+
 from peerdisco.coordination.state.history import all_events
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
@@ -48,6 +50,19 @@ def job_status(
         pack=state.pack,
         saved=bool(state.spec and state.spec.save_results),
         sources=_sources(state),
+    )
+
+
+def before_ready(status: JobStatus) -> JobStatus:
+    """The status of a job whose log says ready, but whose results cannot be read yet."""
+    return replace(
+        status,
+        status=JobPhase.ACTIVE,
+        ended=0.0,
+        results=(),
+        sources=(),
+        events=status.events[:-1],  # the last one says READY
+        events_total=status.events_total - 1,
     )
 
 

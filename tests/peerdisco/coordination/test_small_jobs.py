@@ -86,6 +86,20 @@ async def test_a_job_is_ready_only_when_its_results_are_blobs_and_says_why_not(w
     status = await world.nodes["n1"].jobs.status("job@1")
     assert (status.status, status.results) == (JobPhase.ACTIVE, ())
     assert "cannot be stored yet, retrying: no node has room" in status.events[-1].message
+    assert not any("READY" in event.message for event in status.events)
+
+
+@pytest.mark.parametrize("has_leader", [False, True])
+async def test_no_list_says_ready_before_the_results_are_blobs(world, pack, has_leader):
+    await world.start(*NODES)
+    world.blobs.refusal = "no node has room"
+    await world.nodes["n0"].jobs.submit(pack())
+    await world.crash("n0", elect=has_leader)
+    if not has_leader:
+        await world.crash("n1", elect=False)
+    await asyncio.sleep(1.0)
+    [listed] = (await world.nodes["n2"].jobs.list()).jobs
+    assert listed.status is JobPhase.ACTIVE
 
 
 async def test_results_in_the_log_survive_the_node_that_made_them(world, pack):
