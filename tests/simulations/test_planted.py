@@ -28,6 +28,9 @@ ASKED_FOR = (
     "no-deduplication",
     "retry-storm",
     "lonely-candidate",
+    "ready-before-stored",
+    "early-kill",
+    "greedy-purge",
 )
 QUICK = (
     "missing-sync",

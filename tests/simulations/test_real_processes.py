@@ -8,10 +8,12 @@ import signal
 import subprocess
 import sys
 import time
+from collections import Counter
 from pathlib import Path
 
 import pytest
 
+from peerdisco.client.errors import NotFound, Unavailable
 from peerdisco.messages import JobSpec
 from peerdisco_sim.real import workload
 from peerdisco_sim.real.abilities import Abilities
@@ -131,6 +133,23 @@ def test_no_job_loses_more_processes_than_one_of_its_tasks_may(tree, tmp_path):
     with pytest.raises(NotNow, match="as many processes as a single task may"):
         injector_of(tree, tmp_path, may_end=False).inflict(Fault(1.0, "worker_kill", "n1"))
     assert len(descendants(tree.pid)) == 3
+
+
+@pytest.mark.parametrize(
+    ("error", "rules"),
+    [(NotFound(404, "no such blob"), ["result not there"]), (Unavailable("no replica"), [])],
+)
+def test_results_of_a_ready_job_may_be_out_of_reach_but_not_missing(error, rules):
+    failed, errors = [], [error]
+
+    def read():
+        if errors:
+            raise errors.pop()
+        return Counter(word=1)
+
+    clients = Clients(RealCluster, 1, lambda rule, _: failed.append(rule))
+    clients._judge_results("j", read, Counter(word=1))
+    assert rules == failed
 
 
 def test_workers_are_ended_all_the_time():

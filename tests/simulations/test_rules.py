@@ -20,7 +20,7 @@ from peerdisco_sim.rules.membership import Belief, MembershipRules, TellingRules
 from peerdisco_sim.rules.raft import TERMS_MAX, Item, Members, RaftRules
 from peerdisco_sim.rules.registers import AcceptorRules
 from peerdisco_sim.rules.traffic import WINDOW_S, Copying, Rate
-from peerdisco_sim.workloads.excuses import is_excused
+from peerdisco_sim.workloads.excuses import hides_data, is_excused
 from peerdisco_sim.world.recorder import TimedEvent
 from peerdisco_webui.job_messages import ErrorView
 
@@ -535,6 +535,32 @@ def test_jobs_may_die_of_workers_that_a_fault_has_ended_on_the_same_node():
     crashes = [fault(50.0, "worker_crash", "n2,n5")]
     assert is_excused(ErrorView(kind="worker_lost", message="", node="n5"), crashes, 49.0)
     assert not is_excused(ErrorView(kind="worker_lost", message="", node="n1"), crashes, 49.0)
+
+
+def test_only_faults_that_take_nodes_or_their_data_away_excuse_a_failed_read():
+    def of_node(at, kind, detail=""):
+        return TimedEvent(at, "n1", kind, detail, {})
+
+    start = [of_node(0.0, "boot"), of_node(1.0, "ready"), of_node(2.0, "phase", "faults")]
+    assert not hides_data(start, 3.0)
+    assert not hides_data([*start, fault(49.0, "worker_kill", "n1")], 50.0)
+    assert hides_data([*start, fault(30.0, "partition", "n1", for_s=15.0)], 50.0)
+    assert not hides_data([*start, fault(30.0, "partition", "n1", for_s=5.0)], 50.0)
+    assert hides_data([*start, of_node(5.0, "down")], 50.0)
+    assert not hides_data([*start, of_node(5.0, "down"), of_node(9.0, "ready")], 50.0)
+
+
+def test_jobs_that_are_called_ready_before_their_results_are_stored_are_noticed():
+    verdicts = Verdicts()
+    rules = JobRules(verdicts)
+    rules.ended("j", "ready", "", 1.0, ["b1", "b2"])
+    rules.stored("j", "b1")
+    rules.stored("another", "b2")
+    rules.called_ready("j", "a list", "a")
+    assert verdicts.taken() == ["J9 ready before stored"]
+    rules.stored("j", "b2")
+    rules.called_ready("j", "a list", "a")
+    assert verdicts.taken() == []
 
 
 def test_jobs_retries_without_pauses_are_noticed():

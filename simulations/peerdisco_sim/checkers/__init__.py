@@ -11,7 +11,7 @@ exception into a node's code.
     blobs        B1 B3 B4 B6 B9; B2 is checked by all clients that read a blob
     fullness     B9, that a full node stays readable
     lookups      B7
-    jobs         F1 J2 J3 J4 J5 J6 J7 J8, R7 of jobs; J1 by the workloads, which know the truth
+    jobs         F1 J2 J3 J4 J5 J6 J7 J8 J9, R7 of jobs; J1 by the workloads, which know the truth
     traffic      M6 B8
     hygiene      N1 N2 N5; N3 by `crash_points.py`, N4 by the fault `clock_jump` under all others,
                  which nodes that trust the calendar do not survive (tested); N6 by `campaign.py`

@@ -12,7 +12,9 @@ from collections.abc import Mapping
 from peerdisco.codec import decode
 from peerdisco.coordination import JobPhase, NoSuchJob
 from peerdisco.coordination.errors import JobUnreachable
+from peerdisco.coordination.inputs.resolving import BLOB
 from peerdisco.coordination.job_records import PREFIX
+from peerdisco.coordination.jobs import JobList
 from peerdisco.coordination.replica import JobReplica
 from peerdisco.coordination.state.log_events import (
     Assigned,
@@ -33,6 +35,7 @@ from peerdisco.execution.paths import SEGMENTS, SPOOL, job_of
 from peerdisco.messages import Assignment, Finished, InputsLost, MoreInputs, Outcome
 from peerdisco.node import Node
 from peerdisco.worker.messages import RunTask
+from peerdisco_dht.blobs.putting import BlobInfo, PutOptions
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.rules.histories import JobHistory
 from peerdisco_sim.rules.job_model import DEAD, READY, End, JobModel
@@ -52,7 +55,7 @@ GARBAGE_S_MAX = 30.0
 
 
 class JobChecker:
-    """F1, J2 to J8 and R7 of the list in `__init__.py`; J1 is the workloads' own.
+    """F1, J2 to J9 and R7 of the list in `__init__.py`; J1 is the workloads' own.
 
     Attributes:
         histories: How many there were to judge.
@@ -97,8 +100,23 @@ class JobChecker:
 
             def told(status: JobStatus) -> None:
                 self.rules.told(name, before, status.version, status.status.value, me)
+                if status.status is JobPhase.READY:
+                    self.rules.called_ready(name, "its status", me)
+                if any(event.message.startswith("READY") for event in status.events):
+                    self.rules.called_ready(name, "its events", me)
 
             return told
+
+        def listed(found: JobList) -> None:
+            for job in found.jobs:
+                if job.status is JobPhase.READY:
+                    self.rules.called_ready(job.name, "a list", me)
+
+        def storing(options: PutOptions, _: object) -> taps.Observer:
+            def stored(blob: BlobInfo) -> None:
+                self.rules.stored(options.owner, blob.id)
+
+            return stored
 
         def put(data: bytes, *, owner: str = "", **_: object) -> taps.Observer:
             def stored(_: object) -> None:
@@ -108,12 +126,14 @@ class JobChecker:
             return stored
 
         taps.around_async(node.storage.blobs, "put_bytes", put)
+        taps.around_async(node.storage.blobs, "_noted", storing)
         taps.before(node.groups, "_admit", admitted)
         taps.around_async(node.runner, "run", lambda assignment: self._runs(node, assignment))
         taps.around_async(node.runner, "more_inputs", self._waits)
         taps.before(node.runner._pool, "execute", lambda request, *_: self._begins(node, request))
         taps.around_async(directory, "submit", submitted)
         taps.around_async(directory, "wait", waited)
+        taps.around_async(directory, "list", lambda *_, **__: listed)
         taps.around_async(directory, "kill", lambda job: lambda _: self.rules.killed(job, me))
         taps.before(directory, "purge", self.rules.purged)
 
@@ -161,7 +181,9 @@ class JobChecker:
                 self.marks["job.killed"] += event.phase is JobPhase.KILLED
                 self.marks["job.failed"] += event.phase is JobPhase.DEAD
                 cause = event.error.message if event.error is not None else ""
-                rules.ended(job, event.phase.value, cause, self._arena.world.now)
+                urls = (url for url, *_ in event.results if url.startswith(BLOB))
+                blobs = [url.removeprefix(BLOB) for url in urls]
+                rules.ended(job, event.phase.value, cause, self._arena.world.now, blobs)
                 self._note(job, event.phase.value)
 
     def _note(self, job: str, what: str) -> None:

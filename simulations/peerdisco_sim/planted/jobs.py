@@ -5,11 +5,15 @@ from __future__ import annotations
 import asyncio
 
 from peerdisco.coordination.coordinator import Coordinator
+from peerdisco.coordination.ending import Ending
 from peerdisco.coordination.state.core import Turn
+from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt
 from peerdisco.messages import Finished
 from peerdisco.peers.service import Peers
+from peerdisco_dht.blobs import blob_store
+from peerdisco_dht.blobs.pins import Pins
 from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.members import MemberState
 from peerdisco_gossip.messages import Alive, Claim
@@ -69,6 +73,35 @@ def double_output() -> None:
         self.lost_attempts.update(others)
 
     put(JobState, "_finished", finished)
+
+
+@bug("J9", "J1 result not there", schedule=with_work("small_jobs"))
+def ready_before_stored() -> None:
+    """A job is ready as soon as its log says so, while its small results are still being stored."""
+    put(Ending, "is_saving", property(lambda _: False))
+
+
+@bug("J6 kill not committed", "R7", schedule=with_work("small_jobs"))
+def early_kill() -> None:
+    """A kill is acknowledged before it is committed."""
+
+    async def kill(self: Coordinator) -> None:
+        self._ending.released.set()
+        (await self._ready()).end(JobPhase.KILLED, None, self._ports.wall_time())
+        self._work.set()
+
+    put(Coordinator, "kill", kill)
+
+
+@bug("B6", "B1 blob lost", "J1 result not there", schedule=with_work("small_jobs"))
+def greedy_purge() -> None:
+    """A purge releases the claims of all owners to the job's blobs."""
+
+    def release(pins: Pins, owner: str) -> Pins:
+        del owner
+        return Pins((), tuple(sorted({*pins.gone, *pins.live})))
+
+    put(blob_store, "release", release)
 
 
 @bug("B8 too many calls", "M6", "N5", schedule=with_work("small_jobs"))

@@ -14,6 +14,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -279,7 +280,7 @@ class Clients:
             if self._stopping.is_set() and deadline is None:
                 deadline = time.monotonic() + FINISH_S_MAX
             try:
-                counts = read(_results(job))
+                urls = _results(job)
             except TimedOut:
                 pass
             except JobError as error:
@@ -291,14 +292,30 @@ class Clients:
                     return
                 self._stopping.wait(PAUSE_S)
             else:
-                if counts != Counter(text.split()):
-                    self._fail("wrong result", f"{job.name}: {sum(counts.values())} words")
-                with self._lock:
-                    self.jobs += 1
+                self._judge_results(job.name, partial(read, urls), Counter(text.split()))
                 return
             if deadline is not None and time.monotonic() > deadline:
                 self._fail("job never ends", f"{job.name}: {job.status().state}")
                 return
+
+    def _judge_results(
+        self, job: str, read: Callable[[], Counter[str]], truth: Counter[str]
+    ) -> None:
+        """The results of a ready job exist. Faults can only put them out of reach."""
+        while True:
+            is_healed = self._stopping.is_set()
+            try:
+                counts = read()
+                break
+            except PeerdiscoError as error:
+                if is_healed or isinstance(error, NotFound):
+                    self._fail("result not there", f"{job}: {error}")
+                    return
+            self._stopping.wait(PAUSE_S)
+        if counts != truth:
+            self._fail("wrong result", f"{job}: {counts.total()} words")
+        with self._lock:
+            self.jobs += 1
 
 
 def _read(rest: Rest, name: str) -> tuple[tuple[str, ...], ...]:

@@ -9,10 +9,12 @@ to clients. `checkers/jobs.py` observes the real ones, tests make them up.
     J5  an acknowledged job survives    J6  nothing of a job starts long after its end
     J7  slots and attempts are bounded, and retries are paced
     J8  a task has a few backups at most
+    J9  no status, event or list says that a job is ready before its results are stored
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from peerdisco.coordination.state.gathering import AHEAD_MAX
@@ -47,6 +49,7 @@ class _Job:
     temporary: bool = False
     ended: str = ""
     ended_at: float = 0.0
+    results: Sequence[str] = ()
     acknowledged: bool = False
     purged: bool = False
     told: tuple[int, str] = (-1, "")
@@ -71,6 +74,7 @@ class JobRules:
     def __init__(self, fail: Fail) -> None:
         self._fail = fail
         self.jobs: dict[str, _Job] = {}
+        self._stored: dict[tuple[str, str], None] = {}
         self.attempts = 0
         """How many attempts were assigned."""
         self.backups = 0
@@ -151,12 +155,17 @@ class JobRules:
             if where == node:
                 self.retired(name, attempt)
 
-    def ended(self, name: str, phase: str, cause: str, now: float) -> None:
-        """The job's last entry (J3); later ones are ignored, as the product does."""
+    def ended(
+        self, name: str, phase: str, cause: str, now: float, results: Sequence[str] = ()
+    ) -> None:
+        """The job's last entry (J3); later ones are ignored, as the product does.
+
+        `results` are the blobs among its results.
+        """
         job = self.job(name)
         if job.ended:
             return
-        job.ended, job.ended_at = phase, now
+        job.ended, job.ended_at, job.results = phase, now, results
         if phase == "dead" and not cause:
             self._fail("J3 died without a cause", name, "")
 
@@ -187,6 +196,10 @@ class JobRules:
             detail = f"{name}: attempt {attempt} read {records} of {written} records"
             self._fail("J2 records lost or doubled", detail, node)
 
+    def stored(self, owner: str, blob: str) -> None:
+        """A put was acknowledged; the owner may be a job (J9)."""
+        self._stored[owner, blob] = None
+
     # -- responses to clients ------------------------------------------------------------------
 
     def acknowledged(self, name: str) -> None:
@@ -201,6 +214,13 @@ class JobRules:
     def purged(self, name: str) -> None:
         """A client purges the job; the outcome is not known yet."""
         self.job(name).purged = True
+
+    def called_ready(self, name: str, where: str, node: str) -> None:
+        """A response says that the job is ready (J9)."""
+        job = self.job(name)
+        for blob in job.results:
+            if (name, blob) not in self._stored:
+                self._fail("J9 ready before stored", f"{name} in {where}: {blob[:15]}", node)
 
     def asked(self, name: str) -> Told:
         """A client asks for the job's status; to be given to `told`."""

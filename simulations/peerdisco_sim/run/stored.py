@@ -9,6 +9,7 @@ from peerdisco.codec import decode
 from peerdisco_dht.blobs.blob_store import INLINE, ROWS, file_path
 from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_dht.blobs.messages import BlobRow, Role, Where
+from peerdisco_dht.blobs.pins import owner_of
 from peerdisco_dht.collection.participant import GENERATION_ROW
 from peerdisco_dht.layout.cache import LAYOUT_ROW
 from peerdisco_dht.layout.layout import Layout
@@ -61,6 +62,14 @@ def is_cache(machine: SimNode, blob: str) -> bool:
     """Whether the machine may delete its copy at any time."""
     row = _row(machine, blob)
     return row is not None and row.role is Role.CACHE
+
+
+def lacks_claim(machine: SimNode, blob: str, owner: str) -> bool:
+    """Whether the machine is a replica of the blob that does not know of this owner."""
+    row = _row(machine, blob)
+    if row is None or row.role is not Role.REPLICA:
+        return False
+    return owner not in map(owner_of, row.pins.live)
 
 
 def _row(machine: SimNode, blob: str) -> BlobRow | None:

@@ -1,7 +1,8 @@
 """Many small jobs at once, of several users; some are killed or purged on the way.
 
 The job checker finds what a killed job leaves on nodes; here its user must see that the job is
-dead, or was ready before.
+dead, or was ready before. Some jobs are run twice, so that two own the same blobs: these must
+survive the purge of one.
 """
 
 from __future__ import annotations
@@ -10,19 +11,23 @@ import asyncio
 import contextlib
 from collections.abc import Mapping
 
+from peerdisco.coordination.inputs.resolving import BLOB
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.run.stored import lacks_claim
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads import programs
-from peerdisco_sim.workloads.jobs import JobRunner
+from peerdisco_sim.workloads.jobs import Finished, JobRunner
+from peerdisco_sim.workloads.programs import Program
 from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
 from peerdisco_webui.job_messages import JobPage, JobState
 
 DEFAULTS: Mapping[str, Value] = {"users": 4, "jobs_max": 15, "pause_s": 1.5}
-KILL_CHANCE, PURGE_CHANCE = 0.15, 0.1
+KILL_CHANCE, PURGE_CHANCE, TWIN_CHANCE = 0.15, 0.1, 0.1
 KILL_S_MAX = 1.5
 LOOKED_AT_MAX = 8
 LOOK_PATIENCE_S = 10.0
+LIST = f"{API}/jobs?prefix=small&limit=1000"
 
 
 class CrowdWork(Work):
@@ -51,7 +56,7 @@ class CrowdWork(Work):
                 return
 
     async def _onlooker(self) -> None:
-        """Another client that sometimes reads the states of jobs, through any node."""
+        """Another client that sometimes reads the states of jobs and the list, through any node."""
         client, draws = self.client(), self.draws("onlooker")
         runner = JobRunner(self, client)
         while not self.stopping:
@@ -60,6 +65,7 @@ class CrowdWork(Work):
                 job = draws.choice(list(self._taken)[-LOOKED_AT_MAX:])
                 with contextlib.suppress(ClientError):
                     await runner.look(job, 0, patience_s=LOOK_PATIENCE_S)
+                    await client.request("GET", LIST, patience_s=LOOK_PATIENCE_S)
 
     async def _one(self, client: Client, draws: Stream, job: str) -> None:
         dice = draws.random()
@@ -72,6 +78,20 @@ class CrowdWork(Work):
                 await self._end(runner, job, purge=dice < PURGE_CHANCE)
         elif (finished := await runner.run(job, program)) is not None:
             self._kept[finished.view.name] = None
+            if dice > 1.0 - TWIN_CHANCE and not self.stopping:
+                await self._purge_twin(runner, finished, program)
+
+    async def _purge_twin(self, runner: JobRunner, first: Finished, program: Program) -> None:
+        """Run a job again, purge the second one, and read the results of the first."""
+        job = first.view.name
+        twin = await runner.run(f"{job}-twin", program)
+        # A replica that missed the first put may drop its copy, and gets another one by repair.
+        machines = map(self.arena.cluster.node, self.arena.cluster.names)
+        blobs = [url.removeprefix(BLOB) for url in first.urls]
+        if twin is None or any(lacks_claim(one, blob, job) for one in machines for blob in blobs):
+            return
+        if await runner.end(twin.view.name, purge=True):
+            await runner.fetch(first.view)
 
     async def _end(self, runner: JobRunner, job: str, *, purge: bool) -> None:
         if not await runner.end(job, purge=purge) or purge:
@@ -87,7 +107,7 @@ class CrowdWork(Work):
         end = self.now + RECOVERY_PATIENCE_S
         while missing and self.now < end:
             try:
-                page = await client.call("GET", f"{API}/jobs?prefix=small&limit=1000", JobPage)
+                page = await client.call("GET", LIST, JobPage)
             except Refused as error:
                 self.wrong("J5 no list", str(error))
                 return

@@ -1,10 +1,11 @@
-"""Whether faults explain the failure of a job. Pure."""
+"""Whether faults explain the failure of a job, or of a read of its results. Pure."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable
 
+from peerdisco_sim.run.arena import Phase
 from peerdisco_sim.world.recorder import TimedEvent
 from peerdisco_webui.job_messages import ErrorView
 
@@ -21,6 +22,9 @@ EXCUSES = {
 }
 """Kinds of faults that may exhaust a job's budget, by the kind of error with which it then
 fails."""
+
+SPARE_DATA = (*ENDS_WORKERS, "worker_lie", "worker_slow", "clock_jump")
+"""Kinds of faults that keep no node from serving what it has stored."""
 
 
 def is_excused(error: ErrorView, events: Iterable[TimedEvent], since: float) -> bool:
@@ -43,3 +47,29 @@ def is_excused(error: ErrorView, events: Iterable[TimedEvent], since: float) -> 
         if kind in EXCUSES.get(error.kind, ()) and is_near and event.at + for_s + LINGER_S > since:
             return True
     return False
+
+
+def hides_data(events: Iterable[TimedEvent], since: float) -> bool:
+    """Whether a node or its data may have been out of reach at some time since then."""
+    down: dict[str, None] = {}
+    until = -math.inf
+    for event in events:
+        if event.kind == "fault" and event.data["kind"] not in SPARE_DATA:
+            is_lasting = event.data["kind"] == "permanent"
+            for_s = math.inf if is_lasting else float(event.data.get("for_s", 0.0))
+            until = max(until, event.at + for_s)
+            if event.data["kind"] == "disk_loss":
+                down[event.node] = None
+        elif event.kind in ("stop", "down", "boot"):
+            down[event.node] = None
+        elif event.kind == "ready":
+            down.pop(event.node, None)
+            until = max(until, event.at)
+        elif (event.kind, event.detail) == ("phase", Phase.FAULTS.value):
+            until = -math.inf  # the first start is no fault
+    return bool(down) or until + LINGER_S > since
+
+
+def destroys_data(events: Iterable[TimedEvent]) -> bool:
+    """Whether there was a fault that can take a copy of a blob."""
+    return any(event.kind == "fault" and event.data["kind"] in EXCUSES["input"] for event in events)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass
 from io import BytesIO
 from typing import Any
@@ -22,7 +23,7 @@ from peerdisco_sim.rules.histories import JobHistory
 from peerdisco_sim.rules.job_model import ACTIVE, UNKNOWN, Kill, Look, Purge, Submit
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.stored import has_intact
-from peerdisco_sim.workloads.excuses import is_excused
+from peerdisco_sim.workloads.excuses import destroys_data, hides_data, is_excused
 from peerdisco_sim.workloads.programs import Program, raw
 from peerdisco_sim.workloads.work import API, Work
 from peerdisco_webui.job_messages import JobState, JobView, OutputView, Submitted
@@ -33,6 +34,10 @@ WATCH_PATIENCE_S = 150.0
 WAIT_S = 5.0
 RUN_S_MAX = 400.0
 RESULT_PATIENCE_S = 120.0
+"""For a result that faults have put out of reach."""
+RESULT_PAUSE_S = 0.2
+READ_S = 3.0
+"""For one read: even without faults, a lossy network may fail a connection."""
 
 GIVEN_UP = "was given up"
 """After a minute, a node gives up an incomplete submission."""
@@ -185,7 +190,7 @@ class JobRunner:
         return True
 
     async def fetch(self, view: JobView) -> Finished | None:
-        """All results, read record by record; None when one was not available in time."""
+        """All results, read record by record; None when one could not be read."""
         records, urls = [], []
         for (url,) in view.results:
             body = await self._blob(view.name, url)
@@ -196,27 +201,43 @@ class JobRunner:
         return Finished(view, tuple(records), tuple(urls))
 
     async def _blob(self, job: str, url: str) -> bytes | None:
-        path = f"{API}/blobs/{url.removeprefix('blob:')}"
+        """A result of a ready job. It is asked for again only if faults explain the failure."""
         end = self._work.now + RESULT_PATIENCE_S
+        arena, is_kept = self._work.arena, url.startswith(SCHEME)
         while True:
+            # A kept output has one copy, which any fault since it was made may have taken.
+            since = self.history(job).known()[0].call if is_kept else self._work.now
             try:
-                if url.startswith(SCHEME):  # it may have moved
-                    found = f"{API}/outputs?url={quote(url, safe='')}"
-                    path = (await self._client.call("GET", found, OutputView)).path
-                return (await self._client.request("GET", path, patience_s=20.0)).body
+                return await self._read(url)
             except ClientError as error:
-                # 404 too: the holders may be down together for a while.
-                if self._work.now > end and url.startswith(SCHEME):
-                    self._work.wrong("J1 output not made again", f"{job}: {url}: {error}")
+                if is_kept:
+                    is_gone = isinstance(error, Refused)
+                else:
+                    is_gone = not self._is_on(arena.core or arena.cluster.names, url)
+                    if is_gone and destroys_data(arena.recorder.events):
+                        return None  # both copies were lost, by corruption and with a machine
+                if is_gone or not hides_data(arena.recorder.events, since):
+                    self._work.wrong("J1 result not there", f"{job}: {url}: {error}")
                     return None
                 if self._work.now > end:
-                    arena = self._work.arena
-                    machines = [arena.cluster.node(name) for name in arena.core]
-                    if not any(has_intact(each, url.removeprefix("blob:")) for each in machines):
-                        return None  # both copies were lost by corruption and a lost machine
-                    self._work.wrong("J1 result unreadable", f"{job}: {url[:20]}: {error}")
+                    rule = "J1 output not made again" if is_kept else "J1 result unreadable"
+                    self._work.wrong(rule, f"{job}: {url}: {error}")
                     return None
-            await asyncio.sleep(0.5)
+            self._client.avoid()
+            await asyncio.sleep(RESULT_PAUSE_S)
+
+    async def _read(self, url: str) -> bytes:
+        """Raises ClientError; at once if a node says that there is no such result."""
+        path = f"{API}/blobs/{url.removeprefix('blob:')}"
+        if url.startswith(SCHEME):  # it may have moved
+            found = f"{API}/outputs?url={quote(url, safe='')}"
+            path = (await self._client.call("GET", found, OutputView, patience_s=READ_S)).path
+        return (await self._client.request("GET", path, patience_s=READ_S)).body
+
+    def _is_on(self, machines: Sequence[str], url: str) -> bool:
+        """Whether the disk of one of the machines has an intact copy of a blob."""
+        cluster, blob = self._work.arena.cluster, url.removeprefix("blob:")
+        return any(has_intact(cluster.node(name), blob) for name in machines)
 
     # -- judging -----------------------------------------------------------------------------
 
