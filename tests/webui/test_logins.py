@@ -87,7 +87,7 @@ async def test_the_cookie_is_limited_to_this_node_and_hidden_from_scripts(person
 
 async def test_other_websites_cannot_use_a_session(person):
     await log_in(person, await make_link(person))
-    form = {"Content-Type": "text/plain", "User-Agent": "Mozilla/5.0"}
+    form = {"Content-Type": "text/plain", "User-Agent": "Mozilla/5.0", **FETCH}
     for headers, status in (
         ({**WRITE, "Origin": "http://evil.example"}, 403),
         ({**WRITE, "Sec-Fetch-Site": "same-site", "Sec-Fetch-Mode": "cors"}, 403),

@@ -12,7 +12,7 @@ from aiohttp.test_utils import make_mocked_request
 
 from peerdisco_webui import Access, InsecureListener, OwnUser, Policy, by_token, public_policy
 from peerdisco_webui.app import ROUTES
-from peerdisco_webui.http.security import check_exposure, token_of
+from peerdisco_webui.http.security import check_exposure, is_discos, token_of
 from peerdisco_webui.http.wire import read_body
 
 LOGIN = "/api/v1/login"
@@ -80,6 +80,10 @@ async def test_every_route_refuses_other_hosts_and_foreign_pages(web, whole_node
         {"Origin": "http://evil.example"},
         {"Origin": "null"},
         {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "no-cors"},
+        *(
+            {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate", "Sec-Fetch-Dest": place}
+            for place in ("object", "embed", "iframe")
+        ),
         {"Sec-Fetch-Site": "same-site", "Sec-Fetch-Mode": "cors"},
     ]
     for route in whole_node.app()[ROUTES]:
@@ -112,7 +116,8 @@ async def test_only_disco_programs_may_send_the_content_type_of_forms(whole_node
             ("/ddfs/tag/t", curl, 200),
             ("/ddfs/tag/t", {"User-Agent": "Go-http-client/1.1"}, 200),
             ("/ddfs/tag/t", {"User-Agent": ""}, 200),
-            ("/ddfs/tag/t", browser, 415),
+            ("/ddfs/tag/t", browser, 403),
+            ("/ddfs/tag/t", {**browser, "Sec-Fetch-Site": "same-origin"}, 415),
             ("/ddfs/tag/t", {**curl, **foreign}, 403),
             ("/ddfs/tag/t", {**curl, "Origin": "null"}, 403),
             ("/ddfs/tag/t", {**curl, "Sec-Fetch-Site": "cross-site"}, 403),
@@ -134,10 +139,29 @@ async def test_only_disco_programs_may_send_the_content_type_of_forms(whole_node
 
 async def test_a_link_on_another_website_opens_a_page_but_no_data(web):
     link = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate"}
+    link["Sec-Fetch-Dest"] = "document"
     async with web.get("/", headers=link) as response:
         assert response.status == 200
-    async with web.get("/api/v1/status", headers=link) as response:
-        assert response.status == 403
+    for path in ("/api/v1/status", "/ddfs/tags", "/proxy/node/GET/disco/ctrl/joblist"):
+        async with web.get(path, headers=link) as response:
+            assert response.status == 403, path
+
+
+async def test_discos_routes_answer_a_browser_only_if_its_user_asks(web, whole_node):
+    browser = {"User-Agent": "Mozilla/5.0 (X11) Gecko"}
+    for route in whole_node.app()[ROUTES]:
+        if is_discos(address_of(route).replace("/proxy/x/x/", "/proxy/x/GET/")):
+            async with web.request(route.method, address_of(route), headers=browser) as response:
+                assert response.status == 403, route
+    async with web.get("/ddfs/tags", headers={**browser, "Sec-Fetch-Site": "none"}) as response:
+        assert response.status == 200
+
+
+@pytest.mark.parametrize("path", ["/", "/api/v1/tags", "/api/v1/tags/missing", "/ddfs/tags", "/no"])
+async def test_browsers_are_told_to_keep_every_response_from_other_sites(web, path):
+    async with web.get(path) as response:
+        assert response.headers["Cross-Origin-Resource-Policy"] == "same-origin"
+        assert response.headers["X-Frame-Options"] == "DENY"
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1:9", "[::1]:8989", "LOCALHOST:1"])

@@ -27,6 +27,7 @@ from peerdisco_webui.errors import (
 from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections, listening
 from peerdisco_webui.http.routes import Handler, Route
 from peerdisco_webui.http.security import (
+    ISOLATING_HEADERS,
     Access,
     Guard,
     Policy,
@@ -96,7 +97,7 @@ def make_app(
     app.cleanup_ctx.append(app[UNAUTHENTICATED].serve)
     app.cleanup_ctx.append(pages.newest.serve)
     app.cleanup_ctx.extend(services)
-    app.on_response_prepare.append(_close_after_disco)
+    app.on_response_prepare.extend((_isolate, _close_after_disco))
     for route in table:
         heads = (hdrs.METH_HEAD,) if route.method == hdrs.METH_GET else ()
         for method in (route.method, *heads):
@@ -157,6 +158,10 @@ async def serving(
             yield bound
     finally:
         await runner.cleanup()
+
+
+async def _isolate(_: web.Request, response: web.StreamResponse) -> None:
+    response.headers.update(ISOLATING_HEADERS)
 
 
 async def _close_after_disco(request: web.Request, response: web.StreamResponse) -> None:

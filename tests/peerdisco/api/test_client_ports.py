@@ -63,6 +63,9 @@ async def test_a_trusted_network_gets_discos_rest_and_nothing_else(whole_node):
             for headers in ({"Origin": "http://evil.example"}, {"Host": "evil.example"}):
                 async with client.post("/disco/job/new", data=b"", headers=headers) as answer:
                     assert answer.status == 403
+            for path in ("/disco/ctrl/joblist", "/ddfs/tags", "/ddfs/tag/missing"):
+                async with client.get(path, headers={"User-Agent": "Mozilla/5.0"}) as answer:
+                    assert answer.status == 403
 
 
 async def test_without_the_setting_the_network_gets_no_answer(whole_node):

@@ -4,7 +4,8 @@ Everything is refused unless it passes all of these, in this order:
 
 1. `Host` names this node exactly, which defeats DNS rebinding.
 2. `Origin` and `Sec-Fetch-Site`, where a browser sent them, say that our own page asks. Links from
-   elsewhere may open pages, nothing more.
+   elsewhere may open pages in a window, nothing more. Over plain HTTP beyond loopback browsers send
+   neither, so Disco's routes answer no browser that does not say who asks.
 3. A request that changes something bears a JSON content type or the header `X-Peerdisco`: a
    foreign page can send neither without being asked by CORS, to which we never agree. For Disco's
    programs see `_is_from_disco`.
@@ -42,6 +43,13 @@ LOCAL_USERS = (
     "only root and the user that runs this node have access without a token; to allow all "
     "local users, start the node with --trust-local-users"
 )
+ISOLATING_HEADERS = {
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "X-Content-Type-Options": "nosniff",
+    "X-Frame-Options": "DENY",
+}
+"""On every response: a browser that does not say who asks keeps it from other sites by itself."""
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 _DISCO_PATH = re.compile(r"(/proxy/[^/]+/[A-Z]+)?/(ddfs|disco)/")
 _PROGRAM = re.compile(
@@ -212,12 +220,20 @@ class Guard:
         own = (f"http://{request.headers[hdrs.HOST]}", f"https://{request.headers[hdrs.HOST]}")
         if origin is not None and origin.lower() not in (address.lower() for address in own):
             raise Forbidden("cross-site requests are not allowed")
-        if request.headers.get("Sec-Fetch-Site", "none") in ("none", "same-origin"):
+        site = request.headers.get("Sec-Fetch-Site")
+        if site is None and is_discos(request.path) and _is_browser(request):
+            raise Forbidden(
+                "Disco's routes do not answer browsers: open the node's web pages instead, or, in "
+                "a program, send a User-Agent that is not a browser's"
+            )
+        if site in (None, "none", "same-origin"):
             return
+        # A frame or an <object> navigates too, and tells the page around it whether it has loaded.
         follows_link = (
             request.method == "GET"
             and request.headers.get("Sec-Fetch-Mode") == "navigate"
-            and not request.path.startswith("/api/")
+            and request.headers.get("Sec-Fetch-Dest") == "document"
+            and not (request.path.startswith("/api/") or is_discos(request.path))
         )
         if not follows_link:
             raise Forbidden("cross-site requests are not allowed")
@@ -237,6 +253,11 @@ def is_program(request: web.Request) -> bool:
     """Whether a request is from a program, by its name: every browser has one, and another."""
     name = request.headers.get(hdrs.USER_AGENT)
     return not name or _PROGRAM.match(name) is not None
+
+
+def _is_browser(request: web.Request) -> bool:
+    """Whether a request bears a browser's name, which a page cannot change without CORS."""
+    return request.headers.get(hdrs.USER_AGENT, "").startswith(("Mozilla/", "Opera/"))
 
 
 def _is_from_disco(request: web.Request) -> bool:
