@@ -196,7 +196,8 @@ class Jobs:
             able = supporting_nodes(members.alive(), wires, wire)
             unable = [node for node in wires if node not in supporting_nodes(wires, wires, wire)]
             known = [node for node in members.known() if node not in unable]
-            voters = choose_voters(me, able, known, self._config.voters, self._ports.rng)
+            zones, size = members.zones(), self._config.voters
+            voters = choose_voters(me, able, known, zones, size, self._ports.rng)
             if wire == 1 or 2 * sum(node in able for node in voters) > len(voters):
                 return JobRecord(RecordState.ACTIVE, voters, digest, wire=wire)
             await asyncio.sleep(pause)

@@ -34,6 +34,9 @@ class Members(Protocol):
     def known(self) -> list[NodeId]:
         """Sorted ids of all nodes that have not left, dead ones included."""
 
+    def zones(self) -> Mapping[NodeId, str]:
+        """The zone of each node that stores data; a node without a zone is one of its own."""
+
     def unfit(self, python: str) -> list[NodeId]:
         """Living nodes whose workers run another `major.minor` of Python; none when all do."""
 

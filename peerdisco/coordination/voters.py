@@ -1,4 +1,4 @@
-"""Maintains the voters of a job's group: replaces dead ones, and grows one voter to three.
+"""Chooses and maintains the voters of a job's group: replaces dead ones, grows one to three.
 
 A voter that was unreachable when the group was formed is asked again once it is alive: until it has
 joined, the group survives one failure less than its size suggests. Those that have acknowledged the
@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import count
 
 from peerdisco.codec import BadMessage, decode, encode
@@ -35,9 +35,16 @@ CALLS_EVERY = 8
 
 
 def choose_voters(
-    me: str, alive: Sequence[str], known: Sequence[str], size: int, rng: random.Random
+    me: str,
+    alive: Sequence[str],
+    known: Sequence[str],
+    zones: Mapping[str, str],
+    size: int,
+    rng: random.Random,
 ) -> tuple[str, ...]:
-    """Voters for a new group, this node first: `size` of them, or 1 in a smaller cluster.
+    """Voters for a new group, its first leader first: `size` of them, or 1 in a smaller cluster.
+
+    `zones` has the nodes that store data. This node leads, unless it stores none and others do.
 
     Nodes that seem dead at the moment count: they are chosen if need be, and the group forms as
     soon as a majority is reachable. With one voter instead, the failure of one node would lose the
@@ -46,9 +53,10 @@ def choose_voters(
     others = [node for node in alive if node != me]
     away = [node for node in known if node != me and node not in others]
     if 1 + len(others) + len(away) < size:
-        return (me,)
-    chosen = rng.sample(others, min(len(others), size - 1))
-    return (me, *chosen, *rng.sample(away, size - 1 - len(chosen)))
+        size = 1
+    living = _filled((), [me, *rng.sample(others, len(others))], zones, size)
+    voters = _filled(living, rng.sample(away, len(away)), zones, size)
+    return tuple(sorted(voters, key=lambda node: node != me))
 
 
 def plan_voters(
@@ -56,6 +64,7 @@ def plan_voters(
     voters: Sequence[str],
     missing: Sequence[str],
     alive: Sequence[str],
+    zones: Mapping[str, str],
     size: int,
     rng: random.Random,
 ) -> tuple[str, ...] | None:
@@ -68,14 +77,28 @@ def plan_voters(
         return None
     kept = [node for node in voters if node not in missing]
     candidates = [node for node in alive if node not in voters]
-    wanted = max(target, len(voters)) - len(kept)
-    chosen = rng.sample(candidates, min(wanted, len(candidates)))
-    filled = [*kept, *chosen]
-    if not chosen or len(filled) < len(voters) or me not in filled:
+    rng.shuffle(candidates)
+    filled = _filled(kept, candidates, zones, max(target, len(voters)))
+    if filled == kept or len(filled) < len(voters) or me not in filled:
         return None
     if len(filled) % 2 == 0:
         return None
     return (me, *(node for node in filled if node != me))
+
+
+def _filled(
+    voters: Sequence[str], candidates: Sequence[str], zones: Mapping[str, str], size: int
+) -> list[str]:
+    """The voters and as many candidates as make `size`; of equal ones the first.
+
+    Nodes that store data are preferred, since others come and go, and then those in new zones.
+    """
+    filled, left = list(voters), list(candidates)
+    while left and len(filled) < size:
+        taken = [zones[node] for node in filled if node in zones]
+        filled.append(min(left, key=lambda node: (node not in zones, zones.get(node) in taken)))
+        left.remove(filled[-1])
+    return filled
 
 
 class VoterUpkeep:
@@ -121,6 +144,7 @@ class VoterUpkeep:
                 self._group.voters,
                 self._missing(alive, asyncio.get_running_loop().time()),
                 alive,
+                members.zones(),
                 self._config.voters,
                 self._ports.rng,
             )

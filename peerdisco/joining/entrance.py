@@ -168,6 +168,11 @@ class ClusterMembers:
         known = [*self._membership.known(absent_s=AWAY_S), *(node.id for node in nodes)]
         return sorted({*self.alive(), *(node for node in known if node not in gone)})
 
+    def zones(self) -> dict[str, str]:
+        """The zone of each node that stores data; a node without a zone is one of its own."""
+        nodes = self._layout().nodes
+        return {node.id: node.zone or node.id for node in nodes if node.state is NodeState.UP}
+
     def unfit(self, python: str) -> list[str]:
         """Ids of living nodes with another Python version; empty if that is all of them.
 

@@ -54,6 +54,14 @@ async def test_storage_nodes_are_known_before_contact_and_until_they_leave() -> 
     assert members.known() == [A, ME]
 
 
+async def test_only_nodes_that_keep_data_have_a_zone() -> None:
+    nodes = (StorageNode(A, "rack"), StorageNode(B), StorageNode(C, state=NodeState.DRAINING))
+    membership = Membership(
+        ME, 1, ("10.0.0.1", 8990), Silence(), unreachable, GossipConfig(), random.Random(1)
+    )
+    assert ClusterMembers(membership, lambda: Layout(3, nodes)).zones() == {A: "rack", B: B}
+
+
 async def test_the_size_of_a_cluster_excludes_removed_nodes() -> None:
     """Otherwise jobs would wait for voters that were removed or only joined for a while."""
     membership = Membership(

@@ -415,6 +415,10 @@ class FakeMembers:
     def known(self):
         return sorted({*self.world.seen_alive, *self.world.nodes})
 
+    def zones(self):
+        zones = {node: self.world.zones.get(node, node) for node in self.known()}
+        return {node: zone for node, zone in zones.items() if zone is not None}
+
     def unfit(self, python):
         return [node for node in self.alive() if self.world.pythons.get(node, python) != python]
 
@@ -564,6 +568,8 @@ class World:
         self.seen_alive: list[str] = []
         self.pythons: dict[str, str] = {}
         """Of nodes whose workers run another one than the jobs need."""
+        self.zones: dict[str, str | None] = {}
+        """Of nodes that share one; None for those that store no data."""
         self.are_strangers = False
         """Whether nobody remembers those who are away."""
         self.wires: dict[str, int] = {}

@@ -15,31 +15,71 @@ from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, 
 from peerdisco.coordination.voters import VoterUpkeep, choose_voters, plan_voters
 
 ALL = ["n0", "n1", "n2", "n3", "n4"]
+OWN_ZONES = {node: node for node in ALL}
 
 
 def plan(voters, missing, alive):
-    return plan_voters(voters[0], voters, missing, alive, 3, random.Random(1))
+    return plan_voters(voters[0], voters, missing, alive, OWN_ZONES, 3, random.Random(1))
 
 
 def test_a_new_group_begins_with_this_node_and_has_three_voters():
-    chosen = choose_voters("n1", ALL, ALL, 3, random.Random(1))
+    chosen = choose_voters("n1", ALL, ALL, OWN_ZONES, 3, random.Random(1))
     assert chosen[0] == "n1"
     assert len(set(chosen)) == 3
 
 
 @pytest.mark.parametrize("alive", [["n1"], ["n0", "n1"]])
 def test_a_small_cluster_has_one_voter(alive):
-    assert choose_voters("n1", alive, alive, 3, random.Random(1)) == ("n1",)
+    assert choose_voters("n1", alive, alive, OWN_ZONES, 3, random.Random(1)) == ("n1",)
 
 
 def test_nodes_that_seem_dead_still_count_as_voters_where_no_others_are():
     """Found by seed 89: a job named one node, which nobody reached, and could begin nowhere."""
-    chosen = choose_voters("n1", ["n0", "n1"], ["n0", "n1", "n2"], 3, random.Random(1))
+    chosen = choose_voters("n1", ["n0", "n1"], ["n0", "n1", "n2"], OWN_ZONES, 3, random.Random(1))
     assert chosen == ("n1", "n0", "n2")
-    alone = choose_voters("n1", ["n1"], ["n0", "n1", "n2"], 3, random.Random(1))
+    alone = choose_voters("n1", ["n1"], ["n0", "n1", "n2"], OWN_ZONES, 3, random.Random(1))
     assert sorted(alone) == ["n0", "n1", "n2"]
-    enough = choose_voters("n1", ["n1", "n3", "n4"], ALL, 3, random.Random(1))
+    enough = choose_voters("n1", ["n1", "n3", "n4"], ALL, OWN_ZONES, 3, random.Random(1))
     assert sorted(enough) == ["n1", "n3", "n4"]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_voters_store_data_and_are_in_different_zones_while_there_are_enough(seed):
+    def chosen(me, zones, alive=ALL):
+        return choose_voters(me, alive, ALL, zones, 3, random.Random(seed))
+
+    assert sorted(chosen("n0", {"n2": "a", "n3": "a", "n4": "a"})) == ["n2", "n3", "n4"]
+    zones = {"n0": "a", "n1": "a", "n2": "b", "n3": "b", "n4": "c"}
+    assert chosen("n1", zones)[0] == "n1"
+    assert sorted(map(zones.get, chosen("n1", zones))) == ["a", "b", "c"]
+    assert sorted(chosen("n0", {"n3": "a", "n4": "a"})) == ["n0", "n3", "n4"]
+    assert sorted(chosen("n0", {"n0": "a", "n1": "b", "n4": "c"}, ALL[:2])) == ["n0", "n1", "n4"]
+
+
+def test_the_only_voter_is_a_node_that_stores_data():
+    assert choose_voters("n1", ALL[:2], ALL[:2], {"n0": "a"}, 3, random.Random(1)) == ("n0",)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_successor_stores_data_and_is_in_another_zone_if_there_is_one(seed):
+    def successor(zones):
+        alive = ["n0", "n1", "n3", "n4", "n5"]
+        return plan_voters("n0", ALL[:3], ["n2"], alive, zones, 3, random.Random(seed))[-1]
+
+    assert successor({"n0": "a", "n1": "b", "n3": "a", "n4": "c"}) == "n4"
+    assert successor({"n0": "a", "n1": "b", "n3": "a"}) == "n3"
+
+
+async def test_a_job_sent_to_a_node_without_data_lives_on_nodes_with_data(world, pack):
+    world.zones = dict.fromkeys("xyz")
+    await world.start(*"abcdxyz")
+    world.gates["map"] = asyncio.Event()
+    first = (await world.nodes["x"].jobs.submit(pack())).voters
+    assert {*first} < {*"abcd"}
+    await world.crash(first[-1])
+    group = world.groups["job/job@1"]
+    await world.until(lambda: group.voters != first)
+    assert {*group.voters} == {*"abcd"} - {first[-1]}
 
 
 def test_a_healthy_group_is_left_alone():
@@ -129,7 +169,7 @@ def upkeep(register, group, alive, peers=None, *, is_new=False):
     ports = SimpleNamespace(
         me="n0",
         registers=register,
-        members=SimpleNamespace(alive=lambda: alive, wires=dict),
+        members=SimpleNamespace(alive=lambda: alive, wires=dict, zones=dict),
         rpc=peers or Willing(),
         rng=random.Random(1),
         failures=SimpleNamespace(any=(OSError,)),

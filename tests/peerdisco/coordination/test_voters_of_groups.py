@@ -64,6 +64,9 @@ class Site:
     def unfit(self, python):
         return []
 
+    def zones(self):
+        return {}
+
     def wires(self):
         return {}
 
