@@ -30,6 +30,7 @@ from peerdisco.codec import BadMessage, Message, decode, encode
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.messages import INPUTS_MAX, WIRE, Grouping, JobSpec, Stage
 from peerdisco.program_modules import imported_modules, own_modules_by_value
+from peerdisco.tag_urls import split_token
 
 MAGIC = b"\x89PDJOB\n\x01"
 """Not text in any encoding; ends with the lowest wire version whose nodes understand the pack."""
@@ -143,11 +144,11 @@ def build(spec: JobSpec, functions: Mapping[str, Any]) -> bytes:
 
     `functions` maps Disco's names (`map`, `reduce`, `combiner`, `partition`, `map_reader`,
     `map_init`, `reduce_init`, `sort`, ...) to functions and settings, and `params` to anything.
-    Modules of the user's own travel with them. Raises Unpicklable, and BadPack for the owner.
+    Modules of the user's own travel with them. Raises Unpicklable, and BadPack as `check_new`.
     """
     import cloudpickle
 
-    check_owner(spec)
+    check_new(spec)
     with own_modules_by_value():
         apart = ("params", DISCO_PACK)
         code = {name: value for name, value in functions.items() if name not in apart}
@@ -208,13 +209,29 @@ def header_end(data: bytes) -> int:
     return _HEAD.size + (_HEAD.unpack_from(data)[1] if len(data) >= _HEAD.size else 0)
 
 
-def check_owner(spec: JobSpec) -> None:
-    """Raises BadPack for an owner that could not be shown in a line; for new jobs only."""
+def check_new(spec: JobSpec) -> None:
+    """Raises BadPack for what no new job may have; every submission passes here.
+
+    Jobs that earlier releases have accepted are not checked, so that they can still be read.
+    """
+    check_no_tokens(spec.inputs)
     if len(spec.owner) > OWNER_CHARACTERS_MAX or not spec.owner.isprintable():
         raise BadPack(
             f"invalid job owner {spec.owner[:60]!r}: use at most {OWNER_CHARACTERS_MAX} "
             "printable characters"
         )
+
+
+def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:
+    """Raises BadPack for a tag's token among inputs: a pack is kept and shown as it came."""
+    for urls in inputs:
+        for url in urls:
+            tag, token = split_token(url)
+            if token is not None:
+                raise BadPack(
+                    f"the input {tag:.300} has a token, which every user could read in the job "
+                    "pack: read the tag with its token, and name its URLs as inputs"
+                )
 
 
 def repacked(data: bytes, pack: Pack, spec: JobSpec) -> bytes:
@@ -228,7 +245,7 @@ async def read_spec(pack: bytes) -> JobSpec:
 
     def read() -> JobSpec:
         spec = parse(pack).spec
-        check_owner(spec)
+        check_new(spec)
         return spec
 
     if len(pack) <= PLAIN_HEADER_BYTES:

@@ -93,6 +93,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         labels: Of the inputs, for a first stage that groups them; none means 0 for all.
         options: See RunOptions.
         worker: The program in another language that runs the tasks, for people.
+        protected_tags: Tags that were read with a token, and whose entries are among the inputs.
     """
 
     name: str
@@ -112,6 +113,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     labels: tuple[int, ...] = ()
     options: RunOptions = RunOptions()
     worker: str = ""
+    protected_tags: tuple[str, ...] = ()
 
 
 class Input(Message, frozen=True, array_like=True):

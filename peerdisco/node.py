@@ -275,7 +275,7 @@ class Node:
 
     def _make_api(self) -> Api:
         machine, jobs = self._machine, self.coordination
-        submissions = Submissions(machine.wall_time, machine.entropy)
+        submissions = Submissions(machine.wall_time, machine.entropy, self.storage)
         views = JobsApi(jobs.jobs, self._name_of, submissions.pack)
         outputs = OutputsApi(jobs.outputs, self.runner.read_segment)
         cluster = self._make_cluster_api()

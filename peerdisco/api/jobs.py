@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 
 from aiohttp import web
 
@@ -27,6 +27,7 @@ from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import (
+    Caller,
     caller_of,
     json_response,
     query_int,
@@ -75,7 +76,7 @@ class JobsApi:
         self,
         directory: Jobs,
         name_of: Callable[[str], str],
-        pack: Callable[[bytes, str], bytes] = lambda body, _: body,
+        pack: Callable[[bytes, Caller], Awaitable[bytes]],
     ) -> None:
         self._directory = directory
         self._name_of = name_of
@@ -101,7 +102,7 @@ class JobsApi:
         Repeating the submission of a pack, at any node, is the same job.
         """
         body = await read_body(request, jobpack.PACK_BYTES_MAX)
-        pack = self._pack(body, caller_of(request).user)
+        pack = await self._pack(body, caller_of(request))
         with translated_jobs():
             job = await self._directory.submit(pack)
         return json_response(Submitted(name=job.name), status=201)

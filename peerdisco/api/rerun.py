@@ -22,11 +22,11 @@ from peerdisco.coordination.inputs.resolving import (
 )
 from peerdisco.coordination.state.kept_outputs import SCHEME, output_address
 from peerdisco.messages import JobSpec
-from peerdisco_dht import Storage, StorageError
+from peerdisco_dht import Caller, Storage, StorageError
 from peerdisco_webui import errors
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
-from peerdisco_webui.http.wire import json_response
+from peerdisco_webui.http.wire import caller_of, json_response
 from peerdisco_webui.job_messages import Submitted
 
 
@@ -58,10 +58,15 @@ class RerunApi:
         new = request.query.get("name", "")
         if new and jobpack.NAME.fullmatch(new) is None:
             raise errors.BadRequest(f"invalid job name {new[:40]!r}")
-        return json_response(await self.rerun(request.match_info["name"], new), status=201)
+        token = caller_of(request).token
+        return json_response(await self.rerun(request.match_info["name"], new, token), status=201)
 
-    async def rerun(self, name: str, new: str = "") -> Submitted:
-        """Submit a job again. Raises NotFound when its functions or inputs are gone."""
+    async def rerun(self, name: str, new: str = "", token: str | None = None) -> Submitted:
+        """Submit a job again.
+
+        Raises NotFound when its functions or inputs are gone, and TagTokenNeeded unless `token`
+        opens the protected tags that it has read.
+        """
         with translated_jobs():
             data = await self._pack_of(name)
         pack = jobpack.parse(data, python=None)
@@ -71,6 +76,7 @@ class RerunApi:
         # The same request makes the same pack, so the time of this one is not in it.
         spec = msgspec.structs.replace(pack.spec, name=new, submitted_at=0.0, temporary_tag=tag)
         if not await self._exists(new):
+            await self._check_token(name, spec, token)
             await self._check_inputs(name, spec)
             if kept:
                 await self._keep(name, kept, tag, new)
@@ -110,11 +116,22 @@ class RerunApi:
             raise _gone(name, "its functions were never stored")
         return pack
 
+    async def _check_token(self, name: str, spec: JobSpec, token: str | None) -> None:
+        """The job names the entries of these tags, so nothing else would ask for their token."""
+        for tag in spec.protected_tags:
+            try:
+                with translated(f"the tag {tag}"):
+                    await self._files.tags.get(tag, brief=True, caller=Caller(token))
+            except errors.NotFound as error:
+                raise _gone(name, error.detail) from error
+            except errors.TagTokenNeeded as error:
+                raise errors.TagTokenNeeded(f"cannot run {name} again: {error.detail}") from error
+
     async def _check_inputs(self, name: str, spec: JobSpec) -> None:
         """Raise NotFound if a tag or a job that is read is gone; blobs are checked by tagging."""
         tagged = [one for one in named_inputs(spec) if names_tag(one.urls)]
         try:
-            await resolve(tagged, self._files.tags, (StorageError,))
+            await resolve(tagged, self._files.tags.get, (StorageError,))
         except Unresolvable as error:
             raise _gone(name, str(error)) from error
         except StorageError as error:

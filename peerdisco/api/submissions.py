@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import islice
 from typing import Annotated
 
 import msgspec
 
 from peerdisco import jobpack
+from peerdisco.api.failures import translated
+from peerdisco.coordination.inputs.resolving import Unresolvable, names_tag, resolve
 from peerdisco.foreign.packs import DiscoPack, PackInput
 from peerdisco.functions.commands import Command, command_functions
-from peerdisco.messages import INPUTS_MAX, JobSpec, RunOptions
+from peerdisco.messages import INPUTS_MAX, Input, JobSpec, RunOptions
+from peerdisco.tag_urls import TAG, split_token
+from peerdisco_dht import Caller as TagCaller
+from peerdisco_dht import Storage, StorageError
 from peerdisco_webui.disco_urls import stamp
 from peerdisco_webui.errors import BadRequest
 from peerdisco_webui.file_names import readable
-from peerdisco_webui.http.wire import checked_json
+from peerdisco_webui.http.wire import Caller, checked_json
 
 PREFIX_CHARACTERS_MAX = 100
 FILES_MAX = 10_000
@@ -62,20 +69,24 @@ class Submissions:
     Args:
         wall_time: Seconds since the epoch.
         entropy: Random bytes, for the names of jobs.
+        files: Has the tags that jobs read with a token.
     """
 
-    def __init__(self, wall_time: Callable[[], float], entropy: Callable[[int], bytes]) -> None:
+    def __init__(
+        self, wall_time: Callable[[], float], entropy: Callable[[int], bytes], files: Storage
+    ) -> None:
+        self._files = files
         self._wall_time = wall_time
         self._entropy = entropy
 
-    def pack(self, body: bytes, user: str) -> bytes:
+    async def pack(self, body: bytes, caller: Caller) -> bytes:
         """The job pack for the body of a submission, which may be one.
 
-        Raises BadRequest and TooLarge.
+        Raises BadRequest, TooLarge, and the errors of tags that come with a token.
         """
         if not body.lstrip().startswith(b"{"):
             return body
-        return self._command_pack(body, user)
+        return await self._command_pack(body, caller)
 
     def disco_job(
         self, pack: DiscoPack, inputs: Sequence[PackInput], options: RunOptions
@@ -99,7 +110,7 @@ class Submissions:
             worker=pack.worker,
         )
 
-    def _command_pack(self, body: bytes, user: str) -> bytes:
+    async def _command_pack(self, body: bytes, caller: Caller) -> bytes:
         try:
             listed = msgspec.json.decode(checked_json(body), type=_Files).files
             if bytes(listed).count(b",") >= FILES_MAX:
@@ -113,24 +124,57 @@ class Submissions:
         _check_names(job.files)
         commands = {"map": job.map, "reduce": job.reduce}
         functions = {key: Command(line, job.ok_exit) for key, line in commands.items() if line}
+        inputs, protected = await self._inputs(map(_replicas, job.input), caller.token)
         spec = JobSpec(
             name=self.unique_name(job.name),
-            owner=job.owner or user,
+            owner=job.owner or caller.user,
             stages=jobpack.classic_stages(
                 maps=bool(job.map), reduces=bool(job.reduce), partitions=job.partitions
             ),
-            inputs=tuple(map(_replicas, job.input)),
+            inputs=tuple(one.urls for one in inputs),
             partitions=job.partitions,
             python=jobpack.PYTHON,
             submitted_at=self._wall_time(),
             save_results=job.save_results,
+            origins=tuple(one.origin for one in inputs) if protected else (),
             wire=WIRE,
+            protected_tags=tuple(protected),
         )
         files = {"required_files": job.files} if job.files else {}
         try:
             return jobpack.build(spec, {**command_functions(functions), **files})
         except jobpack.BadPack as error:
             raise BadRequest(str(error)) from None
+
+    async def _inputs(
+        self, given: Iterable[tuple[str, ...]], default_token: str | None
+    ) -> tuple[list[Input], list[str]]:
+        """The inputs without tokens, and the protected tags that were replaced by their entries."""
+        inputs: list[Input] = []
+        protected: dict[str, None] = {}
+        for urls in given:
+            url, token = split_token(urls[0])
+            token = default_token if token is None else token
+            if token is None or not names_tag(urls):
+                inputs.append(Input(urls))
+            elif (entries := await self._protected_entries(url, token)) is None:
+                inputs.append(Input((url,)))
+            else:
+                protected[url.removeprefix(TAG)] = None
+                inputs += islice((one for one in entries if one.urls), INPUTS_MAX + 1)
+                _check_count(len(inputs), 0)
+        return inputs, list(protected)
+
+    async def _protected_entries(self, url: str, token: str) -> Iterator[Input] | None:
+        """What a tag and those in it list; None if it needs no token."""
+        get_tag = partial(self._files.tags.get, caller=TagCaller(token))
+        with translated(f"the input {url}"):
+            if not (await get_tag(url.removeprefix(TAG), brief=True)).read_protected:
+                return None
+            try:
+                return await resolve([Input((url,))], get_tag, (StorageError,))
+            except Unresolvable as error:
+                raise BadRequest(f"invalid job: {error}") from None
 
     def unique_name(self, prefix: str) -> str:
         """A name that no other job has. Raises BadRequest."""

@@ -13,6 +13,7 @@ from peerdisco.client.errors import BadInput, NotFound
 from peerdisco.client.names import owner, unique_job_name
 from peerdisco.client.session import Session
 from peerdisco.client.storing.chunks import size_for
+from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.paths import (
@@ -247,12 +248,16 @@ class Cluster:
         """What each node ran of a job, and which of its tasks are slow."""
         return self.session.call("GET", f"{job_path(name)}/timeline", JobTimeline)
 
-    def rerun(self, name: str) -> str:
-        """Submit a job again as a new one, whose name is returned."""
+    def rerun(self, name: str, *, token: str | None = None) -> str:
+        """Submit a job again as a new one, whose name is returned.
+
+        `token` is that of the protected tags that the job has read, by default DDFS_READ_TOKEN.
+        """
+        proof = _proof(default_token(write=False) if token is None else token)
         query = {"name": unique_job_name(name.partition("@")[0].replace(":", "-")[:100])}
         path = f"{job_path(name)}/rerun"
         return self.session.call(
-            "POST", path, Submitted, query=query, timeout_s=SUBMIT_TIMEOUT_S
+            "POST", path, Submitted, query=query, headers=proof, timeout_s=SUBMIT_TIMEOUT_S
         ).name
 
     def kill(self, name: str) -> None:

@@ -7,7 +7,7 @@ contains the replicas of one input.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from glob import glob
@@ -38,6 +38,8 @@ LIKE, MISTYPED = 0.6, 0.7
 
 Found = Path | tuple[str, ...]
 """A file of this machine, or the URLs of an input elsewhere."""
+Protected = Callable[[str], object]
+"""Gets the name of each tag that is read with its token."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,13 +55,16 @@ class Resolved:
 
 
 def find_inputs(
-    cluster: Cluster, inputs: Iterable[Input], schemes: Iterable[str] = ()
+    cluster: Cluster,
+    inputs: Iterable[Input],
+    schemes: Iterable[str] = (),
+    protected: Protected = lambda _: None,
 ) -> list[Found]:
     """Where each input is; nothing is pushed yet. Raises BadInput and TokenNeeded.
 
     `schemes` are those that functions of the job open.
     """
-    found = [place for entry in _as_list(inputs) for place in _find(cluster, entry)]
+    found = [place for entry in _as_list(inputs) for place in _find(cluster, entry, protected)]
     urls = [url for entry in found if isinstance(entry, tuple) for url in entry]
     if foreign := {url.partition(":")[0]: url for url in urls if is_foreign(url)}:
         _check_schemes(foreign, tuple(schemes))
@@ -167,7 +172,7 @@ def _as_list(inputs: Iterable[Input]) -> list[Input]:
         raise BadInput(f"input must be a list of names or URLs; got {inputs!r}") from None
 
 
-def _find(cluster: Cluster, entry: Input) -> list[Found]:
+def _find(cluster: Cluster, entry: Input, protected: Protected) -> list[Found]:
     """A file of this machine, or the URLs of inputs elsewhere."""
     if isinstance(entry, Path):
         return [_local_file(entry)]
@@ -178,10 +183,10 @@ def _find(cluster: Cluster, entry: Input) -> list[Found]:
         if not urls or not all(isinstance(url, str) and has_scheme(url) for url in urls):
             raise BadInput(f"a nested input list must contain replica URLs; got {urls!r}")
         if istag(urls[0]) or urls[0].startswith(INDEX_SCHEME):
-            return _find(cluster, urls[0])
+            return _find(cluster, urls[0], protected)
         return [tuple(_readable_by_nodes(cluster, url) for url in urls)]
     if istag(entry):
-        return _find_tag(cluster, entry)
+        return _find_tag(cluster, entry, protected)
     if entry.startswith(INDEX_SCHEME):
         return [(_readable_by_nodes(cluster, url),) for _, url, _ in read_index(cluster, entry)]
     if is_foreign(entry) and "*" in entry:
@@ -191,7 +196,7 @@ def _find(cluster: Cluster, entry: Input) -> list[Found]:
     if Path(entry).exists():
         return [_local_file(Path(entry))]
     if "/" not in entry and _tag_exists(cluster, entry):
-        return _find_tag(cluster, entry)
+        return _find_tag(cluster, entry, protected)
     if found := sorted(glob(entry, recursive=True)):
         return [_local_file(Path(one)) for one in found]
     raise BadInput(
@@ -220,7 +225,7 @@ def _matching(pattern: str) -> list[Found]:
     return [(str(files.unstrip_protocol(one)),) for one in found]
 
 
-def _find_tag(cluster: Cluster, text: str) -> list[Found]:
+def _find_tag(cluster: Cluster, text: str, protected: Protected) -> list[Found]:
     """The tag; one that takes a token for reading is replaced by what is in it now.
 
     So a token never enters a job, and the nodes need none.
@@ -229,6 +234,7 @@ def _find_tag(cluster: Cluster, text: str) -> list[Found]:
     token = ref.token if ref.token is not None else default_token(write=False)
     if token is None or not cluster.tag(ref.name, token=token).read_protected:
         return [(TAG_SCHEME + ref.name,)]
+    protected(ref.name)
     return [tuple(entry) for entry in expand(cluster, [TAG_SCHEME + ref.name], token=token)]
 
 

@@ -121,7 +121,7 @@ class DiscoJobs:
             with suppress(JobRefused):  # it was given up meanwhile, and will never be accepted
                 return await self._start(request, digest, job, body)
         try:
-            pack = _runnable(await aside(len(body), parse_disco, body))
+            pack = await aside(len(body), _runnable, body)
             inputs = [one for given in pack.inputs for one in await self._outputs.inputs(given)]
             options = RunOptions(retries=self._settings.get(FAILURES), max_cores=pack.max_cores)
             job = self._submissions.disco_job(pack, inputs, options)
@@ -316,8 +316,10 @@ class DiscoJobs:
         return jobpack.parse(data, python=None).spec
 
 
-def _runnable(pack: DiscoPack) -> DiscoPack:
+def _runnable(body: bytes) -> DiscoPack:
     """A pack as a job here can be: Disco takes almost any prefix, and a pipeline of no stages."""
+    pack = parse_disco(body)
+    jobpack.check_no_tokens(one.urls for one in pack.inputs)  # also those that the job will lack
     pack = pack._replace(prefix=safe_name(pack.prefix)[:PREFIX_CHARACTERS_MAX])
     if pack.stages:
         return pack

@@ -123,7 +123,9 @@ def packed(
         options=plan.options,
         worker=plan.worker,
     )
-    found = find_inputs(cluster, arguments["input"], arguments.get("schemes") or ())
+    protected: list[str] = []
+    schemes = arguments.get("schemes") or ()
+    found = find_inputs(cluster, arguments["input"], schemes, protected.append)
     try:
         if any(isinstance(entry, Path) for entry in found):
             pack = _build(spec, plan.functions)
@@ -143,6 +145,7 @@ def packed(
             origins=pushed.origins,
             labels=_labels(pushed.inputs) if arguments.get("pipeline") else (),
             temporary_tag=input_tag(name) if pushed.pushed else "",
+            protected_tags=tuple(dict.fromkeys(protected)),
         )
         pack = _build(spec, plan.functions)
     except (jobpack.Unpicklable, jobpack.BadPack) as error:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from peerdisco.client.names import TAG_SCHEME
 from peerdisco.errors import PeerdiscoError
+from peerdisco.tag_urls import split_token
 
 READ_TOKEN_VARIABLE, WRITE_TOKEN_VARIABLE = "DDFS_READ_TOKEN", "DDFS_WRITE_TOKEN"
 
@@ -84,13 +85,10 @@ def default_token(*, write: bool) -> str | None:
 def _parse(text: str) -> TagRef | None:
     if not istag(text):
         return TagRef(text) if text and "/" not in text and "://" not in text else None
-    place, slash, name = text.removeprefix(TAG_SCHEME).rpartition("/")
+    place, _, name = text.removeprefix(TAG_SCHEME).rpartition("/")
     if not name or "/" in place:
         return None
-    if not slash or "@" not in place:
-        return TagRef(name)
-    user, colon, token = place.rpartition("@")[0].partition(":")
-    return TagRef(name, token if colon else user)
+    return TagRef(name, split_token(text)[1])
 
 
 def _shown(candidates: list[str]) -> str:

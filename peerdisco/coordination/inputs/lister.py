@@ -57,7 +57,7 @@ class InputLister:
         while True:
             try:
                 inputs = await resolve(
-                    named_inputs(spec), self._ports.tags, self._ports.failures.storage
+                    named_inputs(spec), self._ports.tags.get, self._ports.failures.storage
                 )
                 if self._wire < LISTING_WIRE:
                     inputs = iter(in_one_entry(list(inputs)))

@@ -6,18 +6,18 @@ A tag may name other tags; each is read once, so a cycle ends. Everything else p
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain, repeat
 from urllib.parse import urlsplit
 
-from peerdisco.coordination.ports import Tags
+from peerdisco.coordination.ports import Tag
 from peerdisco.coordination.state.kept_outputs import SCHEME
 from peerdisco.coordination.state.tasks import SEGMENT
 from peerdisco.messages import INPUTS_MAX, ErrorKind, Input, JobSpec, TaskError
+from peerdisco.tag_urls import TAG, split_token
 from peerdisco_webui.file_names import file_name, readable
 
-TAG = "tag://"
 BLOB = "blob:"
 INPUTS_BYTES_MAX = 12 << 20
 """Of their URLs and origins together: a job's log names each twice, in entries of limited size."""
@@ -26,6 +26,7 @@ RESOLVED_MAX = 5_000_000
 TAGS_MAX = 10_000
 TAG_READS_MAX = 16
 LISTED_AT_A_TIME = 50_000
+GetTag = Callable[[str], Awaitable[Tag]]
 _Contents = Mapping[str, Sequence[Sequence[str]]]
 """What each of some tags lists."""
 
@@ -55,7 +56,7 @@ def named_inputs(spec: JobSpec) -> list[Input]:
 
 
 async def resolve(
-    inputs: Sequence[Input], tags: Tags, failures: tuple[type[Exception], ...]
+    inputs: Sequence[Input], get_tag: GetTag, failures: tuple[type[Exception], ...]
 ) -> Iterator[Input]:
     """The inputs with all tags expanded, in the order of the inputs and of each tag.
 
@@ -72,7 +73,7 @@ async def resolve(
         seen.update(names)
         if len(seen) > TAGS_MAX:
             raise _unresolvable(f"too many tags in the inputs: at most {TAGS_MAX} are allowed", "")
-        contents.append(await _read(list(names), tags, failures))
+        contents.append(await _read(list(names), get_tag, failures))
         tagged = []
         for listed in contents[-1].values():
             count += len(listed)
@@ -141,26 +142,27 @@ def _size(inputs: Sequence[Input]) -> int:
 
 
 async def _read(
-    urls: Sequence[str], tags: Tags, failures: tuple[type[Exception], ...]
+    urls: Sequence[str], get_tag: GetTag, failures: tuple[type[Exception], ...]
 ) -> _Contents:
     semaphore = asyncio.Semaphore(TAG_READS_MAX)
     contents: dict[str, Sequence[Sequence[str]]] = {}
     failed: dict[str, Exception] = {}
 
     async def read(url: str) -> None:
-        name = url.removeprefix(TAG)
+        shown, _ = split_token(url)  # an entry of a tag may have one, and errors are for everybody
+        name = shown.removeprefix(TAG)
         async with semaphore:
             try:
-                tag = await tags.get(name)
+                tag = await get_tag(name)
             except LookupError:
-                failed[url] = _unresolvable(f"tag {name!r} does not exist", url)
+                failed[url] = _unresolvable(f"tag {name!r} does not exist", shown)
             except ValueError as error:
-                failed[url] = _unresolvable(f"invalid tag name {name!r}: {error}", url)
+                failed[url] = _unresolvable(f"invalid tag name {name!r}: {error}", shown)
             except PermissionError as error:
                 failed[url] = _unresolvable(
-                    f"{error}: set DDFS_READ_TOKEN where you submit the job, or put the token "
-                    "in the input's URL",
-                    url,
+                    f"{error}: name this tag as an input, and set DDFS_READ_TOKEN where you submit "
+                    f"the job, or write tag://token:TOKEN@localhost/{name}",
+                    shown,
                 )
             except failures as error:
                 failed[url] = error

@@ -16,6 +16,7 @@ from peerdisco.disco.worker import Worker
 from peerdisco.disco.worker.classic import worker as classic
 from peerdisco.disco.worker.outputs import Output
 from peerdisco.disco.worker.pipeline import worker as pipeline
+from peerdisco.tag_urls import split_token
 
 NODE_METHODS = ("start", "run", "end", "map", "reduce", "input", "output", "get_inputs")
 USUAL = classic.Worker()
@@ -59,7 +60,8 @@ def as_pipeline(
     """The arguments of a job whose tasks call `worker.start`."""
     described = worker.jobdict(job, **jobargs)
     reducing = "group_all" if described["nr_reduces"] == 1 else "group_label"
-    run = partial(_run, worker, job, dict(jobargs))
+    sent = {name: _without_tokens(one) if name == "input" else one for name, one in jobargs.items()}
+    run = partial(_run, worker, job, sent)
 
     def stage(name: str) -> Stage:
         reader = arguments[f"{name}_reader"]
@@ -81,6 +83,13 @@ def as_pipeline(
         **dict.fromkeys((*CLASSIC, *STREAMS, "partitions")),
         "pipeline": [(stages[name], stage(name)) for name in stages if described[f"{name}?"]],
     }
+
+
+def _without_tokens(inputs: Any) -> Any:
+    """Inputs without the tokens of tags: everybody can read what travels with a job."""
+    if type(inputs) in (list, tuple):
+        return type(inputs)(map(_without_tokens, inputs))
+    return split_token(inputs)[0] if isinstance(inputs, str) else inputs
 
 
 def _init(interface: Any, params: Any) -> list[int]:

@@ -11,7 +11,9 @@ from peerdisco.dataflow import read_records
 from peerdisco.foreign.packs import DiscoPack, PackInput
 from peerdisco.messages import INPUTS_MAX, Grouping, RunOptions, Stage
 from peerdisco_webui.errors import BadRequest, TooLarge
-from peerdisco_webui.http.wire import ITEMS_MAX, JSON_BYTES_MAX
+from peerdisco_webui.http.wire import ITEMS_MAX, JSON_BYTES_MAX, Caller
+
+ADA = Caller(None, "ada", None)
 
 
 async def submit(web, **job):
@@ -40,10 +42,10 @@ async def test_a_job_of_commands_is_plain_json(web):
 
 
 @pytest.mark.parametrize("body", [b"{" + b" " * JSON_BYTES_MAX, b'{"input":[' + b"[]," * ITEMS_MAX])
-def test_json_has_the_limits_of_all_json(body):
+async def test_json_has_the_limits_of_all_json(body):
     """Reading more would stop the node's heartbeats, or take its memory."""
     with pytest.raises(TooLarge):
-        Submissions(float, bytes).pack(body, "ada")
+        await Submissions(float, bytes, None).pack(body, ADA)
 
 
 @pytest.mark.parametrize(
@@ -74,13 +76,13 @@ async def test_a_job_that_cannot_run_is_refused_in_words(web, job, reason):
         ({"input": [], "files": dict.fromkeys(range(FILES_MAX + 1), "")}, "too many files"),
     ],
 )
-def test_too_many_items_are_refused_before_a_pack_is_made(job, reason):
+async def test_too_many_items_are_refused_before_a_pack_is_made(job, reason):
     with pytest.raises(BadRequest, match=reason):
-        Submissions(float, bytes).pack(json.dumps({"map": "cat", **job}).encode(), "ada")
+        await Submissions(float, bytes, None).pack(json.dumps({"map": "cat", **job}).encode(), ADA)
 
 
 def test_so_are_too_many_inputs_in_a_pack_of_disco():
     inputs = (PackInput(0, ("raw://a",)),) * (INPUTS_MAX + 1)
     pack = DiscoPack("a", "ada", "worker", (Stage("map", Grouping.SPLIT),), inputs, False, {}, b"")
     with pytest.raises(BadRequest, match="too many inputs"):
-        Submissions(float, bytes).disco_job(pack, inputs, RunOptions())
+        Submissions(float, bytes, None).disco_job(pack, inputs, RunOptions())
