@@ -49,6 +49,8 @@ from peerdisco_webui.job_messages import (
 from peerdisco_webui.job_messages import JobSummary as JobLine
 
 LIST_MAX = 1000
+PAGE_TRIES = 3
+"""A page that took too long to read from the archive gets further with each try."""
 WAIT_S_MAX = 30.0
 """A long poll ends after this time at the latest."""
 
@@ -164,6 +166,21 @@ class JobsApi:
             found = await self._directory.list(prefix, after=after, limit=limit)
         lines = tuple(map(self._line, found.jobs))
         return JobPage(jobs=lines, next=found.next, incomplete=not found.whole)
+
+    async def all_jobs(self) -> Sequence[JobLine]:
+        """All jobs, newest first, for those who cannot be told of gaps. Raises Unavailable."""
+        jobs: list[JobLine] = []
+        after = ""
+        while True:
+            for _ in range(PAGE_TRIES):
+                page = await self.list(prefix="", after=after, limit=LIST_MAX)
+                if not page.incomplete:
+                    break
+            else:
+                raise errors.Unavailable("cannot list all jobs, since not all nodes respond")
+            jobs += page.jobs
+            if not (after := page.next):
+                return jobs
 
     async def status(self, name: str) -> JobView:
         """The current status of the job."""

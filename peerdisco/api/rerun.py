@@ -12,7 +12,7 @@ from peerdisco.api.failures import translated
 from peerdisco.api.jobs import translated_jobs
 from peerdisco.api.submissions import PREFIX_CHARACTERS_MAX
 from peerdisco.coordination import Coordination
-from peerdisco.coordination.archive import INPUT_TAG
+from peerdisco.coordination.archive import AMBIGUOUS, INPUT_TAG, JOB_TAG
 from peerdisco.coordination.inputs.resolving import (
     BLOB,
     Unresolvable,
@@ -76,6 +76,7 @@ class RerunApi:
         # The same request makes the same pack, so the time of this one is not in it.
         spec = msgspec.structs.replace(pack.spec, name=new, submitted_at=0.0, temporary_tag=tag)
         if not await self._exists(new):
+            await self._check_name(new)
             await self._check_token(name, spec, token)
             await self._check_inputs(name, spec)
             if kept:
@@ -115,6 +116,12 @@ class RerunApi:
         if not pack:
             raise _gone(name, "its functions were never stored")
         return pack
+
+    async def _check_name(self, new: str) -> None:
+        """The job's archive would replace what Disco's programs have saved beside another job."""
+        with translated(f"the tag {JOB_TAG}{new}"):
+            if new.startswith(AMBIGUOUS) and await self._files.tags.exists(JOB_TAG + new):
+                raise errors.Conflict(f"the tag {JOB_TAG}{new} exists: choose another job name")
 
     async def _check_token(self, name: str, spec: JobSpec, token: str | None) -> None:
         """The job names the entries of these tags, so nothing else would ask for their token."""

@@ -137,6 +137,8 @@ def list_jobs(prefix: str, limit: int, cluster: Cluster, output: Output) -> None
     output.table(headers, rows, jobs)
     if page.incomplete:
         click.echo("Some nodes do not respond, so jobs may be missing.", err=True)
+    if page.next:
+        click.echo("There are older jobs; raise --limit, or give a PREFIX.", err=True)
 
 
 @job.command()

@@ -6,10 +6,11 @@ import functools
 import math
 import secrets
 import threading
+import time
 from collections.abc import Iterator, Sequence
 from urllib.parse import quote
 
-from peerdisco.client.errors import BadInput, NotFound
+from peerdisco.client.errors import BadInput, NotFound, Unavailable
 from peerdisco.client.names import owner, unique_job_name
 from peerdisco.client.session import Session
 from peerdisco.client.storing.chunks import size_for
@@ -80,6 +81,8 @@ SUBMIT_TIMEOUT_S = 60.0
 COUNT_TIMEOUT_S = 120.0
 """Nodes count what they hold when they are asked."""
 PAGE_SIZE = 1000
+LIST_PAUSES_S = (0.1, 1.0, 3.0, 6.0)
+"""Before an incomplete page of jobs is asked for again: a dead node is soon known to be so."""
 
 
 class Cluster:
@@ -175,12 +178,25 @@ class Cluster:
         return self.session.call("GET", "/api/v1/jobs", JobPage, query=query)
 
     def all_jobs(self, prefix: str = "") -> Iterator[JobSummary]:
-        """All jobs, newest first."""
-        for page in self.job_pages(prefix):
+        """All jobs, newest first. Raises Unavailable if some may be missing; see `job_pages`."""
+        after, pauses = "", iter(LIST_PAUSES_S)
+        while True:
+            page = self.jobs(prefix=prefix, after=after, limit=PAGE_SIZE)
+            if page.incomplete:
+                if (pause := next(pauses, None)) is None:
+                    raise Unavailable(
+                        "cannot list all jobs, since not all nodes respond: try again, or get "
+                        "those that are known from job_pages()"
+                    )
+                time.sleep(pause)  # noqa: TID251 - a client, not a node
+                continue
             yield from page.jobs
+            after, pauses = page.next, iter(LIST_PAUSES_S)
+            if not after:
+                return
 
     def job_pages(self, prefix: str = "") -> Iterator[JobPage]:
-        """The same in pages, each of which says whether jobs may be lacking."""
+        """Jobs in pages, each of which says whether jobs may be lacking."""
         after = ""
         while True:
             page = self.jobs(prefix=prefix, after=after, limit=PAGE_SIZE)

@@ -6,6 +6,10 @@ them because the job owns them and its job record says that it is active. A purg
 ownership, and the blobs are deleted at once unless another owner or tag refers to them. If a job
 asked for it, its results are also listed by Disco's `disco:results:<name>`, so that a purge does
 not delete them.
+
+Disco's programs keep values beside a job under `disco:job:oob:<name>` and
+`disco:job:results:<name>`, which could as well be the archives of jobs whose names begin so. The
+owner of the tag tells them apart: that of an archive is its job.
 """
 
 from __future__ import annotations
@@ -31,14 +35,16 @@ CLEANED_TAG = "disco:cleaned:"
 """Marks a job that Disco's REST no longer shows."""
 OOB = "oob:"
 """Goes before a job's name in the tag where `save_oob` of Disco's programs puts values."""
-NO_JOBS = (OOB, "results:")
-"""What such tags have in place of a job's name."""
+AMBIGUOUS = (OOB, "results:")
+"""A tag with one of these after `JOB_TAG` is a job's archive, or holds values beside a job."""
 RECORD_BYTES_MAX = 64 * 1024 * 1024
 TASKS_BYTES_MAX = 64 * 1024
 """Task details up to this size are part of the `ArchivedJob`; larger ones have their own blob."""
 NAMES_PER_PAGE = 1000
 NAME_PAGES_MAX = 100
 """Pages of names that are read; jobs beyond them are missing in lists."""
+KINDS_MAX = NAMES_PER_PAGE * NAME_PAGES_MAX
+"""Ambiguous names whose kind stays cached: those of a whole list."""
 ORDERED_MAX = 16_384
 """Sort keys of job names that stay cached."""
 
@@ -51,6 +57,7 @@ class Archive:
         self._tags = tags
         self._cached_max = records_cached_max
         self._cache: OrderedDict[str, ArchivedJob] = OrderedDict()
+        self._is_job: OrderedDict[str, bool] = OrderedDict()
 
     async def save_results(self, job: ArchivedJob) -> None:
         """List a ready job's results in a tag of their own. Idempotent."""
@@ -92,13 +99,38 @@ class Archive:
         after = ""
         for _ in range(NAME_PAGES_MAX):
             page = await self._tags.list(JOB_TAG + prefix, after=after, limit=NAMES_PER_PAGE)
-            names = [name.removeprefix(JOB_TAG) for name in page.names]
-            found += [name for name in names if not name.startswith(NO_JOBS)]
-            whole = whole and not page.missing
+            jobs, is_sure = await self._jobs_in([name.removeprefix(JOB_TAG) for name in page.names])
+            found += jobs
+            whole = whole and is_sure and not page.missing
             if page.next is None:
                 return found, whole
             after = page.next
         return found, False
+
+    async def _jobs_in(self, names: Sequence[str]) -> tuple[list[str], bool]:
+        """Those of the names after `JOB_TAG` that are jobs', and whether each could be told."""
+        kinds = {name: self._is_job.get(name) for name in names if name.startswith(AMBIGUOUS)}
+
+        async def look_up(name: str) -> None:
+            with suppress(Exception):  # the storage's own errors: the list is incomplete then
+                owner = await self._owner(name)
+                kinds[name] = owner == name
+                if owner is not None:
+                    self._is_job[name] = owner == name
+                if len(self._is_job) > KINDS_MAX:
+                    self._is_job.popitem(last=False)
+
+        await each([name for name, kind in kinds.items() if kind is None], look_up)
+        return [name for name in names if kinds.get(name, True)], None not in kinds.values()
+
+    async def _owner(self, name: str) -> str | None:
+        """That of the tag with this name after `JOB_TAG`; None if there is no such tag."""
+        try:
+            return (await self._tags.get(JOB_TAG + name)).owner
+        except LookupError:
+            return None
+        except PermissionError:  # archives have no tokens
+            return ""
 
     async def delete(self, name: str) -> None:
         """Delete a job from the archive, with its results and what clients have put beside it.
@@ -106,6 +138,8 @@ class Archive:
         Blobs that another owner or tag refers to stay, such as saved results. After a failure, call
         it again to delete the rest.
         """
+        if name.startswith(AMBIGUOUS) and await self._owner(name) not in (None, name):
+            return  # the tag holds values beside another job
         pushed = INPUT_TAG + name  # also of a job that was abandoned before its pack was stored
         with suppress(LookupError):
             spec = (await self.read(name)).spec
@@ -113,7 +147,8 @@ class Archive:
         if pushed:
             await self._forget_tag(pushed, name)
         with suppress(LookupError, PermissionError):  # it may have a token
-            await self._tags.delete(JOB_TAG + OOB + name, now=True)
+            if await self._owner(OOB + name) != OOB + name:
+                await self._tags.delete(JOB_TAG + OOB + name, now=True)
         await self._forget_tag(JOB_TAG + name, name, last=1)
         with suppress(LookupError, PermissionError):
             await self._tags.delete(CLEANED_TAG + name, now=True)

@@ -209,6 +209,10 @@ class Tag(Protocol):
     def urls(self) -> Sequence[Sequence[str]]:
         """One list of replicas for each blob."""
 
+    @property
+    def owner(self) -> str:
+        """Who created it."""
+
 
 class TagPage(Protocol):
     """A page of tag names."""

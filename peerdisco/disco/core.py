@@ -93,7 +93,7 @@ class Disco:
             return answer.read()
 
     def joblist(self) -> list[list[Any]]:
-        """[time of submission, status, name] of each job, newest first."""
+        """[time of submission, status, name] of each job, newest first. Raises CommError."""
         return ask(self.cluster, "joblist")  # type: ignore[no-any-return]  # as is all JSON
 
     def nodeinfo(self) -> dict[str, dict[str, Any]]:

@@ -48,7 +48,6 @@ WAITED_MAX = 100
 ASKED_MAX = 10_000
 """Jobs whose results one request asks for."""
 EVENTS_MAX = 1000
-LIST_MAX = 1000
 UNKNOWN = "unknown job"
 ACCEPT, FAILURES = "accept_new_jobs", "max_failure_rate"
 DIGITS_MAX = 9
@@ -151,11 +150,11 @@ class DiscoJobs:
         return json_response(["ok", job.name])
 
     async def jobs(self, request: web.Request) -> web.StreamResponse:
-        """[time, status, name] of each job, newest first."""
+        """[time, status, name] of each job, newest first; status 503 if some may be missing."""
         del request
-        page = await self._views.list(prefix="", after="", limit=LIST_MAX)
+        jobs = await self._views.all_jobs()
         cleaned = await cleaned_jobs(self._storage)
-        shown = [job for job in page.jobs if job.name not in cleaned]
+        shown = [job for job in jobs if job.name not in cleaned]
         return json_response([[int(job.submitted_at), job.state.value, job.name] for job in shown])
 
     async def show(self, request: web.Request) -> web.StreamResponse:

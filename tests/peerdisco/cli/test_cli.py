@@ -324,6 +324,15 @@ def test_missing_results_never_look_empty(run, tmp_path, command):
     assert (dead.exit_code, "it was killed" in dead.output) == (3, True)
 
 
+def test_a_list_of_jobs_that_is_cut_says_so(run, tmp_path):
+    program = tmp_path / "cut.py"
+    program.write_text(PROGRAM)
+    for _ in range(2):
+        run("job", "submit", str(program), "raw://x")
+    assert "There are older jobs" in run("job", "list", "cut", "--limit", "1").stderr
+    assert "" == run("job", "list", "cut", "--limit", "2").stderr
+
+
 def test_the_newest_job_is_not_guessed(run, tmp_path, monkeypatch):
     """`purge @` purged the second newest when the node of the newest one was slow."""
     program = tmp_path / "counting.py"

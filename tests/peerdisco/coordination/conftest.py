@@ -325,6 +325,7 @@ class FakeBlobs:
 class FakeTags:
     def __init__(self):
         self.missing: tuple[int, ...] = ()
+        self.owners: dict[str, str] = {}
         self.urls: dict[str, tuple[tuple[str, ...], ...]] = {}
         self.fail = 0
 
@@ -333,10 +334,11 @@ class FakeTags:
         if self.fail:
             self.fail -= 1
             raise Unavailable(name)
-        return SimpleNamespace(urls=self.urls[name])
+        return SimpleNamespace(urls=self.urls[name], owner=self.owners.get(name, "me@here"))
 
     async def record(self, name, urls, *, owner):
         await self.replace(name, urls)
+        self.owners[name] = owner
 
     async def replace(self, name, urls):
         await asyncio.sleep(0)

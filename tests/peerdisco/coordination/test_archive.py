@@ -24,6 +24,16 @@ async def test_all_of_many_ended_jobs_are_named():
     assert (["by-hand"], False) == await archive.names("by")
 
 
+async def test_a_list_is_incomplete_while_it_is_unknown_whether_a_tag_is_a_job():
+    tags = FakeTags()
+    archive = Archive(FakeBlobs(World()), tags, 1)
+    for name in ("oob:j", "plain"):
+        await archive.write(ArchivedJob(JobStatus(name, "me@here", JobPhase.DEAD, 1), None, ""))
+    tags.fail = 1
+    assert (["plain"], False) == await archive.names("")
+    assert (["oob:j", "plain"], True) == await archive.names("")
+
+
 async def test_what_a_client_pushed_for_a_job_that_never_came_goes_with_it():
     tags = FakeTags()
     archive = Archive(FakeBlobs(World()), tags, 1)
