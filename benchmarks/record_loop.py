@@ -78,8 +78,9 @@ def run(service: Service, task: RunTask) -> Finished:
 
 
 def task(stage: str, number: int, inputs: list[LocalInput], partitions: int) -> RunTask:
+    final = stage == "reduce"
     assignment = Assignment(
-        "bench", "pack", 0, stage, number, number, number, (), partitions, stage == "reduce"
+        "bench", "pack", 0, stage, number, number, number, (), partitions, final, indexed=not final
     )
     return RunTask(assignment, "pack", tuple(inputs), f"{stage}-{number}", MEMORY_BYTES_MAX)
 

@@ -126,6 +126,7 @@ class Input(Message, frozen=True, array_like=True):
         producer: The task of the previous stage that made it, or -1.
         records: Number of records, 0 when unknown.
         origin: What people call it, for messages; empty when its URLs say it all.
+        digest: As its producer reported it; empty when it has no index.
     """
 
     urls: tuple[str, ...]
@@ -134,6 +135,7 @@ class Input(Message, frozen=True, array_like=True):
     producer: int = -1
     records: int = 0
     origin: str = ""
+    digest: str = ""
 
     @property
     def described(self) -> str:
@@ -162,6 +164,8 @@ class Assignment(Message, frozen=True, array_like=True):
         memory_bytes: Likewise.
         missing: Tasks of the stage before that still run: their outputs follow as `MoreInputs`.
         logged_bytes_max: Results that are smaller together are reported with their bytes.
+        indexed: Whether the outputs get an index (`output_index.py`). Results need none: they
+            become blobs, which are named by their hash.
     """
 
     job: str
@@ -179,6 +183,7 @@ class Assignment(Message, frozen=True, array_like=True):
     memory_bytes: int = 0
     missing: tuple[int, ...] = ()
     logged_bytes_max: int = 0
+    indexed: bool = False
 
 
 class MoreInputs(Message, frozen=True, array_like=True):
@@ -281,6 +286,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
         side_results: What its functions `put`.
         bytes_in: Size of what it read, as stored.
         logged_results: The bytes of the outputs, if the coordinator is to make the blobs.
+        digest: Of the index of the outputs, if the Assignment asks for one.
     """
 
     outputs: tuple[Output, ...]
@@ -292,6 +298,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     side_results: SideResults | None = None
     bytes_in: int = 0
     logged_results: tuple[bytes, ...] = ()
+    digest: str = ""
 
 
 class Failed(Message, frozen=True, array_like=True, tag="failed"):

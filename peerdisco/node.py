@@ -277,7 +277,7 @@ class Node:
         machine, jobs = self._machine, self.coordination
         submissions = Submissions(machine.wall_time, machine.entropy, self.storage)
         views = JobsApi(jobs.jobs, self._name_of, submissions.pack)
-        outputs = OutputsApi(jobs.outputs, self.runner.read_segment)
+        outputs = OutputsApi(jobs.outputs, self.runner.read_segment, self.runner.check_segment)
         cluster = self._make_cluster_api()
         return Api(
             self.storage,
@@ -287,7 +287,7 @@ class Node:
                 TasksApi(jobs.details, self._name_of),
                 outputs,
                 RerunApi(self.storage, jobs, submissions.unique_name),
-                DiscoJobs(jobs.jobs, views, jobs.outputs, self.storage, submissions, outputs.send),
+                DiscoJobs(jobs.jobs, views, jobs.outputs, self.storage, submissions, outputs),
             ),
             StorageApi(self.storage, self.layout_group, self.membership.alive, self._name_of),
             RaftApi(self._raft, self._name_of),

@@ -1,12 +1,12 @@
 """REST of what a job's tasks left beside its results: outputs of stages, and side results.
 
-The URL of an output that a job keeps says which it is, not where: `/api/v1/outputs` finds it. The
-segment that is there now never changes, so a broken download can be gone on with.
+The URL of an output that a job keeps says which it is, not where: `/api/v1/outputs` finds it, and
+has it checked. Wherever it is found, it has the same bytes, so a broken download can be resumed.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from urllib.parse import quote
 
@@ -15,7 +15,7 @@ from aiohttp import hdrs, web
 from peerdisco.coordination import JobUnreachable
 from peerdisco.coordination.inputs.resolving import BLOB
 from peerdisco.coordination.outputs import OutputReader
-from peerdisco.coordination.state.kept_outputs import OutputAddress, output_url
+from peerdisco.coordination.state.kept_outputs import output_urls
 from peerdisco.execution.segments import SegmentMissing
 from peerdisco_webui import errors
 from peerdisco_webui.http.conditions import byte_range
@@ -26,14 +26,19 @@ from peerdisco_webui.job_messages import OutputList, OutputView
 
 ReadSegment = Callable[[str, int], AsyncGenerator[bytes, None]]
 """Gets the URL of a segment and an offset; yields its size in 8 bytes, and what follows."""
+CheckSegment = Callable[[str, str], Awaitable[None]]
+"""Gets the URL of a segment and the digest of its index; raises OSError unless it is intact."""
+
+MADE_AGAIN = "the output cannot be read now and is being made again; retry later"
 
 
 class OutputsApi:
     """Outputs of the cluster's jobs, on any node."""
 
-    def __init__(self, outputs: OutputReader, read: ReadSegment) -> None:
+    def __init__(self, outputs: OutputReader, read: ReadSegment, check: CheckSegment) -> None:
         self._outputs = outputs
         self._read = read
+        self._check = check
 
     def routes(self) -> tuple[Route, ...]:
         """All that can be reached."""
@@ -55,41 +60,40 @@ class OutputsApi:
         except JobUnreachable as error:
             raise errors.Unavailable(str(error)) from error
         if not found.complete and request.query.get("partial") != "1":
-            raise errors.NotFound(f"this stage of job {job} is not finished")
-        urls = (
-            one.output.url
-            if one.output.url.startswith(BLOB)  # a result, which lies in DDFS
-            else output_url(one.node, OutputAddress(job, int(stage), one.task, one.output.label))
-            for one in found.outputs
-        )
-        return json_response(OutputList(outputs=tuple(urls)))
+            why = "is not finished" if found.is_unfinished or not found.ended_by else "is lost"
+            raise errors.NotFound(f"this stage of job {job} {why}")
+        urls = tuple(one.output.url for one in found.outputs)
+        if not all(url.startswith(BLOB) for url in urls):  # else they are results in DDFS
+            urls = tuple(dict.fromkeys(output_urls(job, int(stage), found.outputs)))
+        return json_response(OutputList(outputs=urls))
 
     async def _find(self, request: web.Request) -> web.Response:
-        """Where the output with this `url` is now."""
-        url = request.query.get("url", "")
+        """Where the output with this `url` is now; with `pending=1`, nowhere while it is lost."""
+        place = await self.locate(request.query.get("url", ""))
+        if place is None and request.query.get("pending") != "1":
+            raise errors.Unavailable(MADE_AGAIN)
+        path = f"/api/v1/segments?url={quote(place, safe='')}" if place else ""
+        return json_response(OutputView(path=path))
+
+    async def locate(self, url: str, *, checked: bool = True) -> str | None:
+        """The intact segment that an output's URL stands for; None while it is being made again.
+
+        Raises BadRequest and NotFound.
+        """
         try:
             place = await self._outputs.locate(url)
-            if place is not None and not await self._is_there(place):
-                if not await self._outputs.is_made_again(url, place):
-                    raise errors.NotFound("the output is gone, and its job is dead")
-                place = None
+            if place is not None and checked:
+                try:
+                    await self._check(place.urls[0], place.digest)
+                except OSError as error:
+                    is_gone = isinstance(error, SegmentMissing)
+                    await self._outputs.report(url, place, is_gone=is_gone)
+                    return None
         except ValueError as error:
             raise errors.BadRequest(str(error)) from error
         except LookupError as error:
             raise errors.NotFound(str(error.args[0])) from error
-        if place is None:
-            raise errors.Unavailable("the output was lost and is being made again; retry later")
-        return json_response(OutputView(path=f"/api/v1/segments?url={quote(place, safe='')}"))
-
-    async def _is_there(self, place: str) -> bool:
-        """Whether the node that should have a segment has it. Raises Unavailable."""
-        try:
-            async with aclosing(self._read(place, 0)) as pieces:
-                return bool(await anext(pieces))
-        except SegmentMissing:
-            return False
-        except OSError as error:
-            raise errors.Unavailable(f"cannot read the output: {error}") from error
+        return None if place is None else place.urls[0]
 
     async def _send(self, request: web.Request) -> web.StreamResponse:
         return await self.send(request, request.query.get("url", ""))

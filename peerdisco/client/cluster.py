@@ -17,6 +17,7 @@ from peerdisco.client.storing.chunks import size_for
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
+from peerdisco.client.transport.kept_output import open_kept
 from peerdisco.client.transport.paths import (
     attribute_path,
     blob_path,
@@ -33,7 +34,6 @@ from peerdisco_webui.job_messages import (
     JobSummary,
     JobView,
     OutputList,
-    OutputView,
     Submitted,
 )
 from peerdisco_webui.messages import (
@@ -246,8 +246,7 @@ class Cluster:
 
     def open_output(self, url: str) -> RemoteFile:
         """An output that a job keeps, as a binary file."""
-        place = self.session.call("GET", "/api/v1/outputs", OutputView, query={"url": url})
-        return RemoteFile(self.session, place.path, url)
+        return open_kept(self.session, url)
 
     def tasks(
         self, name: str, stage: int = 0, *, only: str = "all", first: int = 0, limit: int = 100

@@ -144,7 +144,8 @@ class Agent:
         It waits in a slot that nothing else wants, and like all attempts outlives its coordinator.
         """
         name, missing = assignment.job, assignment.missing
-        request = encode(InputsRequest(name, assignment.stage, assignment.task, missing))
+        key = assignment.stage, assignment.task
+        request = encode(InputsRequest(name, *key, missing, assignment.attempt))
         call_timeout_s = self._config.inputs_wait_s + self._config.commit_timeout_s
         while (job := self._jobs.get(name)) is not None:
             try:

@@ -1,26 +1,33 @@
 """`OutputReader`: lets attempts read what other jobs keep on the nodes that made it.
 
-The URL of such an output identifies it, but not its node: its job's coordinator knows that, and
-recomputes a lost one. An attempt that misses one ends, so that its slot is free for that.
+The URL of such an output identifies its version, but not its node: its job's coordinator knows
+that, and makes a lost one again. An attempt that misses one ends, to leave its slot for that.
+If the output comes back in another version, reading it fails: the reader may have had part of the
+first.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 import msgspec
 
 from peerdisco.codec import decode, encode
+from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.leader_client import LeaderClient
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.kept_outputs import (
     SCHEME,
+    KeptOutput,
     KeptOutputs,
     OutputAddress,
     OutputsRequest,
+    addresses_of,
+    ended_by,
     output_address,
 )
 from peerdisco.coordination.state.messages import JobStatus, StatusRequest
@@ -46,6 +53,8 @@ class OutputReader:
     def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
         self._execution = ports.execution
         self._blobs = ports.blobs
+        self._archive = Archive(ports.blobs, ports.tags, 0)
+        self._storage_failures = ports.failures.storage
         self._config = config
         self._leader_client = LeaderClient(ports, config)
 
@@ -54,9 +63,12 @@ class OutputReader:
         if not any(map(_is_kept, assignment.inputs)):
             return await self._execution.run(assignment)
         try:
-            known = await self._places([one.urls[0] for one in assignment.inputs if _is_kept(one)])
+            return await self._run_on_kept(assignment)
         except LookupError as error:
             return Failed(TaskError(ErrorKind.INPUT, str(error.args[0])))
+
+    async def _run_on_kept(self, assignment: Assignment) -> Outcome:
+        known = await self._places([one.urls[0] for one in assignment.inputs if _is_kept(one)])
         if known is None:
             return MADE_AGAIN
         places: dict[str, list[Input]] = {}
@@ -72,19 +84,15 @@ class OutputReader:
         if not isinstance(outcome, InputsLost):
             return outcome
         for number in outcome.producers:
-            url, place = known[number]
-            # An output that is only unreachable may be reachable for the next attempt.
-            if number not in outcome.unreached and not await self.is_made_again(url, place.urls[0]):
-                message = f"{url} is gone, and its job is dead"
-                return Failed(TaskError(ErrorKind.INPUT, message, input=url))
+            await self.report(*known[number], is_gone=number not in outcome.unreached)
         return MADE_AGAIN
 
-    async def locate(self, url: str) -> str | None:
-        """Where an output is now; None while it is being recomputed. Raises LookupError."""
+    async def locate(self, url: str) -> Input | None:
+        """Where an output is now; None while it is being made again. Raises LookupError."""
         places = await self._places([url])
-        if places == []:
-            raise LookupError(f"{url} is empty")
-        return places[0][1].urls[0] if places else None
+        if places and len(places) > 1:  # of a job below wire version 3
+            raise LookupError(f"{url} stands for {len(places)} files, which only a job can read")
+        return places[0][1] if places else None
 
     async def outputs(
         self, job: str, stage: int, tasks: Sequence[int] = (), lost: Sequence[str] = ()
@@ -93,7 +101,10 @@ class OutputReader:
         request = encode(OutputsRequest(job, stage, tuple(tasks), tuple(lost)))
         try:
             answer = await self._leader_client.ask(job, "job/outputs", request)
-        except (JobOver, NoSuchJob, JobRefused):
+        except JobOver:
+            why = await self._why_deleted(job)
+            raise LookupError(f"job {job} no longer keeps its outputs, since {why}") from None
+        except (NoSuchJob, JobRefused):
             raise LookupError(f"job {job} keeps no outputs of this stage") from None
         return decode(answer, KeptOutputs)
 
@@ -110,47 +121,90 @@ class OutputReader:
                 return await self._blobs.read(blob, limit_bytes=STORED_BYTES_MAX)
         return None
 
-    async def _places(self, urls: Sequence[str]) -> list[tuple[str, Input]] | None:
-        """Where outputs can be read now, with their URLs; None if one is being recomputed.
+    async def report(self, url: str, place: Input, *, is_gone: bool) -> None:
+        """Tell a job that its output cannot be read. Raises LookupError unless it may come back.
 
-        If its task wrote nothing under its label this time, an output is left out, and a worker in
-        another language may have written several files. Each has its position as its producer
-        number, so that an attempt can report which of them it could not read.
-        """
-        addresses: dict[OutputAddress, dict[str, None]] = {}
-        for url in urls:  # two may name the same output on different nodes
-            addresses.setdefault(output_address(url), {})[url] = None
-        wanted: dict[tuple[str, int], dict[int, None]] = {}
-        for address in addresses:
-            wanted.setdefault(address[:2], {})[address.task] = None
-        places: list[tuple[str, Input]] = []
-        for (job, stage), tasks in wanted.items():
-            try:
-                found = await self.outputs(job, stage, list(tasks))
-            except JobUnreachable:
-                return None
-            if not found.complete:
-                await asyncio.sleep(self._config.pause_max_s)
-                return None
-            for one in found.outputs:
-                output = one.output
-                address = OutputAddress(job, stage, one.task, output.label)
-                for url in addresses.get(address, ()):
-                    place = Input((output.url,), 0, output.size, len(places), output.records)
-                    places.append((url, place))
-        return places
-
-    async def is_made_again(self, url: str, lost: str) -> bool:
-        """Report a lost output to its job; whether the job recomputes it.
-
-        A dead job does not: it still returns the old location.
+        One that is only unreachable is made again when its node is known to be dead.
         """
         address = output_address(url)
         try:
-            found = await self.outputs(address.job, address.stage, [address.task], [lost])
-        except (LookupError, JobUnreachable):
-            return True  # the next attempt finds out
-        return all(one.output.url != lost for one in found.outputs)
+            found = await self.outputs(
+                address.job, address.stage, [address.task], place.urls if is_gone else ()
+            )
+        except JobUnreachable:
+            return  # the next try finds out
+        is_kept = is_gone and any(one.output.url in place.urls for one in found.outputs)
+        if found.ended_by or is_kept:
+            what = "is lost or damaged" if is_gone else "is on a node that cannot be reached"
+            raise _lost(address.job, f"{url} {what}", found.ended_by or ended_by(None))
+
+    async def _places(self, urls: Sequence[str]) -> list[tuple[str, Input]] | None:
+        """Where outputs can be read now, with their URLs; None while one is being made again.
+
+        Each has its position as its producer number, so that an attempt can report which of them it
+        could not read. Raises LookupError.
+        """
+        wanted: dict[tuple[str, int], dict[str, OutputAddress]] = {}
+        for url in urls:
+            address = output_address(url)
+            wanted.setdefault(address[:2], {})[url] = address
+        places: list[tuple[str, Input]] = []
+        for addresses in wanted.values():
+            if (found := await self._find(addresses)) is None:
+                await asyncio.sleep(self._config.pause_max_s)
+                return None
+            for url, one in found:
+                output, number = one.output, len(places)
+                place = Input(
+                    (output.url,), 0, output.size, number, output.records, url, one.digest
+                )
+                places.append((url, place))
+        return places
+
+    async def _find(
+        self, addresses: Mapping[str, OutputAddress]
+    ) -> list[tuple[str, KeptOutput]] | None:
+        """The outputs of one stage that these URLs name, in exactly their versions."""
+        job, stage, *_ = next(iter(addresses.values()))
+        tasks = dict.fromkeys(address.task for address in addresses.values())
+        try:
+            found = await self.outputs(job, stage, list(tasks))
+        except JobUnreachable:
+            return None
+        kept: dict[OutputAddress, list[KeptOutput]] = {}
+        for address, one in zip(
+            addresses_of(job, stage, found.outputs), found.outputs, strict=True
+        ):
+            kept.setdefault(address, []).append(one)
+        missing = next((url for url, address in addresses.items() if address not in kept), None)
+        if missing is None:
+            return [(url, one) for url, address in addresses.items() for one in kept[address]]
+        # Whoever learns of a change asks for new URLs, so these must be there.
+        if not found.ended_by and (found.is_unfinished or not found.complete):
+            return None
+        if not found.complete:
+            raise _lost(job, f"{missing} is lost", found.ended_by)
+        if not addresses[missing].digest:
+            raise LookupError(f"{missing} is not among the outputs that job {job} keeps")
+        raise LookupError(changed(job))
+
+    async def _why_deleted(self, job: str) -> str:
+        with suppress(LookupError, *self._storage_failures):
+            return ended_by((await self._archive.read(job)).status.error)
+        return ended_by(None)
+
+
+def changed(job: str) -> str:
+    """Why the URL of an output is of no use any more."""
+    return (
+        f"the outputs of job {job} have changed: some were lost, and its functions wrote other "
+        "records when they ran again. Start again with the URLs that the job returns now, or store "
+        "its results instead of keeping them as temporary ones"
+    )
+
+
+def _lost(job: str, what: str, why: str) -> LookupError:
+    return LookupError(f"{what}, and job {job} cannot make it again, since {why}")
 
 
 def _is_kept(one: Input) -> bool:

@@ -1,6 +1,7 @@
 """Where execution keeps its files, and which of them other nodes may read.
 
     segments/<job>/<attempt>.<run>/<label>   intermediate outputs, served to peers
+    segments/<job>/<attempt>.<run>/index     their sizes and checksums
     spool/<job>/<attempt>.<run>/...          fetched inputs, removed after the attempt
     spool/<job>/work-<attempt>.<run>/        the working directory of the job's own code
     spool/<job>/pack-<blob>                  the job pack, removed with the job

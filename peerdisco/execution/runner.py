@@ -29,7 +29,6 @@ from peerdisco.execution.pool import NoSlot, Pool, WorkerLost
 from peerdisco.execution.ports import Blobs, NodeId, Rpc
 from peerdisco.execution.printed import Printed
 from peerdisco.execution.publishing import Publisher, Unpublished
-from peerdisco.execution.segments import SegmentServer
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.execution.staging import GONE, Stager, Unreadable
 from peerdisco.machine import Disk, Processes
@@ -48,6 +47,7 @@ from peerdisco.messages import (
 )
 from peerdisco.worker.messages import (
     Found,
+    InputKind,
     InputsBrought,
     InputsWanted,
     LocalInput,
@@ -121,6 +121,12 @@ async def _no_logged_pack(job: str) -> bytes:
     raise LookupError(job)
 
 
+def _as_stored(local: LocalInput) -> LocalInput:
+    """What another job keeps is read like its stored results: by readers, and in any format."""
+    is_segment = local.kind is InputKind.RECORDS
+    return msgspec.structs.replace(local, kind=InputKind.LINES) if is_segment else local
+
+
 class _Unfed(Exception):
     """An attempt cannot get the inputs that it waits for; `args` has its outcome."""
 
@@ -166,7 +172,6 @@ class Runner:
         self._removing = asyncio.Lock()
         self._ready = asyncio.Event()
         self._runs = 0
-        SegmentServer(disk).serve(rpc)
         self.side_result: SideResult = _no_side_result
         self.more_inputs: MoreInputsOf = _no_more_inputs
         self.logged_pack: Callable[[str], Awaitable[bytes]] = _no_logged_pack
@@ -237,6 +242,10 @@ class Runner:
         Raises ValueError for any other URL, and OSError.
         """
         return self._stager.segment(url, offset)
+
+    async def check_segment(self, url: str, digest: str) -> None:
+        """Check a segment of any node against its index. Raises SegmentMissing and OSError."""
+        await self._stager.check_segment(url, digest)
 
     async def jobs(self) -> list[str]:
         """The jobs that may have files on this node, including those that are over."""
@@ -363,7 +372,7 @@ class Runner:
         if len(here) < len(staged):
             missing = (one for one in staged if isinstance(one, Unreadable))
             raise _Unfed(self._unreadable(assignment, missing))
-        return here
+        return here if assignment.stage else list(map(_as_stored, here))
 
     def _with_log(self, running: Running, outcome: Outcome) -> Outcome:
         """The outcome with the last lines that the user's code printed."""
@@ -377,7 +386,9 @@ class Runner:
             error = msgspec.structs.replace(error, input=given[0].urls[0])
         bad = [one for one in assignment.inputs if error.input in one.urls]
         if error.kind is ErrorKind.INPUT:
-            producers = tuple(sorted({one.producer for one in bad if one.producer >= 0}))
+            # An output that has passed its check is as it was written, and would be so again.
+            unchecked = (one for one in bad if one.producer >= 0 and not one.digest)
+            producers = tuple(sorted({one.producer for one in unchecked}))
             if producers:
                 return InputsLost(producers)
         origin = bad[0].described if bad else ""

@@ -1,18 +1,26 @@
 """Serves this node's segments to peers, and fetches theirs.
 
-Nothing is verified here: a record stream has its own checksums and end mark, so the worker detects
-any damage. Outputs in other formats are synced instead (`runner.py`). Next: `staging.py`.
+Whoever reads a segment knows the digest of its index (`peerdisco/output_index.py`). The segment's
+node checks the index against the digest, and the reader the bytes against the index, before a
+function sees any of them. Segments of jobs below wire version 3 have no index. Next: `staging.py`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from contextlib import aclosing
+from collections import OrderedDict
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import aclosing, suppress
+from itertools import chain, repeat
+
+from msgspec.structs import replace
 
 from peerdisco.codec import BadMessage, decode, encode
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.messages import (
+    CHECK_METHOD,
+    CHECKING,
+    INTACT,
     METHOD,
     MISSING,
     SIZE_BYTES,
@@ -24,124 +32,229 @@ from peerdisco.execution.messages import (
 )
 from peerdisco.execution.paths import is_segment_path
 from peerdisco.execution.ports import NodeId, Rpc
-from peerdisco.execution.spool import Spool, SpoolFile, read_file
+from peerdisco.execution.spool import PIECE_BYTES, Spool, read_file
 from peerdisco.machine import Disk
+from peerdisco.output_index import CHECKSUM_BYTES, INDEX, Checksum, Contents, digest_of, find_in
+
+GONE = "its node no longer has it"
+DAMAGED = "it is damaged"
+INDEXES_BYTES_MAX = 32 << 20
+"""Of the indexes that stay in memory: each is needed once for every task that reads from it."""
+INDEXES_MAX = 50_000
 
 
-class SegmentServer:
-    """Lets peers read this node's segments, and nothing else."""
+class SegmentMissing(OSError):
+    """The node does not have the segment, or not as it was written."""
+
+
+class LocalSegments:
+    """This node's segments, and their indexes."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
+        self._indexes: OrderedDict[str, bytes] = OrderedDict()
+        """By their digests, the least recently used first."""
+        self._index_bytes = 0
 
     def serve(self, rpc: Rpc) -> None:
-        """Register the handlers."""
-        rpc.serve_fetch(METHOD, self.answer)
-        rpc.serve(SMALL_METHOD, self.answer_small)
+        """Let peers read segments, and nothing else."""
+        rpc.serve_fetch(METHOD, self._answer)
+        rpc.serve_fetch(CHECK_METHOD, self._answer_check)
+        rpc.serve(SMALL_METHOD, self._answer_small)
 
-    async def answer_small(self, _peer: NodeId, body: bytes) -> bytes:
+    async def check(self, path: str, digest: str) -> AsyncGenerator[None, None]:
+        """Compare a segment with its index, pausing after each piece of a large one.
+
+        Raises OSError: SegmentMissing when it has to be made again.
+        """
+        if not digest:
+            await self._size(path)
+            return
+        expected, checksum, start = await self._expected(path, digest), Checksum(), 0
+        while True:
+            # One byte more, in case it has grown.
+            piece = await self._read(path, start, min(PIECE_BYTES, expected.size + 1 - start))
+            checksum.add(piece)
+            start += len(piece)
+            if len(piece) < PIECE_BYTES:
+                break
+            yield
+        if checksum.contents != expected:
+            raise SegmentMissing(DAMAGED)
+
+    async def _expected(self, path: str, digest: str) -> Contents:
+        directory, _, name = path.rpartition("/")
+        index = self._indexes.get(digest)
+        if index is None:
+            index = await self._read(f"{directory}/{INDEX}", 0, None)
+            if digest_of(index) != digest:
+                raise SegmentMissing("its index is damaged")
+            self._remember(digest, index)
+        else:
+            self._indexes.move_to_end(digest)
+        if (contents := find_in(index, name)) is None:
+            raise SegmentMissing("it is not in its index")
+        return contents
+
+    def _remember(self, digest: str, index: bytes) -> None:
+        self._index_bytes += 0 if digest in self._indexes else len(index)
+        self._indexes[digest] = index
+        while self._index_bytes > INDEXES_BYTES_MAX or len(self._indexes) > INDEXES_MAX:
+            self._index_bytes -= len(self._indexes.popitem(last=False)[1])
+
+    async def _read(self, path: str, start: int, size: int | None) -> bytes:
+        try:
+            return await self._disk.read(path, start, size)
+        except FileNotFoundError:
+            raise SegmentMissing(GONE) from None
+
+    async def _size(self, path: str) -> int:
+        if (size := await self._disk.size(path)) is None:
+            raise SegmentMissing(GONE)
+        return size
+
+    async def _answer_small(self, _peer: NodeId, body: bytes) -> bytes:
         """The SmallSegments for a SmallRead, up to the size limit."""
-        room = SMALL_BYTES_MAX
+        request, room = decode(body, SmallRead), SMALL_BYTES_MAX
         found: list[bytes | None] = []
-        for path in decode(body, SmallRead).paths:
-            data = await self._read_small(path, room) if is_segment_path(path) else None
+        checksums: list[bytes] = []
+        for path, digest in zip(request.paths, chain(request.digests, repeat("")), strict=False):
+            data, checksum = await self._read_small(path, digest, room)
             room -= len(data or b"")
             found.append(data)
-        return encode(SmallSegments(tuple(found)))
+            checksums.append(checksum)
+        return encode(SmallSegments(tuple(found), tuple(checksums)))
 
-    async def _read_small(self, path: str, room: int) -> bytes | None:
-        try:
-            data = await self._disk.read(path, 0, room + 1)
-        except OSError:
-            return None
-        return data if len(data) <= room else None
+    async def _read_small(self, path: str, digest: str, room: int) -> tuple[bytes | None, bytes]:
+        if is_segment_path(path):
+            with suppress(OSError):
+                checksum = (await self._expected(path, digest)).checksum if digest else b""
+                data = await self._disk.read(path, 0, room + 1)
+                if len(data) <= room:
+                    return data, checksum
+        return None, b""
 
-    async def answer(self, peer: NodeId, body: bytes) -> AsyncIterator[bytes]:  # noqa: ARG002 - every member may read
+    async def _answer(self, _peer: NodeId, body: bytes) -> AsyncIterator[bytes]:
         """The stream for a SegmentRead."""
         try:
-            request = decode(body, SegmentRead)
-        except BadMessage:
+            request = _request(body)
+            size, checksum = await self._size(request.path), b""
+            if request.digest:
+                written, checksum = await self._expected(request.path, request.digest)
+                if size != written:
+                    raise SegmentMissing(DAMAGED)  # noqa: TRY301 - one answer for all reasons
+        except SegmentMissing:
             yield MISSING.to_bytes(SIZE_BYTES, "big")
             return
-        size = None
-        if is_segment_path(request.path) and request.offset >= 0:
-            size = await self._disk.size(request.path)
-        if size is None:
-            yield MISSING.to_bytes(SIZE_BYTES, "big")
-            return
-        yield size.to_bytes(SIZE_BYTES, "big")
+        yield size.to_bytes(SIZE_BYTES, "big") + checksum
         async with aclosing(read_file(self._disk, request.path, request.offset, size)) as pieces:
             async for piece in pieces:
                 yield piece
 
+    async def _answer_check(self, _peer: NodeId, body: bytes) -> AsyncIterator[bytes]:
+        yield CHECKING
+        with suppress(SegmentMissing):
+            request = _request(body)
+            async with aclosing(self.check(request.path, request.digest)) as pieces:
+                async for _ in pieces:
+                    yield CHECKING
+            yield INTACT
 
-class SegmentMissing(OSError):
-    """The node does not have the segment."""
+
+def _request(body: bytes) -> SegmentRead:
+    with suppress(BadMessage):
+        request = decode(body, SegmentRead)
+        if is_segment_path(request.path) and request.offset >= 0:
+            return request
+    raise SegmentMissing(GONE)
 
 
 class SegmentFetcher:
-    """Copies segments of other nodes to this one's spool."""
+    """Copies segments of other nodes to this one's spool, and checks them."""
 
     def __init__(self, rpc: Rpc, config: ExecutionConfig) -> None:
         self._rpc = rpc
         self._config = config
 
-    async def read_small(self, node: NodeId, paths: Sequence[str]) -> Sequence[bytes | None]:
+    async def read_small(self, node: NodeId, request: SmallRead) -> Sequence[bytes | None]:
         """Small segments of one node; None for those that need `fetch`. Raises OSError."""
-        body, timeout = encode(SmallRead(tuple(paths))), self._config.fetch_timeout_s
-        answer = await self._rpc.call(node, SMALL_METHOD, body, timeout=timeout)
+        timeout = self._config.fetch_timeout_s
+        answer = await self._rpc.call(node, SMALL_METHOD, encode(request), timeout=timeout)
         try:
-            found = decode(answer, SmallSegments).segments
+            found = decode(answer, SmallSegments)
         except BadMessage as error:
             raise ConnectionError(str(error)) from None
-        return found if len(found) == len(paths) else [None] * len(paths)
+        if len(found.segments) != len(request.paths):
+            return [None] * len(request.paths)
+        digests, checksums = chain(request.digests, repeat("")), chain(found.checksums, repeat(b""))
+        return [
+            None if digest and Checksum(data or b"").contents.checksum != checksum else data
+            for data, digest, checksum in zip(found.segments, digests, checksums, strict=False)
+        ]
 
-    async def fetch(self, node: NodeId, path: str, spool: Spool, name: str) -> str:
-        """The path of the copy. Raises OSError: SegmentMissing when there is none any more."""
-        file = await spool.create(name)
+    async def check(self, node: NodeId, request: SegmentRead) -> None:
+        """Let a node check its segment. Raises OSError: SegmentMissing unless it is intact."""
+        if not request.digest:
+            async with aclosing(self.stream(node, request)) as pieces:
+                await anext(pieces)
+            return
+        last, timeout = b"", self._config.fetch_timeout_s
+        async with self._rpc.fetch(node, CHECK_METHOD, encode(request), timeout=timeout) as answer:
+            async for piece in answer:
+                last = piece or last
+        if not last.endswith(INTACT):
+            raise SegmentMissing(DAMAGED)
+
+    async def fetch(self, node: NodeId, request: SegmentRead, spool: Spool, name: str) -> str:
+        """The path of the copy. Raises OSError: SegmentMissing when it has to be made again."""
+        file, checksum = await spool.create(name), Checksum()
+
+        async def fetch_rest() -> None:
+            async with aclosing(self.stream(node, replace(request, offset=file.size))) as pieces:
+                head = await anext(pieces)
+                async for piece in pieces:
+                    checksum.add(piece)
+                    await file.write(piece)
+            if request.digest and checksum.contents.checksum != head[SIZE_BYTES:]:
+                raise SegmentMissing(DAMAGED)
+
         try:
-            await self._fetch_with_patience(node, path, file)
+            await self._with_retries(fetch_rest)
         finally:
             await file.close()
         return file.path
 
-    async def _fetch_with_patience(self, node: NodeId, path: str, file: SpoolFile) -> None:
+    async def _with_retries(self, fetch: Callable[[], Awaitable[None]]) -> None:
         pause = self._config.fetch_pause_s
         for _ in range(self._config.fetch_tries - 1):
             try:
-                return await self._fetch_rest(node, path, file)
+                return await fetch()
             except ConnectionError:
                 await asyncio.sleep(pause)
                 pause *= 2
-        return await self._fetch_rest(node, path, file)
+        return await fetch()
 
-    async def _fetch_rest(self, node: NodeId, path: str, file: SpoolFile) -> None:
-        async with aclosing(self.stream(node, path, file.size)) as pieces:
-            await anext(pieces)
-            async for piece in pieces:
-                await file.write(piece)
-
-    async def stream(self, node: NodeId, path: str, offset: int) -> AsyncGenerator[bytes, None]:
-        """The size of a segment in 8 bytes, and then its bytes from the offset on.
+    async def stream(self, node: NodeId, request: SegmentRead) -> AsyncGenerator[bytes, None]:
+        """The head of the response to a request, and then the bytes of the segment, unchecked.
 
         Raises OSError, also when it breaks off.
         """
-        body, timeout = encode(SegmentRead(path, offset)), self._config.fetch_timeout_s
-        head, position = b"", offset
-        async with self._rpc.fetch(node, METHOD, body, timeout=timeout) as pieces:
+        head_bytes = SIZE_BYTES + (CHECKSUM_BYTES if request.digest else 0)
+        head, position, timeout = b"", request.offset, self._config.fetch_timeout_s
+        async with self._rpc.fetch(node, METHOD, encode(request), timeout=timeout) as pieces:
             async for piece in pieces:
                 data = piece
-                if len(head) < SIZE_BYTES:
-                    missing = SIZE_BYTES - len(head)
+                if len(head) < head_bytes:
+                    missing = head_bytes - len(head)
                     head, data = head + piece[:missing], piece[missing:]
-                    if len(head) < SIZE_BYTES:
+                    if int.from_bytes(head[:SIZE_BYTES], "big") == MISSING:
+                        raise SegmentMissing(GONE)
+                    if len(head) < head_bytes:
                         continue
-                    if int.from_bytes(head, "big") == MISSING:
-                        raise SegmentMissing("its node no longer has it")
                     yield head
                 if data:
                     position += len(data)
                     yield data
-        size = int.from_bytes(head, "big")
-        if len(head) < SIZE_BYTES or position != size:
+        size = int.from_bytes(head[:SIZE_BYTES], "big")
+        if len(head) < head_bytes or position != size:
             raise ConnectionError(f"received {position} of {size} bytes")

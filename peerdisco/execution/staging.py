@@ -10,13 +10,14 @@
 | `raw://text`              | the text itself, percent-decoded                          |
 | `<any other>://`          | itself: the worker opens it                               |
 
-All replicas of an input are tried, those on this node first.
+All replicas of an input are tried, those on this node first. Every segment is checked.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 from urllib.parse import unquote, urlsplit
 
@@ -24,10 +25,10 @@ import msgspec
 
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.http import NoDocument, fetch_http
-from peerdisco.execution.messages import SMALL_BYTES_MAX
+from peerdisco.execution.messages import SMALL_BYTES_MAX, SegmentRead, SmallRead
 from peerdisco.execution.paths import split_segment_url
 from peerdisco.execution.ports import Blobs, NodeId, Rpc
-from peerdisco.execution.segments import SegmentFetcher, SegmentMissing
+from peerdisco.execution.segments import LocalSegments, SegmentFetcher, SegmentMissing
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.machine import Disk
 from peerdisco.messages import Input
@@ -65,10 +66,11 @@ class Stager:
         self, me: NodeId, disk: Disk, rpc: Rpc, blobs: Blobs, config: ExecutionConfig
     ) -> None:
         self._me = me
-        self._disk = disk
         self._blobs = blobs
         self._config = config
         self._segments = SegmentFetcher(rpc, config)
+        self._local = LocalSegments(disk)
+        self._local.serve(rpc)
 
     async def blob(self, blob_id: str, spool: Spool, name: str) -> str:
         """The path of a blob's copy on this node. Raises whatever the blobs raise, and OSError."""
@@ -84,7 +86,13 @@ class Stager:
 
     def segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
         """See SegmentFetcher.stream. Raises ValueError for any other URL."""
-        return self._segments.stream(*split_segment_url(url), offset)
+        node, path = split_segment_url(url)
+        return self._segments.stream(node, SegmentRead(path, offset))
+
+    async def check_segment(self, url: str, digest: str) -> None:
+        """See SegmentFetcher.check."""
+        node, path = split_segment_url(url)
+        await self._segments.check(node, SegmentRead(path, 0, digest))
 
     async def inputs(
         self, given: Sequence[Input], spool: Spool, first: int = 0
@@ -155,8 +163,9 @@ class Stager:
         """Small segments of one node, in memory; None for those that must be staged alone."""
         urls = [one.urls[0] for one in inputs]
         try:
-            paths = [split_segment_url(url)[1] for url in urls]
-            found = await self._segments.read_small(node, paths)
+            paths = tuple(split_segment_url(url)[1] for url in urls)
+            request = SmallRead(paths, tuple(one.digest for one in inputs))
+            found = await self._segments.read_small(node, request)
         except TimeoutError as error:  # fetching them one by one would time out, too
             return [Unreadable(one, (f"segment: {error}",), is_gone=False) for one in inputs]
         except (OSError, ValueError):
@@ -199,7 +208,7 @@ class Stager:
                 path = await self.blob(url.removeprefix("blob:"), spool, name)
                 return LocalInput(url, InputKind.LINES, path, size=one.size)
             case "segment":
-                path = await self._segment(url, spool, name)
+                path = await self._segment(url, one.digest, spool, name)
                 return LocalInput(url, InputKind.RECORDS, path, size=one.size)
             case "http" | "https":
                 file = await spool.create(name)
@@ -212,12 +221,13 @@ class Stager:
             return LocalInput(url, InputKind.LINES, size=one.size)
         raise ValueError("unsupported URL scheme for an input")
 
-    async def _segment(self, url: str, spool: Spool, name: str) -> str:
+    async def _segment(self, url: str, digest: str, spool: Spool, name: str) -> str:
         node, path = split_segment_url(url)
         if node != self._me:
-            return await self._segments.fetch(node, path, spool, name)
-        if await self._disk.size(path) is None:
-            raise SegmentMissing("it is no longer on this node")
+            return await self._segments.fetch(node, SegmentRead(path, 0, digest), spool, name)
+        async with aclosing(self._local.check(path, digest)) as pieces:
+            async for _ in pieces:
+                pass
         return path
 
 

@@ -88,7 +88,7 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
     Attributes:
         outcome: Finished, whose output URLs are paths in the output directory, or Failed.
         again: Whether the process may run another task of the same job.
-        opaque: The outputs that are no record streams, so that readers would not notice damage.
+        opaque: Outputs whose damage no reader would notice: no record streams, and in no index.
     """
 
     outcome: Finished | Failed

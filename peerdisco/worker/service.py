@@ -13,6 +13,7 @@ from peerdisco.codec import decode
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment
 from peerdisco.messages import ErrorKind, Failed, Finished, Output, TaskError
+from peerdisco.output_index import INDEX, Checksum, Contents, digest_of, encode_index
 from peerdisco.worker.failure import explain
 from peerdisco.worker.functions import FunctionCache, Functions
 from peerdisco.worker.messages import (
@@ -35,6 +36,9 @@ PROGRESS_SECONDS = 0.5
 
 PROGRESS_STEPS = 256
 """...or after this many steps, whichever is first."""
+
+PIECE_BYTES = 1 << 18
+"""Outputs are read in such pieces for their checksums, which fit the processor's cache."""
 
 
 def _no_clock() -> float:
@@ -109,6 +113,7 @@ class Service:
                 if steps >= PROGRESS_STEPS or self._clock() - reported >= PROGRESS_SECONDS:
                     yield attempt.progress()
                     steps, reported = 0, self._clock()
+            digest = attempt.write_index(segments)
         except GeneratorExit:
             raise
         except BaseException as error:  # also SystemExit: a user's function may not end a worker
@@ -119,8 +124,9 @@ class Service:
                 attempt.close()
             except Exception as error:  # a reader may still hold a view of its input
                 sys.stderr.write(f"cannot close an input: {type(error).__name__}: {error}\n")
-        finished = attempt.finished(segments, self._cpu_clock() - cpu_start, self._warnings)
-        opaque = tuple(part.path for part in segments if part.opaque)
+        cpu_s = self._cpu_clock() - cpu_start
+        finished = attempt.finished(segments, digest, cpu_s, self._warnings)
+        opaque = tuple(part.path for part in segments if part.opaque and not digest)
         yield Completed(finished, again=not attempt.is_isolated, opaque=opaque)
 
 
@@ -180,8 +186,29 @@ class _Attempt:
     def progress(self) -> Progress:
         return Progress(self.task.records_in, self.task.records_out)
 
+    def write_index(self, segments: list[Segment]) -> str:
+        """The digest of the outputs; empty if the job asks for no index."""
+        if not self._request.assignment.indexed:
+            return ""
+        index = encode_index(
+            (part.path.rpartition("/")[2], part.label, self._contents(part)) for part in segments
+        )
+        if index:
+            with self._files.open_write(f"{self._request.output_directory}/{INDEX}") as file:
+                file.write(index)
+        return digest_of(index)
+
+    def _contents(self, segment: Segment) -> Contents:
+        checksum = Checksum()
+        with self._files.open_read(segment.path) as file:
+            while piece := file.read(min(segment.size + 1, PIECE_BYTES)):
+                checksum.add(piece)
+        if (contents := checksum.contents).size != segment.size:
+            raise OSError(f"{segment.path} has {contents.size} bytes instead of {segment.size}")
+        return contents
+
     def finished(
-        self, segments: list[Segment], cpu_s: float, warnings: tuple[str, ...]
+        self, segments: list[Segment], digest: str, cpu_s: float, warnings: tuple[str, ...]
     ) -> Finished:
         assert self._surroundings is not None
         outputs = tuple(
@@ -195,6 +222,7 @@ class _Attempt:
             warnings=(*warnings, *self.task.entries.warnings),
             side_results=self._surroundings.side_results,
             bytes_in=self.task.entries.bytes_in,
+            digest=digest,
         )
 
     def failed(self, error: BaseException, worker: str, warnings: tuple[str, ...]) -> Failed:

@@ -177,7 +177,10 @@ class OutputList(View, frozen=True, kw_only=True):
 
 
 class OutputView(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/outputs`: the path of the output's bytes in this API."""
+    """Answer of `GET /api/v1/outputs`: the path of the output's bytes in this API.
+
+    With `pending=1` it is empty while the output is being made again.
+    """
 
     path: str
 

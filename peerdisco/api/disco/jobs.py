@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 
 import msgspec
@@ -21,6 +21,7 @@ from peerdisco.api.disco.repeated import Repeated
 from peerdisco.api.disco.wire import read_value
 from peerdisco.api.failures import translated
 from peerdisco.api.jobs import STATES, JobsApi
+from peerdisco.api.outputs import OutputsApi
 from peerdisco.api.submissions import PREFIX_CHARACTERS_MAX, Submissions
 from peerdisco.coordination import JobRefused, JobStatus, JobUnreachable, NoSuchJob
 from peerdisco.coordination.jobs import Jobs
@@ -65,7 +66,7 @@ class DiscoJobs:
         outputs: What finished stages keep.
         storage: Holds packs and results.
         submissions: Makes job packs of Disco's.
-        send: Answers with a segment, by its URL.
+        segments: Finds and sends these.
     """
 
     def __init__(
@@ -75,11 +76,11 @@ class DiscoJobs:
         outputs: OutputReader,
         storage: Storage,
         submissions: Submissions,
-        send: Callable[[web.Request, str], Awaitable[web.StreamResponse]],
+        segments: OutputsApi,
     ) -> None:
         self._jobs = jobs
         self._views = views
-        self._outputs = DiscoOutputs(jobs, outputs, storage, send)
+        self._outputs = DiscoOutputs(jobs, outputs, storage, segments)
         self._storage = storage
         self._submissions = submissions
         self._settings: dict[str, int] = {}

@@ -3,30 +3,41 @@
 What a task writes is a directory: `dir://HOST/disco/HOST/HH/JOB/.disco/STAGE-N-0.results` names an
 index whose lines are `label url size`. What a worker names by a URL has one of its own. All of this
 exists only as answers, which any node gives.
+
+While outputs stay on their nodes, the 0, which is a time in Disco, is their digest as a number. So
+these URLs name one version, like those with `job://`.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
-from aiohttp import web
+from aiohttp import hdrs, web
 
 from peerdisco import jobpack
 from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.failures import translated
+from peerdisco.api.outputs import MADE_AGAIN, OutputsApi
 from peerdisco.coordination import JobStatus, JobUnreachable, NoSuchJob
 from peerdisco.coordination.archive import RESULTS_TAG
 from peerdisco.coordination.jobs import Jobs
-from peerdisco.coordination.outputs import OutputReader
-from peerdisco.coordination.state.kept_outputs import OutputAddress, output_url
+from peerdisco.coordination.outputs import OutputReader, changed
+from peerdisco.coordination.state.kept_outputs import (
+    SCHEME,
+    OutputAddress,
+    output_address,
+    output_url,
+    output_urls,
+)
 from peerdisco.coordination.state.messages import ResultSource
 from peerdisco.execution.paths import SEGMENTS, job_directory, segment_url, split_segment_url
 from peerdisco.foreign.packs import PackInput
 from peerdisco_dht import Storage
+from peerdisco_webui import errors
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.disco_urls import BLOB, NO_NAME, blob_url, without_port
 from peerdisco_webui.http.routes import Route
@@ -36,7 +47,11 @@ DIGITS_MAX = 9
 RESULT = "result"
 """In the path of a result that has a URL of its own, instead of an attempt."""
 
-_INDEX = re.compile(r"(?P<stage>.+)-(?P<number>[0-9]{1,9})-[0-9]+\.results")
+_INDEX = re.compile(r"(?P<stage>.+)-(?P<number>[0-9]{1,9})-(?P<version>[0-9]{1,30})\.results")
+_KEPT = re.compile(
+    r"(?P<stage>[0-9]{1,9})-(?P<task>[0-9]{1,9})-(?P<digest>\w+)-(?P<file>[0-9]{1,9})"
+)
+"""In the path of an output that has a digest, instead of an attempt."""
 _DIRECTORY = re.compile(
     r"dir://[^/]+/disco/[^/]+/[0-9a-f]{2}/(?P<job>[^/]+)/\.disco/(?P<index>[^/]+)"
 )
@@ -58,6 +73,12 @@ class Made(NamedTuple):
     url: str
     place: str
 
+    @property
+    def version(self) -> int:
+        """Its digest as a number; 0 without one."""
+        digest = output_address(self.url).digest if self.url.startswith(SCHEME) else ""
+        return int(digest or "0", 16)
+
 
 class DiscoOutputs:
     """Handlers of outputs below `/disco/`.
@@ -66,7 +87,7 @@ class DiscoOutputs:
         jobs: The jobs of the cluster.
         outputs: What finished stages keep.
         storage: Holds the results.
-        send: Answers with a segment, by its URL.
+        segments: Finds and sends what they keep.
     """
 
     def __init__(
@@ -74,13 +95,13 @@ class DiscoOutputs:
         jobs: Jobs,
         outputs: OutputReader,
         storage: Storage,
-        send: Callable[[web.Request, str], Awaitable[web.StreamResponse]],
+        segments: OutputsApi,
     ) -> None:
         self._jobs = jobs
         self._outputs = outputs
         self._storage = storage
         self._blobs = BlobsApi(storage)
-        self._send = send
+        self._segments = segments
 
     def routes(self) -> tuple[Route, ...]:
         """The routes."""
@@ -103,8 +124,24 @@ class DiscoOutputs:
             blob = (await self._result(part["job"], part["label"])).removeprefix(BLOB)
             # No redirect to the blob: few of Disco's clients follow one.
             return await self._blobs.send(request, blob, lenient=True)
+        if (kept := _KEPT.fullmatch(part["attempt"])) is not None:
+            return await self._segments.send(request, await self._locate(request, kept))
         path = f"{job_directory(SEGMENTS, part['job'])}/{part['attempt']}/{part['label']}"
-        return await self._send(request, segment_url(part["node"], path))
+        return await self._segments.send(request, segment_url(part["node"], path))
+
+    async def _locate(self, request: web.Request, kept: re.Match[str]) -> str:
+        """The segment of an output. Disco's clients read in ranges: it is checked for the first."""
+        part = request.match_info
+        try:
+            numbers = int(kept["stage"]), int(kept["task"]), int(part["label"])
+        except ValueError:
+            raise Refused(404, "File not found") from None
+        address = OutputAddress(part["job"], *numbers, kept["digest"], int(kept["file"]))
+        is_first = request.headers.get(hdrs.RANGE, "bytes=0-").startswith("bytes=0-")
+        place = await self._segments.locate(output_url(part["node"], address), checked=is_first)
+        if place is None:
+            raise errors.Unavailable(MADE_AGAIN)
+        return place
 
     async def find(self, name: str) -> JobStatus | None:
         """A job, if there is one of that name."""
@@ -153,14 +190,16 @@ class DiscoOutputs:
         status, name = await self.find(job), _INDEX.fullmatch(index)
         if status is None or name is None:
             raise Refused(404, "File not found")
+        version = int(name["version"])
         if name["stage"] == status.stages[-1].name and _is_stored(status):
-            made = _made(status, host)
+            made, version = _made(status, host), 0
         else:
-            made = await self._kept(status, name["stage"], host)
+            made = await self._kept(status, name["stage"], host, was_whole=bool(version))
+        made = [one for one in made if one.source.task == int(name["number"])]
+        if version and {one.version for one in made} != {version}:
+            raise Refused(404, changed(job))
         return [
-            one._replace(source=await self._measured(one))
-            for one in made
-            if one.source.task == int(name["number"]) and not one.source.by_url
+            one._replace(source=await self._measured(one)) for one in made if not one.source.by_url
         ]
 
     async def _measured(self, made: Made) -> ResultSource:
@@ -171,7 +210,9 @@ class DiscoOutputs:
             size = await self._storage.blobs.size(blob)
         return msgspec.structs.replace(made.source, size=size)
 
-    async def _kept(self, status: JobStatus, stage: str, host: str) -> list[Made]:
+    async def _kept(
+        self, status: JobStatus, stage: str, host: str, *, was_whole: bool = False
+    ) -> list[Made]:
         """What a finished stage keeps on the nodes. Raises Refused."""
         job, number = status.name, _number_of(status, stage)
         try:
@@ -181,14 +222,16 @@ class DiscoOutputs:
         except JobUnreachable as error:
             raise Refused(503, str(error)) from None
         if not found.complete:
-            raise Refused(404, "Stage results not ready")
+            raise Refused(
+                503 if was_whole and not found.ended_by else 404, "Stage results not ready"
+            )
         return [
             Made(
                 ResultSource(one.task, output.label, output.size, output.by_url),
-                output_url(one.node, OutputAddress(job, number, one.task, output.label)),
-                f"disco://{host}/disco/{_place(job, output.url)}",
+                url,
+                _place(host, url, output.url),
             )
-            for one in found.outputs
+            for one, url in zip(found.outputs, output_urls(job, number, found.outputs), strict=True)
             for output in (one.output,)
         ]
 
@@ -215,13 +258,16 @@ def _listed(request: web.Request, job: str, stage: str, made: Sequence[Made]) ->
     host = without_port(request.host)
     folder = f"dir://{host}/disco/{host}/{_home(job)}/.disco/{stage}"
     urls = (
-        one.place if one.source.by_url else f"{folder}-{one.source.task}-0.results" for one in made
+        one.place if one.source.by_url else f"{folder}-{one.source.task}-{one.version}.results"
+        for one in made
     )
     return [[url] for url in dict.fromkeys(urls)]
 
 
 def _made(status: JobStatus, host: str) -> list[Made]:
-    """The results of a job; of those of Python functions each counts as a task's."""
+    """The results of a job; of those of Python functions each stored one counts as a task's."""
+    if status.results and status.results[0][0].startswith(SCHEME):
+        return [Made(ResultSource(output_address(url).task), url, "") for url, *_ in status.results]
     sources = status.sources or [ResultSource(number) for number in range(len(status.results))]
     home = f"disco://{host}/disco/{host}/{_home(status.name)}"
     return [
@@ -241,11 +287,12 @@ def _is_stored(status: JobStatus) -> bool:
     return bool(status.results) and status.results[0][0].startswith(BLOB)
 
 
-def _place(job: str, url: str) -> str:
-    """The path below `/disco/` of a segment."""
-    node, path = split_segment_url(url)
-    _, _, attempt, label = path.split("/")
-    return f"{node}/{_home(job)}/{attempt}/{label}"
+def _place(host: str, url: str, segment: str) -> str:
+    """The URL for clients of an output that is kept as a segment."""
+    node, path = split_segment_url(segment)
+    job, stage, task, label, digest, file = output_address(url)
+    name = f"{stage}-{task}-{digest}-{file}/{label}" if digest else path.split("/", 2)[2]
+    return f"disco://{host}/disco/{node}/{_home(job)}/{name}"
 
 
 def _home(job: str) -> str:

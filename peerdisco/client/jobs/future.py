@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import math
+import re
 import threading
 import time
 from collections import Counter, deque
@@ -34,11 +35,16 @@ QUESTION_S = 10.0
 """So long a node may keep a question open while all jobs have a thread."""
 PAUSE_S = 0.25
 """Between two looks at a job that changes all the time, and after a failed one."""
-JOB_URL_NODE = 3
-"""In the URL of an output that its job keeps, the node is this part: `job://<node>/...`."""
+
+OUTDATED_STREAM = (
+    "the records that stream() has yielded are outdated: a lost task wrote other records when it "
+    "ran again, and the results were computed anew. The job is ready: start again with result()"
+)
 
 VERSION_NEVER = 1 << 53
 """Larger than any version: asks for the end of a job only."""
+
+_NODE = re.compile(r"^(job://(?:[^/@]*@)?)[^/]*")
 
 J = TypeVar("J", bound="Future")
 
@@ -114,7 +120,9 @@ class Future(Waitable):
     def stream(self) -> Records:
         """The records of each partition as soon as it is ready, while others are still computed.
 
-        If the job dies, this raises like `result`, after the records that were ready.
+        If the job dies, this raises like `result`, after the records that were ready. If a lost
+        task writes other records when it runs again, what was yielded may be outdated. Then this
+        yields no more and raises PeerdiscoError at the job's end; `result` has all records.
         """
         return Records(self.cluster, self._ready_parts)
 
@@ -149,14 +157,18 @@ class Future(Waitable):
                 continue
             urls = self._ready_urls(job)
             # Partitions with equal records are one blob, which counts as often as it is named.
-            fresh = Counter(map(_lasting, urls)) - seen
-            for url in urls:
+            ready = Counter(map(_lasting, urls))
+            # One that was yielded and is not listed any more may come back with other records.
+            is_consistent, fresh = seen <= ready, ready - seen
+            for url in urls if is_consistent else ():
                 if fresh[_lasting(url)] > 0:
                     fresh[_lasting(url)] -= 1
                     seen[_lasting(url)] += 1
                     yield result_iterator(ResultUrls([[url]], self.cluster), reader=reader)
             if job.state.is_final:
                 self.result()
+                if not is_consistent:
+                    raise PeerdiscoError(f"job {self.name}: {OUTDATED_STREAM}")
                 return
             version = job.version
             time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
@@ -192,7 +204,7 @@ def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]
 
 def _lasting(url: str) -> str:
     """What names an output wherever it is: one that is lost is made again on another node."""
-    return url.split("/", JOB_URL_NODE)[-1] if url.startswith("job://") else url
+    return _NODE.sub(r"\1", url, count=1)
 
 
 @dataclass(slots=True)

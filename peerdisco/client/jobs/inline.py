@@ -14,7 +14,6 @@ from collections.abc import Iterator, Sequence
 from itertools import count
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound
@@ -28,7 +27,7 @@ from peerdisco.client.tagging.walking import expand
 from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.coordination.state.grouping import Part, group
-from peerdisco.coordination.state.kept_outputs import output_address
+from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.format import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
 from peerdisco.jobpack import parse
@@ -117,7 +116,7 @@ class InlineCluster(Cluster):
         if stage:
             urls = self.real.stage_outputs(spec.name, stage - 1)
             places = [(output_address(url), url) for url in urls]
-            parts = [Part(one.task, one.label, urlsplit(url).netloc) for one, url in places]
+            parts = [Part(one.task, one.label, node_of(url)) for one, url in places]
             read = [Input((url,), one.label, producer=one.task) for one, url in places]
         else:
             read = list(self._inputs(spec))

@@ -142,7 +142,7 @@ class LocalTasks:
             return LocalInput(url, InputKind.TEXT, text=text, origin=one.origin)
         if is_foreign(url):
             return LocalInput(url, InputKind.LINES, origin=one.origin)
-        kind = InputKind.RECORDS if url.startswith("job://") or one.producer >= 0 else None
+        kind = InputKind.RECORDS if one.producer >= 0 else InputKind.LINES
         if (
             url.startswith("file://")
             and Path(path := unquote(url.removeprefix("file://"))).exists()
@@ -153,7 +153,7 @@ class LocalTasks:
             with open_any(self._cluster, one.urls) as source, copy_path.open("wb") as target:
                 shutil.copyfileobj(source, target)
                 size = target.tell()
-        return LocalInput(url, kind or InputKind.LINES, path, size=size, origin=one.origin)
+        return LocalInput(url, kind, path, size=size, origin=one.origin)
 
 
 class _Copies:

@@ -7,11 +7,12 @@ records above notice nothing.
 from __future__ import annotations
 
 import io
+from collections.abc import Callable
 from contextlib import ExitStack
 from http.client import HTTPResponse
 from typing import TYPE_CHECKING
 
-from peerdisco.client.errors import NoCluster
+from peerdisco.client.errors import NoCluster, Unavailable
 from peerdisco.client.transport.connection import NETWORK_ERRORS
 
 if TYPE_CHECKING:
@@ -32,6 +33,7 @@ class RemoteFile(io.BufferedReader):
         url: Of the blob.
         start: First byte of the part.
         stop: End of the part, exclusive, at most the size of the blob; None for its end.
+        find_again: Returns the path anew after a failure, for bytes that may have moved.
 
     Attributes:
         url: The URL that tags contain.
@@ -46,8 +48,9 @@ class RemoteFile(io.BufferedReader):
         *,
         start: int = 0,
         stop: int | None = None,
+        find_again: Callable[[], str] | None = None,
     ) -> None:
-        super().__init__(_Stream(session, path, start, stop), BUFFER_BYTES)
+        super().__init__(_Stream(session, path, start, stop, find_again), BUFFER_BYTES)
         self.url = url or "blob:" + path.rpartition("/")[2]
         self._name = self.url
 
@@ -70,8 +73,16 @@ class RemoteFile(io.BufferedReader):
 class _Stream(io.RawIOBase):
     """The bytes of one blob, over as many answers as it takes."""
 
-    def __init__(self, session: Session, path: str, start: int, stop: int | None) -> None:
+    def __init__(
+        self,
+        session: Session,
+        path: str,
+        start: int,
+        stop: int | None,
+        find_again: Callable[[], str] | None,
+    ) -> None:
         self._session = session
+        self._find_again = find_again
         self._path = path
         self._position = start
         self._stop = stop
@@ -111,13 +122,19 @@ class _Stream(io.RawIOBase):
 
     def _open(self) -> HTTPResponse:
         """The current response; after a failure, a new one from the same position."""
-        if self._response is None:
+        while self._response is None:
             last = "" if self._stop is None else self._stop - 1
             whole = not self._position and self._stop is None
             headers = {} if whole else {"Range": f"bytes={self._position}-{last}"}
-            self._response = self._answer.enter_context(
-                self._session.stream("GET", self._path, headers=headers)
-            )
+            try:
+                self._response = self._answer.enter_context(
+                    self._session.stream("GET", self._path, headers=headers)
+                )
+            except Unavailable:
+                if self._find_again is None or self._position == self._size:
+                    raise
+                self._break_off()
+                continue
             length = int(self._response.headers.get("Content-Length", "0"))
             self._size = self._position + length
         return self._response
@@ -129,6 +146,8 @@ class _Stream(io.RawIOBase):
         self._resumes += 1
         if self._resumes > RESUMES_WITHOUT_PROGRESS_MAX:
             raise NoCluster(f"no node of the cluster could send {self._path} completely")
+        if self._find_again is not None:
+            self._path = self._find_again()
 
     def _end(self) -> None:
         self._response = None

@@ -12,7 +12,7 @@ from itertools import chain, repeat
 from urllib.parse import urlsplit
 
 from peerdisco.coordination.ports import Tag
-from peerdisco.coordination.state.kept_outputs import SCHEME
+from peerdisco.coordination.state.kept_outputs import SCHEME, node_of
 from peerdisco.coordination.state.tasks import SEGMENT
 from peerdisco.messages import INPUTS_MAX, ErrorKind, Input, JobSpec, TaskError
 from peerdisco.tag_urls import TAG, split_token
@@ -195,7 +195,7 @@ def locator(replica_set: Callable[[str], Sequence[str]]) -> Callable[[Input], Se
                 if url.startswith(BLOB):
                     nodes.update(dict.fromkeys(replica_set(url.removeprefix(BLOB).lstrip("/"))))
                 elif url.startswith((SEGMENT, SCHEME)):
-                    nodes[urlsplit(url).netloc] = None
+                    nodes[node_of(url)] = None
         return list(nodes)
 
     return locate

@@ -44,7 +44,7 @@ from peerdisco.coordination.state.offers import Offers, Peer
 from peerdisco.coordination.state.scheduler import MACHINES, Choice, Scheduler
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import BY_NODE, Attempt, TaskKey
-from peerdisco.coordination.state.wire_versions import PRINTING_WIRE
+from peerdisco.coordination.state.wire_versions import EXACT_WIRE, PRINTING_WIRE
 from peerdisco.messages import (
     GAVE_WAY,
     Assignment,
@@ -215,17 +215,24 @@ class CoordinatorCore:
         if not self._draft.ended:
             self._record(JobEnded(phase, (), error, wall))
 
-    def outputs_lost(self, stage: int, tasks: Sequence[int], urls: Sequence[str]) -> None:
-        """These outputs cannot be read any more; recompute them."""
+    def outputs_wanted(self, stage: int, tasks: Sequence[int], lost: Sequence[str]) -> bool:
+        """A reader outside the job wants the outputs of some tasks, and could not read `lost`.
+
+        Those that are gone are made again; whether there are any.
+        """
         stages = self._draft.stages
         known = stages[stage].tasks if 0 <= stage < len(stages) else []
-        lost = [
+        done = {one: known[one] for one in tasks if 0 <= one < len(known) and known[one].done}
+        gone = tuple(
             number
-            for number in tasks
-            if 0 <= number < len(known) and any(one.url in urls for one in known[number].outputs)
-        ]
-        if lost:
-            self._record(OutputsLost(stage, tuple(lost), self._wall))
+            for number, task in done.items()
+            if (not task.available and self._draft.wire >= EXACT_WIRE)
+            or (lost and any(one.url in lost for one in task.outputs))
+        )
+        if not gone or self._draft.ended:
+            return False
+        self._record(OutputsLost(stage, gone, self._wall))
+        return True
 
     def heartbeat(self, node: str, request: Heartbeat, now: float) -> bool:
         """A node reports and requests work; False if a later heartbeat of it arrived first."""
@@ -477,6 +484,7 @@ class CoordinatorCore:
             memory_bytes=draft.spec.options.memory_bytes or 0,
             missing=given.missing,
             logged_bytes_max=draft.logged_bytes_max(stage),
+            indexed=draft.wire >= EXACT_WIRE and not draft.is_final(stage),
         )
 
     def _answer(self, pull: _Pull) -> Answer:

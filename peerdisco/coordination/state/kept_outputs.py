@@ -1,17 +1,24 @@
 """Outputs that a job keeps on the nodes that made them, and their URLs.
 
-    job://<node>/<job>/<stage>/<task>/<label>
+    job://<digest>[.<file>]@<node>/<job>/<stage>/<task>/<label>
 
-identifies an output wherever it is now. The node is the one that held it when the URL was made: a
-task that reads it runs there if possible. Stage and task are numbers.
+identifies one version of an output, wherever it is now: it always gives the same bytes, or none.
+The node is the one that held it when the URL was made: a task that reads it runs there if possible.
+Stage and task are numbers; `file` counts further files that a task has written under one label.
+
+Jobs below wire version 3 have no digests, and their URLs nothing before the node. Such a URL stands
+for all files of the label, in whatever version.
 """
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 from peerdisco.codec import Message
-from peerdisco.messages import Output
+from peerdisco.messages import Output, TaskError
 
 SCHEME = "job://"
 
@@ -33,18 +40,28 @@ class OutputsRequest(Message, frozen=True, array_like=True):
 
 
 class KeptOutput(Message, frozen=True, array_like=True):
-    """One output of a task, and the node that holds it."""
+    """One output of a task, the node that holds it, and the digest of all outputs of the task."""
 
     task: int
     node: str
     output: Output
+    digest: str = ""
 
 
 class KeptOutputs(Message, frozen=True, array_like=True):
-    """The outputs that can be read now; `complete` says that none is missing."""
+    """The outputs that can be read now.
+
+    Attributes:
+        outputs: Task by task.
+        complete: Whether none of the requested ones is missing.
+        ended_by: Why the job has ended and makes nothing again; empty while it does.
+        is_unfinished: Whether any task of the stage still has to run.
+    """
 
     outputs: tuple[KeptOutput, ...]
     complete: bool
+    ended_by: str = ""
+    is_unfinished: bool = False
 
 
 class OutputAddress(NamedTuple):
@@ -54,11 +71,34 @@ class OutputAddress(NamedTuple):
     stage: int
     task: int
     label: int
+    digest: str = ""
+    file: int = 0
+
+
+def ended_by(error: TaskError | None) -> str:
+    """Why a job makes nothing again, for those who miss its outputs."""
+    return f"it has failed: {error.message}" if error else "it has ended"
+
+
+def addresses_of(job: str, stage: int, outputs: Iterable[KeptOutput]) -> Iterator[OutputAddress]:
+    """The address of each output of a stage. Without digests, files of one label share theirs."""
+    files = Counter[tuple[int, int]]()
+    for one in outputs:
+        place = one.task, one.output.label
+        yield OutputAddress(job, stage, *place, one.digest, files[place])
+        files[place] += bool(one.digest)
+
+
+def output_urls(job: str, stage: int, outputs: tuple[KeptOutput, ...]) -> Iterator[str]:
+    """The URL of each output of a stage."""
+    return map(output_url, (one.node for one in outputs), addresses_of(job, stage, outputs))
 
 
 def output_url(node: str, address: OutputAddress) -> str:
     """The URL of an output that a node holds now."""
-    return f"{SCHEME}{node}/{'/'.join(map(str, address))}"
+    job, stage, task, label, digest, file = address
+    version = f"{digest}.{file}@" if file else f"{digest}@" if digest else ""
+    return f"{SCHEME}{version}{node}/{job}/{stage}/{task}/{label}"
 
 
 def output_address(url: str) -> OutputAddress:
@@ -66,5 +106,11 @@ def output_address(url: str) -> OutputAddress:
     parts = url.removeprefix(SCHEME).split("/")
     if not url.startswith(SCHEME) or len(parts) != 5:
         raise ValueError(f"{url} does not name an output of a job")
-    _, job, *numbers = parts
-    return OutputAddress(job, *map(int, numbers))
+    place, job, stage, task, label = parts
+    digest, _, file = place.rpartition("@")[0].partition(".")
+    return OutputAddress(job, int(stage), int(task), int(label), digest, int(file or 0))
+
+
+def node_of(url: str) -> str:
+    """The node in the URL of a kept output, or of a segment. Raises ValueError."""
+    return urlsplit(url).netloc.rpartition("@")[2]

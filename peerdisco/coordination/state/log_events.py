@@ -155,7 +155,7 @@ class LinesPrinted(Message, frozen=True, array_like=True, tag="printed"):
 
 
 class OutputsLost(Message, frozen=True, array_like=True, tag="outputs_lost"):
-    """Outputs of these tasks of one stage cannot be read any more."""
+    """Outputs of these tasks of one stage cannot be read any more, and a reader wants them."""
 
     stage: int
     tasks: tuple[int, ...]

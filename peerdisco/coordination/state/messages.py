@@ -326,12 +326,14 @@ class InputsRequest(Message, frozen=True, array_like=True):
         stage: The task's stage.
         task: Its number.
         missing: As in its Assignment, or in the last `MoreInputs`.
+        attempt: Its number; 0 from nodes below wire version 3.
     """
 
     job: str
     stage: int
     task: int
     missing: tuple[int, ...]
+    attempt: int = 0
 
 
 class Report(Message, frozen=True, array_like=True):

@@ -20,8 +20,8 @@ from peerdisco.coordination.state.input_list import InputList
 from peerdisco.coordination.state.kept_outputs import (
     KeptOutput,
     KeptOutputs,
-    OutputAddress,
-    output_url,
+    ended_by,
+    output_urls,
 )
 from peerdisco.coordination.state.log_events import JobPhase, Printed
 from peerdisco.coordination.state.messages import InputsRequest, TaskAttempt
@@ -40,7 +40,7 @@ from peerdisco.coordination.state.tasks import (
     output_as_inputs,
     sources_of,
 )
-from peerdisco.coordination.state.wire_versions import RETRYING_WIRE, SMALL_JOBS_WIRE
+from peerdisco.coordination.state.wire_versions import EXACT_WIRE, RETRYING_WIRE, SMALL_JOBS_WIRE
 from peerdisco.messages import LOGGED_BYTES_MAX, Grouping, Input, JobSpec, MoreInputs, TaskError
 
 LOGGING_TASKS_MAX = 16
@@ -163,6 +163,8 @@ class Progress(History):
         """Whether the job may succeed without this task's input."""
         if attempt.stage or self.spec is None or self.wire < RETRYING_WIRE:
             return False
+        if self.ready_at and self.wire >= EXACT_WIRE:  # results that were ready never shrink
+            return False
         return self._grouping(0) is Grouping.SPLIT and bool(self.spec.options.max_failed_inputs)
 
     def task(self, key: TaskKey) -> Task:
@@ -179,6 +181,8 @@ class Progress(History):
         if self.has_all_inputs(stage):
             return True
         if self._grouping(stage) in READING_ALL or self.gains_inputs(stage):
+            return False
+        if self.stages[stage].is_outdated:
             return False
         producers = self.stages[stage - 1].tasks
         return all(producers[producer].done for producer, _ in self.task((stage, number)).sources)
@@ -203,6 +207,7 @@ class Progress(History):
         return (
             self.gains_inputs(stage)
             and not self.stages[stage - 1].is_growing
+            and not self.stages[stage].is_outdated
             and not any(map(len, self.idle[:stage]))
             and bool(self.idle[stage].untried)
         )
@@ -213,7 +218,8 @@ class Progress(History):
         if key[0] == 0:
             assert self.inputs is not None
             return tuple(self.inputs[number] for number, _ in self.task(key).sources)
-        return self._outputs_for(key, range(len(self.stages[key[0] - 1].tasks)))
+        before, reads_all = self.stages[key[0] - 1], self._grouping(key[0]) in READING_ALL
+        return self._outputs_for(key, before.numbers if reads_all else range(len(before.tasks)))
 
     def first_inputs(self, key: TaskKey) -> MoreInputs:
         """The inputs with which an attempt begins, and the producers of those that follow."""
@@ -232,9 +238,14 @@ class Progress(History):
         """The inputs that an attempt has lacked until now.
 
         Each producer leaves `missing` once, with all of its outputs. So an attempt counts none
-        twice, whatever is lost and recomputed meanwhile.
+        twice, whatever is lost and recomputed meanwhile. A state that does not know the attempt
+        gives it nothing: it may be a deposed leader's, with outputs of an earlier version.
         """
         key, missing = (request.stage, request.task), request.missing
+        if request.attempt and not (
+            request.attempt in self.attempts or request.attempt in self.lost_attempts
+        ):
+            return MoreInputs((), missing, gives_way=True)
         if not self._known(*key) or not all(self._known(key[0] - 1, one) for one in missing):
             return MoreInputs((), missing, gives_way=True)
         return self._made_by(key, missing)
@@ -271,9 +282,12 @@ class Progress(History):
         assert self.complete
         if not self.stages:
             return tuple(item.urls for item in self.inputs or ())
+        last = self.stages[-1]
+        outputs = _outputs_of(last, last.numbers)
         if self.spec is not None and self.spec.temporary:
-            return tuple((url,) for url in self.output_urls(len(self.stages) - 1))
-        return tuple((output.url,) for task in self.stages[-1].tasks for output in task.outputs)
+            urls = output_urls(self.spec.name, len(self.stages) - 1, outputs)
+            return tuple((url,) for url in dict.fromkeys(urls))
+        return tuple((one.output.url,) for one in outputs)
 
     @property
     def keeps_stages(self) -> bool:
@@ -282,25 +296,27 @@ class Progress(History):
         return is_dead and any(stage.complete and stage.tasks for stage in self.stages)
 
     def kept_outputs(self, stage: int, tasks: Sequence[int]) -> KeptOutputs:
-        """The readable outputs of tasks of a stage, or of all its tasks."""
-        known = self.stages[stage].tasks if 0 <= stage < len(self.stages) else []
-        wanted = [number for number in tasks if 0 <= number < len(known)] or range(len(known))
-        readable = [number for number in wanted if known[number].done and known[number].available]
-        found = (
-            KeptOutput(number, known[number].holder, output)
-            for number in readable
-            for output in known[number].outputs
-        )
-        return KeptOutputs(tuple(found), bool(known) and len(readable) == len(wanted))
+        """The outputs of some tasks of a stage that can be read now.
 
-    def output_urls(self, stage: int) -> list[str]:
-        """The URLs of the outputs that a stage keeps."""
-        assert self.spec is not None
-        return [
-            output_url(task.holder, OutputAddress(self.spec.name, stage, number, output.label))
-            for number, task in enumerate(self.stages[stage].tasks)
-            for output in task.outputs
+        Without `tasks` it lists the whole stage, in one version. That includes lost outputs which
+        the job makes again when they are read.
+        """
+        why = ended_by(self.error) if self.ended else ""
+        if not 0 <= stage < len(self.stages):
+            return KeptOutputs((), complete=False, ended_by=why)
+        known = self.stages[stage]
+        if tasks:
+            wanted = [number for number in tasks if self._known(stage, number)]
+        else:
+            wanted = [] if known.is_outdated else list(known.numbers)
+        lists_lost = not tasks and not self.ended and self.wire >= EXACT_WIRE
+        found = [
+            number
+            for number in wanted
+            if known.tasks[number].done and (lists_lost or known.tasks[number].available)
         ]
+        complete = len(found) == len(wanted) and (bool(tasks) or known.complete)
+        return KeptOutputs(_outputs_of(known, found), complete, why, not known.complete)
 
     def _group_tasks(self, stage: int) -> dict[tuple[int, str], int]:
         """The numbers of a stage's tasks by the label and node of their groups."""
@@ -354,7 +370,8 @@ class Progress(History):
             return [Part(number, item.label, node) for number, (item, node) in placed if item.urls]
         return [
             Part(producer, label, task.holder)
-            for producer, task in enumerate(self.stages[-1].tasks)
+            for producer in self.stages[-1].numbers
+            for task in (self.stages[-1].tasks[producer],)
             for label in task.labels
         ]
 
@@ -445,3 +462,12 @@ class Progress(History):
             held = (task.holder for task in stage.tasks if task.available and holds_segments(task))
             state.segments_on.update(dict.fromkeys(held))
         return state
+
+
+def _outputs_of(stage: Stage, numbers: Sequence[int]) -> tuple[KeptOutput, ...]:
+    return tuple(
+        KeptOutput(number, task.holder, output, task.digest)
+        for number in numbers
+        for task in (stage.tasks[number],)
+        for output in task.outputs
+    )

@@ -6,13 +6,16 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from peerdisco.coordination.state.tasks import READING_ALL, Idle, Stage, Task
+from peerdisco.coordination.state.tasks import READING_ALL, Idle, Stage, Task, TaskKey
 from peerdisco.messages import Grouping
 from peerdisco.messages import Stage as Step
 
 
 def reopen(
-    steps: Sequence[Step], stages: Sequence[Stage], idle: Sequence[Idle]
+    steps: Sequence[Step],
+    stages: Sequence[Stage],
+    idle: Sequence[Idle],
+    wanted: Sequence[TaskKey] = (),
 ) -> Iterator[tuple[int, list[int]]]:
     """Re-open, from the last stage to the first, each done task whose lost outputs are needed.
 
@@ -20,7 +23,8 @@ def reopen(
 
     Outputs are needed by the tasks of the next stage that are not done. A task that is re-opened
     needs its own inputs again, so the walk goes against the flow and each stage is settled before
-    its producers are looked at. Of the last opened stage everything is needed.
+    its producers are looked at. Of the last opened stage everything is needed, and so are the
+    outputs that are `wanted` by readers outside the job.
     """
     for number in range(len(stages) - 1, -1, -1):
         stage = stages[number]
@@ -29,7 +33,7 @@ def reopen(
             grouping = steps[number + 1].grouping
             needed = needed_by(stages[number + 1].tasks, grouping, stage.tasks)
         opened = []
-        for index in needed:
+        for index in (*needed, *(task for of, task in wanted if of == number)):
             task = stage.tasks[index]
             if task.done and not task.available:
                 stage.tasks[index] = replace(task, done=False, outputs=(), holder="")

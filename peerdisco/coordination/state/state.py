@@ -4,18 +4,19 @@ It reads no clock and draws no random number, so the same events give the same s
 Repeated and late events are harmless: attempt numbers are used once, the first success of a task
 wins, and after `JobEnded` nothing changes any more.
 
-Scheduling is in `scheduler.py`, communication in `coordinator.py`. The subtle part, the loss of
-outputs, is in `recovery.py`.
+Scheduling is in `scheduler.py`, communication in `coordinator.py`. The subtle parts are the loss of
+outputs, in `recovery.py`, and outputs that differ when they are made again, in `revision.py`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import assert_never
 
 import msgspec
 
 from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_hopeless, lacks_too_many
-from peerdisco.coordination.state.grouping import Part, group, grow
+from peerdisco.coordination.state.grouping import Group, Part, group, grow
 from peerdisco.coordination.state.input_list import InputList
 from peerdisco.coordination.state.log_events import (
     Assigned,
@@ -37,16 +38,18 @@ from peerdisco.coordination.state.log_events import (
 from peerdisco.coordination.state.messages import AttemptState
 from peerdisco.coordination.state.progress import Progress
 from peerdisco.coordination.state.recovery import reopen
+from peerdisco.coordination.state.revision import revise
 from peerdisco.coordination.state.tasks import (
     Attempt,
     Idle,
     Stage,
     Task,
+    TaskKey,
     ending_of,
     holds_segments,
     input_task,
 )
-from peerdisco.coordination.state.wire_versions import RETRYING_WIRE
+from peerdisco.coordination.state.wire_versions import EXACT_WIRE, RETRYING_WIRE
 from peerdisco.messages import (
     GAVE_WAY,
     MADE_AGAIN,
@@ -54,13 +57,25 @@ from peerdisco.messages import (
     Failed,
     Finished,
     InputsLost,
+    SideResults,
     TaskError,
 )
+from peerdisco.output_index import NO_OUTPUTS
 
 LOST_ATTEMPTS_MAX = 1000
 """Lost attempts that stay known, since their node may only be unreachable and report a success."""
 COORDINATORS_MAX = 100
 """Changes of the coordinator that are remembered."""
+VOID = {
+    "is_void": True,
+    "done": True,
+    "available": True,
+    "passed_on": True,
+    "digest": NO_OUTPUTS,
+    "side_results": None,
+    "records_in": 0,
+    "records_out": 0,
+}
 ALL_PAUSED = "WARNING: all nodes that can run this job are paused; it waits until one is resumed"
 
 
@@ -202,12 +217,21 @@ class JobState(Progress):
         self.add_event(at, "", message, self._stage_name(stage), tasks)
 
     def _add_complete(self, stage: int, at: float) -> None:
-        """A stage is complete, so a concurrent one after it gets no more tasks and inputs."""
+        """A stage is complete, so the tasks of the one after it and their inputs are settled."""
         self.add_event(at, "", "Stage %s finished", self._stage_name(stage))
-        for following in self.stages[stage + 1 : stage + 2]:
-            was_growing, following.is_growing = following.is_growing, False
-            if was_growing and following.complete:
-                self._add_complete(stage + 1, at)
+        if stage + 1 == len(self.stages):
+            if self.ready_at and self.wire >= EXACT_WIRE:  # temporary results were made again
+                self.results = self.final_results()
+            return
+        following = self.stages[stage + 1]
+        was_complete, was_outdated = following.complete, following.is_outdated
+        if was_outdated:
+            self._revise(stage + 1, at)
+        following.is_growing = following.is_outdated = following.runs_again = False
+        if following.complete and not was_complete:
+            self._add_complete(stage + 1, at)
+        if was_outdated:
+            self._reopen(at)
 
     def _assigned(self, event: Assigned) -> None:
         if event.attempt <= self.attempts_given or not self._known(event.stage, event.task):
@@ -261,26 +285,39 @@ class JobState(Progress):
         message = "DONE: [%s:%d] Task finished in %.3f s"
         self.add_event(at, attempt.node, message, name, attempt.task, seconds)
         self.logged_results += outcome.logged_results
-        if outcome.side_results:
+        # If only lost outputs are back, the earlier attempt counts: others have read what it put.
+        is_repeated = outcome.digest == task.digest != "" and not task.is_outdated
+        side_results = task.side_results if is_repeated else outcome.side_results
+        if side_results:
             self.with_side_results[attempt.stage, attempt.task] = None
         self._complete(
             attempt,
             at,
+            outcome.digest,
+            side_results,
             outputs=tuple(sorted(outcome.outputs, key=lambda output: output.label)),
             holder=attempt.node,
             records_in=outcome.records_in,
             records_out=outcome.records_out,
             cpu_s=outcome.cpu_s,
-            side_results=outcome.side_results,
             bytes_in=outcome.bytes_in,
         )
 
-    def _complete(self, attempt: Attempt, at: float, **changes: object) -> None:
+    def _complete(
+        self,
+        attempt: Attempt,
+        at: float,
+        digest: str,
+        side_results: SideResults | None,
+        **changes: object,
+    ) -> None:
         """A task is done, with whatever outputs; its other attempts are not needed any more."""
         for other in self.task((attempt.stage, attempt.task)).running:
             self._retire(other, at, AttemptState.STOPPED, "another attempt was first")
         self.idle[attempt.stage].take(attempt.task)
         changes |= {"done": True, "available": True, "finished_version": self.version}
+        changes |= {"digest": digest, "side_results": side_results, "is_outdated": False}
+        self._compare((attempt.stage, attempt.task), digest, side_results)
         task = self._change(attempt.stage, attempt.task, **changes)
         self._pass_on(attempt.stage, attempt.task)
         if holds_segments(task):
@@ -293,6 +330,78 @@ class JobState(Progress):
             self.blocks.finished(attempt.stage, attempt.task, stage.tasks)
         if stage.complete:
             self._add_complete(attempt.stage, at)
+
+    def _compare(self, key: TaskKey, digest: str, side_results: SideResults | None) -> None:
+        """If a task has made another version than before, the stages after it are outdated."""
+        earlier, later = self.task(key), self.stages[key[0] + 1 :]
+        if not earlier.digest or (digest, side_results) == (earlier.digest, earlier.side_results):
+            return
+        if later and digest != earlier.digest:
+            self._change(*key, is_changed=True)
+        for stage in later:
+            stage.is_outdated = True
+            stage.runs_again |= side_results != earlier.side_results
+
+    def _revise(self, number: int, at: float) -> None:
+        """Let a stage read the version of the outputs that the one before it has now."""
+        before, stage = self.stages[number - 1], self.stages[number]
+        revision = revise(self._grouping(number), before, stage)
+        affected = dict.fromkeys((*revision.outdated, *revision.void))
+        begun = sum(stage.tasks[one].done or bool(stage.tasks[one].running) for one in affected)
+        for lost, attempt in list(self.lost_attempts.items()):
+            if attempt.stage == number and attempt.task in affected:
+                del self.lost_attempts[lost]  # its success would come from the earlier version
+        for task, found in revision.outdated.items():
+            self._undo((number, task), at)
+            self._change(number, task, sources=found.sources, is_outdated=True, is_void=False)
+        for task in revision.void:
+            self._make_void((number, task), at)
+        self._append(number, revision.added)
+        stage.order = tuple(revision.order)
+        self._totals.pop(number, None)
+        self._grouped.pop(number, None)
+        changed = [task for task, one in enumerate(before.tasks) if one.is_changed]
+        for task in changed:
+            self._change(number - 1, task, is_changed=False)
+        if begun:
+            self.warn(at, (self._why_again(number, changed, begun),), "")
+
+    def _why_again(self, stage: int, changed: Sequence[int], begun: int) -> str:
+        what = "side results of an earlier stage"
+        if changed:
+            others = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
+            what = f"the outputs of {self._name(stage - 1, changed[0])}{others}"
+        tasks = "1 task" if begun == 1 else f"{begun} tasks"
+        return (
+            f"{what} were made again and differ from the first time, so the work of {tasks} of "
+            f"{self._stage_name(stage)} is discarded and done again"
+        )
+
+    def _undo(self, key: TaskKey, at: float) -> None:
+        """Discard all that a task has done. It keeps its digest, to compare the next one with."""
+        for attempt in self.task(key).running:
+            self._retire(attempt, at, AttemptState.STOPPED, "its inputs have changed")
+        if self.task(key).done:
+            self._change(*key, done=False, available=False, outputs=(), holder="")
+            self.stages[key[0]].done -= 1
+            self.idle[key[0]].put_back(key[1])
+
+    def _make_void(self, key: TaskKey, at: float) -> None:
+        """A task's inputs are no longer made, so it counts as if it had never existed."""
+        self._undo(key, at)
+        self._compare(key, NO_OUTPUTS, None)
+        self._change(key[0], key[1], **VOID)
+        self.idle[key[0]].take(key[1])
+        self.stages[key[0]].done += 1
+
+    def _append(self, stage: int, groups: Sequence[Group]) -> None:
+        """Add tasks to a stage. For the next one, their outputs are a change from none at all."""
+        tasks = self.stages[stage].tasks
+        self.blocks.grows(stage, len(tasks))
+        for found in groups:
+            self.idle[stage].untried[len(tasks)] = None
+            place = found.label, found.node, found.sources
+            tasks.append(Task(*place, passed_on=True, digest=NO_OUTPUTS, is_outdated=True))
 
     def _pass_on(self, stage: int, number: int) -> None:
         """Give the outputs of a task that is done to tasks of a concurrent stage, old or new."""
@@ -344,7 +453,7 @@ class JobState(Progress):
         warning = f"the results lack the input of {name}, which failed: {error.message}"
         self.warn(at, (warning,), attempt.node)
         self.failed_inputs, self.input_error = self.failed_inputs + 1, self._at(attempt, error)
-        self._complete(attempt, at, outputs=())
+        self._complete(attempt, at, NO_OUTPUTS if self.wire >= EXACT_WIRE else "", None, outputs=())
         self._check_failed_inputs()
 
     def _check_failed_inputs(self) -> None:
@@ -379,7 +488,7 @@ class JobState(Progress):
         for number in producers:
             # A task that ran again since the attempt was assigned has new outputs.
             if 0 <= number < len(before) and before[number].finished_version <= attempt.version:
-                self._change(attempt.stage - 1, number, available=False)
+                self._lose((attempt.stage - 1, number))
         self._reopen(at)
 
     def _attempt_lost(self, event: AttemptLost) -> None:
@@ -406,10 +515,10 @@ class JobState(Progress):
     def _outputs_lost(self, event: OutputsLost) -> None:
         if not 0 <= event.stage < len(self.stages):
             return
-        for number in event.tasks:
-            if self._known(event.stage, number):
-                self._change(event.stage, number, available=False)
-        self._reopen(event.at)
+        lost = [(event.stage, number) for number in event.tasks if self._known(event.stage, number)]
+        for key in lost:
+            self._lose(key)
+        self._reopen(event.at, lost if self.wire >= EXACT_WIRE else ())
 
     def _node_lost(self, event: NodeLost) -> None:
         self.add_event(event.at, event.node, "WARNING: node lost")
@@ -455,10 +564,14 @@ class JobState(Progress):
         self.blocks.changed(stage, number)
         return task
 
-    def _reopen(self, at: float) -> None:
+    def _lose(self, key: TaskKey) -> None:
+        """The outputs of a task cannot be read. A void one has none, and must never run."""
+        self._change(*key, available=self.task(key).is_void)
+
+    def _reopen(self, at: float, wanted: Sequence[TaskKey] = ()) -> None:
         """Run tasks again whose lost outputs are needed."""
         assert self.spec is not None
-        for number, opened in reopen(self.spec.stages, self.stages, self.idle):
+        for number, opened in reopen(self.spec.stages, self.stages, self.idle, wanted):
             self._totals.pop(number, None)
             for task in opened:
                 self.blocks.changed(number, task)

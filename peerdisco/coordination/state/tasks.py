@@ -45,8 +45,7 @@ REASON_CHARACTERS_MAX = 300
 
 BY_NODE = (Grouping.GROUP_NODE, Grouping.GROUP_NODE_LABEL)
 READING_ALL = (Grouping.GROUP_LABEL, Grouping.GROUP_ALL)
-"""Their tasks read from all tasks of the stage before: a function that is not deterministic may
-write other labels when it runs again. What it writes then under a new label is lost."""
+"""Their tasks read from all tasks of the stage before."""
 
 SEGMENT = "segment:"
 """Scheme of outputs that live on one node only and are lost with it."""
@@ -93,7 +92,7 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
         done: It succeeded, and its outputs need not be recomputed.
         available: Its outputs can be read. A done task whose outputs are lost is re-opened only
             when they are needed.
-        outputs: The outputs of the first success, in label order.
+        outputs: Those of the attempt that counts, in label order.
         holder: Node that holds the outputs.
         finished_version: The job's version at that success.
         failures: How often it failed, by kind.
@@ -107,6 +106,11 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
         attempts: How many it has had.
         past: The last of them that have ended, for people.
         bytes_in: Size of what it read.
+        digest: The version of its outputs that the next stage knows, also while it runs again.
+            Empty before the first one, for results that are blobs, and below wire version 3.
+        is_changed: Whether it has made another version since the next stage was last revised.
+        is_outdated: Whether its inputs have changed since it was last done.
+        is_void: Whether its inputs are no longer made. It is done then, and has no outputs.
     """
 
     label: int
@@ -132,6 +136,10 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
     attempts: int = 0
     past: tuple[TaskAttempt, ...] = ()
     bytes_in: int = 0
+    digest: str = ""
+    is_changed: bool = False
+    is_outdated: bool = False
+    is_void: bool = False
 
     @property
     def labels(self) -> Iterable[int]:
@@ -159,6 +167,10 @@ class Stage(msgspec.Struct, array_like=True):
         failed: How many attempts failed.
         is_growing: Whether more tasks may be added, or inputs to its tasks: the job's inputs are
             still being listed, or the stage is concurrent and the one before is not complete yet.
+        is_outdated: Whether a task of an earlier stage has changed. None of its tasks begins until
+            the stage before is complete, and this one revised (`revision.py`).
+        runs_again: Whether all its tasks run again then: any may have read a changed side result.
+        order: The numbers of its tasks in the order of their groups, once it was revised.
     """
 
     tasks: list[Task]
@@ -166,11 +178,19 @@ class Stage(msgspec.Struct, array_like=True):
     done: int = 0
     failed: int = 0
     is_growing: bool = False
+    is_outdated: bool = False
+    runs_again: bool = False
+    order: tuple[int, ...] = ()
 
     @property
     def complete(self) -> bool:
-        """Whether every task is done."""
-        return self.done == len(self.tasks) and not self.is_growing
+        """Whether every task is done, and all have read the same version of the earlier stages."""
+        return self.done == len(self.tasks) and not (self.is_growing or self.is_outdated)
+
+    @property
+    def numbers(self) -> Sequence[int]:
+        """Those of its tasks, in the order in which their outputs are read and listed."""
+        return self.order or range(len(self.tasks))
 
 
 @dataclass(slots=True)
@@ -298,6 +318,8 @@ def output_as_inputs(task: Task, producer: int, label: int) -> list[Input]:
     found = []
     while position < len(outputs) and outputs[position].label == label:
         output = outputs[position]
-        found.append(Input((output.url,), label, output.size, producer, output.records))
+        found.append(
+            Input((output.url,), label, output.size, producer, output.records, "", task.digest)
+        )
         position += 1
     return found

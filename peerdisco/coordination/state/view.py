@@ -87,8 +87,8 @@ def _sources(state: JobState) -> tuple[ResultSource, ...]:
         return ()
     return tuple(
         ResultSource(number, output.label, output.size, output.by_url)
-        for number, task in enumerate(state.stages[-1].tasks)
-        for output in task.outputs
+        for number in state.stages[-1].numbers
+        for output in state.stages[-1].tasks[number].outputs
     )
 
 

@@ -295,7 +295,7 @@ def test_a_pipeline_finds_the_labels_of_temporary_results(cluster):
 def test_an_output_that_two_inputs_name_on_different_nodes_is_read_twice(cluster, text):
     job = Job("kept", cluster).run(input=[text], map=words, reduce=sum_reduce, temporary=True)
     [[url]] = job.wait(timeout=WAIT_S)
-    moved = re.sub("//[^/]+/", "//elsewhere/", url)
+    moved = re.sub("@[^/]+/", "@elsewhere/", url, count=1)
     doubled = Job("doubled", cluster).run(input=[url, moved], reduce=sum_reduce)
     assert {word: 2 * count for word, count in COUNTS.items()} == results(doubled)
     job.purge()

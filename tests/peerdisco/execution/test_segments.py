@@ -24,7 +24,10 @@ from peerdisco.execution.paths import (
     split_segment_url,
 )
 from peerdisco.execution.segments import SegmentFetcher, SegmentMissing
-from peerdisco.execution.spool import Spool
+from peerdisco.execution.spool import PIECE_BYTES, Spool
+from peerdisco.execution.staging import Stager, Unreadable
+from peerdisco.messages import Input
+from peerdisco.output_index import Checksum, digest_of, encode_index
 
 PATH = "segments/job@1/3.0/7"
 DATA = bytes(range(256)) * 20
@@ -68,7 +71,7 @@ async def test_a_segment_is_served_with_its_size_from_any_offset(server):
 async def test_nothing_else_is_served(server, path):
     assert await ask(server, encode(SegmentRead(path))) == MISSING.to_bytes(SIZE_BYTES, "big")
     small = await server.rpc.call(server.id, SMALL_METHOD, encode(SmallRead((path,))), timeout=1.0)
-    assert decode(small, SmallSegments) == SmallSegments((None,))
+    assert decode(small, SmallSegments).segments == (None,)
 
 
 async def test_nonsense_and_negative_offsets_are_answered_as_missing(server):
@@ -78,11 +81,11 @@ async def test_nonsense_and_negative_offsets_are_answered_as_missing(server):
 
 @pytest.fixture
 def fetch(world, server):
-    async def run(path=PATH, node="server"):
+    async def run(path=PATH, node="server", digest=""):
         config = ExecutionConfig(fetch_pause_s=0.001)
         fetcher = SegmentFetcher(server.rpc, config)
         spool = Spool(server.disk, "spool/x/1.0", 1 << 20)
-        copy = await fetcher.fetch(node, path, spool, "in-0")
+        copy = await fetcher.fetch(node, SegmentRead(path, 0, digest), spool, "in-0")
         data: bytes = await server.disk.read(copy)
         return data
 
@@ -111,6 +114,61 @@ async def test_a_missing_segment_is_not_asked_for_twice(world, fetch):
     with pytest.raises(SegmentMissing):
         await fetch("segments/job@1/4.0/0")
     assert world.network.fetches == 1
+
+
+async def indexed(node, data):
+    """Store a segment with its index, and return the digest."""
+    others = [(name, int(name), Checksum(b"other").contents) for name in ("17", "-7", "70")]
+    index = encode_index([*others[:2], ("7", 7, Checksum(data).contents), others[2]])
+    await node.disk.write(PATH, data)
+    await node.disk.write(INDEX, index)
+    return digest_of(index)
+
+
+async def test_a_stream_that_broke_is_checked_as_a_whole(world, server, fetch):
+    digest = await indexed(server, DATA)
+    world.network.cuts = [12, 2000]
+    assert await fetch(digest=digest) == DATA
+
+
+INDEX = "segments/job@1/3.0/index"
+DAMAGE = {
+    "emptied": (PATH, lambda data: b""),
+    "shortened": (PATH, lambda data: data[:-1]),
+    "grown": (PATH, lambda data: data + b"\n"),
+    "changed": (PATH, lambda data: data[:-1] + b"?"),
+    "removed": (PATH, None),
+    "index emptied": (INDEX, lambda data: b""),
+    "index changed": (INDEX, lambda data: data.replace(b"70", b"71")),
+    "index removed": (INDEX, None),
+}
+
+
+@pytest.mark.parametrize("damage", [None, *DAMAGE])
+@pytest.mark.parametrize("size", [10, PIECE_BYTES, 2 * PIECE_BYTES + 1])
+@pytest.mark.parametrize("is_local", [True, False])
+async def test_only_what_was_written_can_be_read(world, server, damage, size, is_local):
+    data = b"x" * size
+    digest = await indexed(server, data)
+    if damage:
+        path, change = DAMAGE[damage]
+        if change is None:
+            await server.disk.remove(path)
+        else:
+            await server.disk.write(path, change(await server.disk.read(path)))
+    node = server if is_local else await world.start("reader", workers_warm=0)
+    stager = Stager(node.id, node.disk, node.rpc, world.blobs, ExecutionConfig())
+    url = segment_url(server.id, PATH)
+    given = Input((url,), size=size, producer=0, digest=digest)
+    [staged] = await stager.inputs([given], Spool(node.disk, "staging/1.0", 1 << 30))
+    if damage:
+        assert isinstance(staged, Unreadable)
+        assert staged.is_gone
+        with pytest.raises(SegmentMissing):
+            await stager.check_segment(url, digest)
+    else:
+        assert data == (staged.data or await node.disk.read(staged.path))
+        await stager.check_segment(url, digest)
 
 
 def test_any_job_name_makes_one_safe_directory():

@@ -1,0 +1,82 @@
+"""What becomes of a stage when tasks before it have made another version of their outputs. Pure.
+
+A function that is not deterministic may put a record under one label, and under another when it
+runs again. So whatever has read the earlier version is *outdated*, and labels may be new or gone.
+The stage is grouped anew, as if it had not begun, and the result is matched with its tasks. Tasks
+keep their numbers: new ones are appended, and those whose group is gone stay as *void* ones.
+
+Used by `state.py`, once the stage before is complete again. See `recovery.py` for outputs that are
+only lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from dataclasses import dataclass, field
+
+from peerdisco.coordination.state.grouping import Group, Part, group
+from peerdisco.coordination.state.tasks import READING_ALL, Stage, Task
+from peerdisco.messages import Grouping
+
+
+@dataclass(frozen=True, slots=True)
+class Revision:
+    """The changes to a stage.
+
+    Attributes:
+        outdated: Tasks that must begin again, with what they read from now on.
+        void: Tasks that have nothing to read any more.
+        added: Groups that need new tasks, in the order of their numbers.
+        order: The numbers of all tasks but the void ones, in the order of their groups.
+    """
+
+    outdated: dict[int, Group] = field(default_factory=dict)
+    void: list[int] = field(default_factory=list)
+    added: list[Group] = field(default_factory=list)
+    order: list[int] = field(default_factory=list)
+
+
+def revise(grouping: Grouping, before: Stage, stage: Stage) -> Revision:
+    """The changes that let a stage read exactly the outputs that the one before has now."""
+    assert before.complete
+    changed = {number for number, task in enumerate(before.tasks) if task.is_changed}
+    unmatched = {_key(grouping, task): number for number, task in enumerate(stage.tasks)}
+    revision = Revision()
+    for found in _groups(grouping, before, stage):
+        number = unmatched.pop(_key(grouping, found), None)
+        if number is None:
+            number = len(stage.tasks) + len(revision.added)
+            revision.added.append(found)
+        elif stage.runs_again or _is_outdated(grouping, stage.tasks[number], found, changed):
+            revision.outdated[number] = found
+        revision.order.append(number)
+    revision.void.extend(number for number in unmatched.values() if not stage.tasks[number].is_void)
+    return revision
+
+
+def _groups(grouping: Grouping, before: Stage, stage: Stage) -> list[Group]:
+    """The groups of a stage. A task that ran again elsewhere stays in the group of its first node.
+
+    Otherwise the task of its new node would have to run again, too.
+    """
+    nodes = {source: task.node for task in stage.tasks if task.node for source, _ in task.sources}
+    producers = [number for number in before.numbers if not before.tasks[number].is_void]
+    parts = [
+        Part(number, label, nodes.get(number, before.tasks[number].holder))
+        for number in producers
+        for label in before.tasks[number].labels
+    ]
+    return group(grouping, parts, predecessors=len(producers))
+
+
+def _key(grouping: Grouping, one: Task | Group) -> Hashable:
+    """What a task and its group have in common."""
+    return one.sources if grouping is Grouping.SPLIT else (one.label, one.node)
+
+
+def _is_outdated(grouping: Grouping, task: Task, found: Group, changed: set[int]) -> bool:
+    if task.is_void:
+        return True
+    if grouping in READING_ALL:
+        return bool(changed)
+    return any(source in changed for source, _ in (*task.sources, *found.sources))

@@ -1,0 +1,288 @@
+"""Tasks that write something else each time: all results come from one attempt of each task."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from itertools import product
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from peerdisco.coordination.state.history import all_events
+from peerdisco.coordination.state.log_events import (
+    Assigned,
+    AttemptEnded,
+    AttemptLost,
+    InputsResolved,
+    JobSubmitted,
+    NodeLost,
+    OutputsLost,
+    StageOpened,
+)
+from peerdisco.coordination.state.messages import InputsRequest
+from peerdisco.coordination.state.state import JobState
+from peerdisco.messages import (
+    GAVE_WAY,
+    ErrorKind,
+    Failed,
+    Finished,
+    Grouping,
+    Input,
+    InputsLost,
+    JobSpec,
+    Output,
+    RunOptions,
+    SideResults,
+    Stage,
+    TaskError,
+)
+from peerdisco.output_index import Checksum, digest_of, encode_index
+
+NODES = ("n0", "n1", "n2")
+INPUTS, EACH, LABELS = 3, 2, 4
+RECORDS = range(INPUTS * EACH)
+MAP_REDUCE = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+LATER = list(product(Grouping, (False, True)))
+
+pipelines = st.lists(st.sampled_from(LATER), min_size=1, max_size=3).map(
+    lambda later: (MAP_REDUCE[0], *(Stage(f"s{n}", *one) for n, one in enumerate(later)))
+)
+
+
+class Job:
+    """A state, and workers that give each record a label by `choose(attempt, record)`.
+
+    A record is its number, followed by the task and the version of each output that it was in.
+    """
+
+    def __init__(self, stages, choose, *, temporary=False, **options):
+        self.state, self.choose, self.log = JobState(), choose, []
+        self.files, self.read, self.missing, self.attempts = {}, {}, {}, {}
+        self.put = lambda attempt: None
+        urls = tuple((f"raw://{number}",) for number in range(INPUTS))
+        for number, (url,) in enumerate(urls):
+            self.files[url] = [(record,) for record in RECORDS[number::INPUTS]]
+        spec = JobSpec(
+            "j", "me", stages, urls, 0, "3.11", temporary=temporary, options=RunOptions(**options)
+        )
+        self.tell(JobSubmitted(spec, "pack", 1.0, wire=3))
+        self.tell(InputsResolved(tuple(map(Input, urls)), ("",) * INPUTS, 1.0))
+
+    def tell(self, event):
+        self.log.append(event)
+        self.state.apply(event)
+        if (stage := self.state.next_stage) is not None:
+            self.tell(StageOpened(stage, 2.0))
+
+    def ready(self):
+        idle = [(stage, task) for stage, tasks in enumerate(self.state.idle) for task in tasks]
+        return list(filter(self.state.may_begin, idle))
+
+    def assign(self, key, node="n0"):
+        number, first = self.state.attempts_given + 1, self.state.first_inputs(key)
+        self.read[number], self.missing[number] = first.inputs, first.missing
+        self.tell(Assigned(*key, number, node, 3.0))
+        self.attempts[number] = self.state.attempts[number]
+        return number
+
+    def finish(self, number):
+        """Let an attempt succeed, unless it still lacks inputs."""
+        attempt, state = self.attempts[number], self.state
+        if self.missing[number]:
+            request = InputsRequest("j", attempt.stage, attempt.task, self.missing[number], number)
+            more = state.more_inputs(request)
+            self.read[number] += more.inputs
+            self.missing[number] = more.missing
+        if not self.missing[number]:
+            self.tell(AttemptEnded(number, self.work(number, attempt), 4.0))
+
+    def work(self, number, attempt):
+        records = [record for one in self.read[number] for record in self.files[one.urls[0]]]
+        labelled = {}
+        for record in sorted(records):
+            labelled.setdefault(self.choose(number, record[0]), []).append(record)
+        contents = [(str(n), n, Checksum(repr(labelled[n]).encode()).contents) for n in labelled]
+        digest, is_final = digest_of(encode_index(contents)), self.state.is_final(attempt.stage)
+        outputs = []
+        for label, some in labelled.items():
+            url = (
+                f"blob:{number}-{label}"
+                if is_final
+                else f"segment://{attempt.node}/{number}/{label}"
+            )
+            self.files[url] = [(*one, ((attempt.stage, attempt.task), digest)) for one in some]
+            outputs.append(Output(label, url, 1, len(some)))
+        side = self.put(number)
+        return Finished(tuple(outputs), side_results=side, digest="" if is_final else digest)
+
+    def run(self, key, node="n0"):
+        self.finish(self.assign(key, node))
+
+    def run_out(self):
+        """Let everything succeed from here on; the tasks that were assigned for that."""
+        ran = []
+        while not self.state.complete:
+            before = self.state.version
+            for number in list(self.state.attempts):
+                self.finish(number)
+            for key in self.ready()[:1]:
+                ran.append(key)
+                self.run(key)
+            assert self.state.version > before, "the job is stuck"
+        return ran
+
+    def records(self, stage=-1):
+        kept = self.state.kept_outputs(stage % len(self.state.stages), ())
+        return [record for one in kept.outputs for record in self.files[one.output.url]]
+
+    def is_whole(self, stage):
+        return self.state.kept_outputs(stage, ()).complete
+
+
+def assert_one_version(records):
+    assert set(Counter(record[0] for record in records).values()) <= {1}
+    versions = {step for record in records for step in record[1:]}
+    assert len(versions) == len(dict(versions))
+
+
+def assert_exact(records):
+    assert list(RECORDS) == sorted(record[0] for record in records)
+    assert_one_version(records)
+
+
+def storm(job, rng, steps):
+    for _ in range(steps):
+        state, ready, move = job.state, job.ready(), rng.random()
+        running, stage = list(state.attempts), rng.randrange(len(state.stages))
+        if move < 0.35 and ready:
+            job.assign(rng.choice(ready), rng.choice(NODES))
+        elif move < 0.75 and running:
+            job.finish(rng.choice(running))
+        elif 0.75 <= move < 0.8 and job.attempts:  # also one that was lost or stopped
+            job.finish(rng.choice(list(job.attempts)))
+        elif 0.8 <= move < 0.84 and running:
+            job.tell(AttemptLost(rng.choice(running), "silence", 5.0))
+        elif 0.84 <= move < 0.88:
+            job.tell(NodeLost(rng.choice(NODES), 5.0))
+        elif 0.88 <= move < 0.96 and not state.is_final(stage):
+            job.tell(OutputsLost(stage, (rng.randrange(LABELS),), 5.0))
+        elif move >= 0.96 and running and state.attempts[number := rng.choice(running)].stage:
+            lost = GAVE_WAY if job.missing[number] else InputsLost((rng.randrange(INPUTS),))
+            job.tell(AttemptEnded(number, lost, 5.0))
+        for number, known in enumerate(state.stages):
+            assert known.done == sum(task.done for task in known.tasks)
+            idle = {n for n, task in enumerate(known.tasks) if not task.done and not task.running}
+            assert idle == set(state.idle[number])
+            (assert_exact if job.is_whole(number) else assert_one_version)(job.records(number))
+
+
+def scattering(seed, stages, temporary):
+    """Most attempts of a task agree, so that equal and different versions both occur."""
+
+    def choose(attempt, record):
+        variant = random.Random(f"{seed} {attempt}").choice((0, 0, attempt))
+        return random.Random(f"{seed} {variant} {record}").randrange(LABELS)
+
+    return Job(stages, choose, temporary=temporary)
+
+
+@settings(max_examples=200)
+@given(seed=st.integers(0, 2**32), stages=pipelines, temporary=st.booleans())
+def test_whatever_is_handed_out_has_each_record_once_and_one_version_of_each_task(
+    seed, stages, temporary
+):
+    job = scattering(seed, stages, temporary)
+    storm(job, random.Random(seed), 200)
+    job.run_out()
+    assert_exact(job.records())
+    for number, inputs in job.read.items():  # no function is called for a group that is gone
+        is_early = stages[job.attempts[number].stage].concurrent
+        assert inputs or is_early
+    if temporary:
+        assert job.state.results == job.state.final_results()
+
+
+@given(seed=st.integers(0, 2**32), stages=pipelines, cut=st.floats(0, 1))
+def test_a_voter_that_starts_from_a_snapshot_comes_to_the_same_state(seed, stages, cut):
+    job = scattering(seed, stages, temporary=True)
+    storm(job, random.Random(seed), 150)
+    middle, other = int(cut * len(job.log)), JobState()
+    for event in job.log[:middle]:
+        other.apply(event)
+    other = JobState.restored(other.snapshot())
+    for event in job.log[middle:]:
+        other.apply(event)
+    assert job.state.snapshot() == other.snapshot()
+
+
+def half_reduced(choose, stages=MAP_REDUCE):
+    """The first map's node dies when all but the last task of the next stage are done."""
+    job = Job(stages, choose)
+    for task in range(INPUTS):
+        job.run((0, task), NODES[task])
+    for key in job.ready()[:-1]:
+        job.run(key, "n1")
+    return job
+
+
+def warnings(job):
+    return [event.message for event in all_events(job.state) if "differ" in event.message]
+
+
+def test_a_task_that_writes_the_same_again_makes_no_other_run_again():
+    job = half_reduced(lambda attempt, record: record % 2)
+    job.tell(NodeLost("n0", 5.0))
+    assert [(0, 0), (1, 1)] == job.run_out()
+    assert [] == warnings(job)
+
+
+def test_a_task_that_writes_something_else_makes_its_readers_run_again_and_an_event_says_why():
+    job = half_reduced(lambda attempt, record: (record + (attempt > INPUTS)) % 2)
+    job.tell(NodeLost("n0", 5.0))
+    assert [(0, 0), (1, 0), (1, 1)] == sorted(job.run_out())
+    assert_exact(job.records())
+    [warning] = warnings(job)
+    assert "the outputs of map:0 were made again and differ" in warning
+    assert "1 task of reduce" in warning
+
+
+def test_tasks_that_have_not_read_a_changed_output_stay_done():
+    stages = (MAP_REDUCE[0], Stage("each", Grouping.SPLIT))
+    job = half_reduced(lambda attempt, record: record // INPUTS ^ (attempt > INPUTS), stages)
+    job.tell(NodeLost("n2", 5.0))
+    assert [(0, 2), (1, 4), (1, 5)] == sorted(job.run_out())
+
+
+def test_results_stay_in_the_order_of_their_labels_when_labels_are_new_or_gone():
+    first, again = (5, 3, 3, 7, 3, 3), {0: 1, 3: 4}
+    job = half_reduced(lambda attempt, record: first[record])
+    job.choose = lambda attempt, record: again.get(record, 3)
+    job.tell(NodeLost("n0", 5.0))
+    job.run_out()
+    results = [[one[0] for one in job.files[url]] for (url,) in job.state.final_results()]
+    assert [[0], [1, 2, 4, 5], [3]] == results
+
+
+@pytest.mark.parametrize("is_same", [True, False])
+def test_side_results_are_those_of_the_attempt_whose_outputs_were_read(is_same):
+    stages = (MAP_REDUCE[0], Stage("each", Grouping.SPLIT))
+    job = Job(stages, lambda attempt, record: 0 if is_same else attempt)
+    job.put = lambda attempt: SideResults(f"blob:side-{attempt}", 1, ("key",))
+    for key in (0, 0), (0, 1), (0, 2), (1, 1):
+        job.run(key)
+    job.tell(OutputsLost(0, (0,), 5.0))
+    ran = job.run_out()
+    assert f"blob:side-{1 if is_same else 5}" == job.state.task((0, 0)).side_results.url
+    assert is_same == ((1, 1) not in ran)  # it may have read the first side result
+
+
+def test_temporary_results_do_not_shrink_when_an_input_fails_the_second_time():
+    job = Job(MAP_REDUCE[:1], lambda attempt, record: 0, temporary=True, max_failed_inputs=0.5)
+    job.run_out()
+    job.tell(OutputsLost(0, (0,), 5.0))
+    error = TaskError(ErrorKind.USER, "the file is gone")
+    job.tell(AttemptEnded(job.assign((0, 0)), Failed(error), 6.0))
+    assert not job.is_whole(0)
+    assert "the file is gone" == job.state.fatal_error.message

@@ -1,0 +1,272 @@
+"""Outputs that are lost or damaged, and functions that write something else each time."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from peerdisco import Command, Job, JobError, NotFound, PeerdiscoError, Stage, result_iterator
+from peerdisco.client.results import records_or_lines
+from peerdisco.demo.nodes import daemons
+from peerdisco.functions import chain_reader, nop_map, nop_reduce, plain_output_stream
+
+pytestmark = pytest.mark.slow
+
+WAIT_S = 60
+MAPS, EACH = 4, 200
+INPUTS = [f"raw://{number}" for number in range(MAPS)]
+NUMBERS = list(range(MAPS * EACH))
+WORKER = r"""#!/bin/sh
+say() { printf '%s %d %s\n' "$1" "${#2}" "$2" >&2; read -r reply; }
+say WORKER "{\"version\":\"1.1\",\"pid\":$$}"
+say TASK '""'
+case $reply in *'"stage":"reduce"'*) say FATAL '"no reduce"' ;; esac
+for word in one two; do echo $word >$word; say OUTPUT "[0,\"$word\",4]"; done
+say DONE '""'
+"""
+
+
+def scatter(line, params):
+    import secrets
+
+    for number in range(EACH):
+        yield secrets.randbelow(1 << 30), int(line) * EACH + number
+
+
+def spread(line, params):
+    for number in range(EACH):
+        yield number, int(line) * EACH + number
+
+
+def gather(records, params):
+    """With a file for `params`, the last partition waits for it, and then has to run again."""
+    from peerdisco.functions import this_partition
+
+    if params and this_partition() == 3 and not params.exists():
+        while not params.exists():
+            time.sleep(0.05)
+        raise ConnectionError("try again")
+    for _, number in records:
+        yield number, 1
+
+
+def broken(records, params):
+    raise ValueError("a bug in the reduce")
+
+
+def numbers(records):
+    return sorted(number for number, _ in records)
+
+
+def values(records):
+    return sorted(int(value) for _, value in records)
+
+
+def segments(nodes, job):
+    found = (path for node in nodes for path in node.root.glob(f"**/segments/{job.name}/*/*"))
+    return [path for path in found if path.name.isdigit()]
+
+
+def flip(path):
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data)
+
+
+def empty(path):
+    path.write_bytes(b"")
+
+
+def damage(nodes, job, how=Path.unlink):
+    paths = segments(nodes, job)
+    assert paths
+    for path in paths:
+        how(path)
+
+
+def events(job):
+    return " ".join(text for _, (_, _, text) in job.events())
+
+
+@pytest.mark.parametrize("function", [scatter, spread])
+def test_reduces_run_again_only_if_the_maps_write_something_else(
+    three, cluster, until, tmp_path, function
+):
+    job = Job("shuffle", cluster).run(
+        input=INPUTS, map=function, reduce=gather, partitions=4, params=tmp_path / "go"
+    )
+    streamed = iter(job.stream())
+    first = next(streamed)
+    until(lambda: job.status().stages[1].done == 3, "all reduces but one are done")
+    until(lambda: job.status().stages[1].running, "the last one has read its inputs")
+    damage(three, job)
+    (tmp_path / "go").touch()
+    assert NUMBERS == numbers(job.result(timeout=WAIT_S))
+    assert (function is scatter) == ("were made again and differ" in events(job))
+    if function is scatter:
+        with pytest.raises(PeerdiscoError, match=r"stream\(\) has yielded are outdated"):
+            list(streamed)
+    else:
+        assert NUMBERS == numbers([first, *streamed])
+
+
+def text_lines(file, size, url):
+    return (line.split()[1::2] for line in file.read().decode().splitlines())
+
+
+FORMATS = {
+    "records": ({"map": spread}, chain_reader),
+    "own stream": ({"map": spread, "map_output_stream": [plain_output_stream]}, text_lines),
+}
+
+
+@pytest.mark.parametrize("how", [empty, flip, Path.unlink])
+@pytest.mark.parametrize("kind", FORMATS)
+def test_damaged_temporary_results_are_made_again_for_clients_and_jobs(three, cluster, kind, how):
+    functions, reader = FORMATS[kind]
+    job = Job("kept", cluster).run(input=INPUTS, temporary=True, **functions)
+    urls = job.wait(timeout=WAIT_S)
+    damage(three, job, how)
+    assert NUMBERS == values(result_iterator(urls, reader=reader))
+    damage(three, job, how)
+    copy = Job("copy", cluster).run(
+        input=urls, map=lambda pair, _: [tuple(pair)], map_reader=reader
+    )
+    assert NUMBERS == values(copy.result(timeout=WAIT_S))
+    job.purge()
+
+
+def test_readers_of_temporary_results_that_have_changed_fail_and_can_start_again(three, cluster):
+    job = Job("kept", cluster).run(input=INPUTS, map=scatter, temporary=True)
+    urls = job.wait(timeout=WAIT_S)
+    reading = result_iterator(urls)
+    next(reading)
+    damage(three, job)
+    with pytest.raises(NotFound, match=f"the outputs of job {job.name} have changed"):
+        list(reading)
+    with pytest.raises(JobError, match=f"the outputs of job {job.name} have changed"):
+        Job("copy", cluster).run(input=urls, map=nop_map).wait(timeout=WAIT_S)
+    job.purge()
+
+
+def test_temporary_results_that_cannot_be_made_again_say_why(three, cluster, tmp_path):
+    def once(line, params):
+        yield line, params.read_text()
+
+    (tmp_path / "source").write_text("there")
+    job = Job("kept", cluster).run(
+        input=INPUTS, map=once, params=tmp_path / "source", temporary=True, max_failed_inputs=0.9
+    )
+    urls = job.wait(timeout=WAIT_S)
+    (tmp_path / "source").unlink()
+    damage(three, job)
+    with pytest.raises(NotFound, match="it has failed: FileNotFoundError"):
+        list(result_iterator(urls))
+
+
+def test_a_reader_goes_on_where_it_was_when_the_node_of_an_output_dies(tmp_path, connect_to):
+    def noise(line, params):
+        import random
+
+        draws = random.Random(1)
+        for number in range(64):
+            yield number, draws.randbytes(1 << 20)
+
+    with daemons(tmp_path, 3, ("--slots", "1")) as nodes:
+        job = Job("kept", connect_to(nodes[0])).run(input=["raw://x"], map=noise, temporary=True)
+        reading = result_iterator(job.wait(timeout=WAIT_S))
+        first = next(reading)
+        next(node for node in nodes if segments([node], job)).kill()
+        assert list(noise("x", None)) == [first, *reading]
+
+
+def test_readers_of_a_dead_job_fail_when_its_outputs_are_damaged(three, cluster):
+    job = Job("dead", cluster).run(input=INPUTS, map=spread, reduce=broken)
+    assert job.exception(timeout=WAIT_S)
+    urls = job.stageresults("map")
+    damage(three, job, flip)
+    cause = "is lost or damaged.*it has failed: ValueError: a bug in the reduce"
+    with pytest.raises(NotFound, match=cause):
+        list(result_iterator(urls))
+    with pytest.raises(JobError, match=cause):
+        Job("next", cluster).run(input=urls, reduce=nop_reduce).wait(timeout=WAIT_S)
+    job.purge()
+
+
+def test_an_earlier_stage_of_a_ready_job_is_made_again_for_whoever_reads_it(three, cluster):
+    job = Job("kept", cluster).run(input=INPUTS, map=spread, reduce=gather, temporary=True)
+    job.wait(timeout=WAIT_S)
+    damage(three, job)
+    assert NUMBERS == values(result_iterator(job.stageresults("map")))
+    job.purge()
+
+
+def even(file, size, url, params):
+    return (record for record in chain_reader(file) if record[1] % 2 == 0)
+
+
+READERS = {
+    "plain": {"map": nop_map},
+    "map_reader": {"map": nop_map, "map_reader": even},
+    "reduce_reader": {"reduce": nop_reduce, "reduce_reader": even},
+    "command": {"map": Command("grep 7")},
+    "reduce command": {"reduce": Command("wc -l")},
+}
+
+
+@pytest.mark.parametrize("runner", [None, "inline"])
+@pytest.mark.parametrize(
+    ("making", "readers"),
+    [
+        ({"map": spread}, list(READERS)),
+        ({"map": Command("seq 20")}, ["command", "reduce command"]),
+        (FORMATS["own stream"][0], ["command", "reduce command"]),
+    ],
+    ids=["records", "command", "own stream"],
+)
+def test_stored_and_temporary_results_read_alike(cluster, making, readers, runner):
+    stored = Job("stored", cluster).run(input=INPUTS, **making)
+    kept = Job("kept", cluster).run(input=INPUTS, temporary=True, **making)
+
+    def read(job, name):
+        urls = job.wait(timeout=WAIT_S)
+        return Counter(
+            Job("read", cluster).run(input=urls, runner=runner, **READERS[name]).result()
+        )
+
+    for name in readers:
+        assert read(stored, name) == read(kept, name) != Counter(), name
+    shown = (Counter(result_iterator(job, reader=records_or_lines)) for job in (stored, kept))
+    assert next(shown) == next(shown) != Counter()
+    kept.purge()
+
+
+def test_each_file_of_a_label_is_listed_and_read_once(cluster, tmp_path):
+    (tmp_path / "worker").write_text(WORKER)
+    job = Job("files", cluster).run_worker(tmp_path / "worker", input=["raw://x"])
+    assert job.exception(timeout=WAIT_S)
+    urls = job.stageresults("map")
+    assert ["one\n", "two\n"] == list(result_iterator(urls, reader=records_or_lines))
+    copy = Job("copy", cluster).run(input=urls, map=lambda line, _: [(line, 1)])
+    assert [("one\n", 1), ("two\n", 1)] == list(copy.result(timeout=WAIT_S))
+    job.purge()
+
+
+def test_a_concurrent_stage_is_not_handed_out_before_it_has_had_all_inputs(cluster, until):
+    def first(interface, state, label, lines):
+        while "3" in list(lines):
+            time.sleep(WAIT_S)
+        interface.output(0).add("key", 1)
+
+    pipeline = [
+        ("split", Stage("first", process=first)),
+        ("split", Stage("along", process=print), True),
+    ]
+    job = Job("along", cluster).run(input=INPUTS, pipeline=pipeline)
+    until(lambda: job.status().stages[1].done == 3, "three inputs have passed")
+    with pytest.raises(NotFound, match="not finished"):
+        job.stageresults("along")
+    job.purge()
