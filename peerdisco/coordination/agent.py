@@ -77,7 +77,7 @@ class _Job(Claim):
         heard_at: Time of the last response.
         reports: Outcomes that no coordinator has acknowledged.
         uncommitted: Those of them that the coordinator has received and will acknowledge later.
-        wire: The job's wire version, from its assignments.
+        wire: The job's wire version, from its offers.
         printed: For each attempt the lines that no coordinator has acknowledged.
         listened_at: When the lines that its attempts print were last collected.
         is_due: Whether a heartbeat is due even without reports or free slots.
@@ -225,6 +225,9 @@ class Agent:
             job.route.leader, job.route.voters = offer.leader, offer.voters
             if job.call is not None:
                 job.call.cancel()
+        job.wire = max(job.wire, offer.wire)  # an offer from before a restart may arrive late
+        # The coordinator of an older release would give tasks to any node that asks.
+        job.is_declined = job.wire != self._config.wire
         job.has_work, job.is_due, job.lost = True, True, False
         job.wake.set()
         self._wake_next(job)
@@ -428,7 +431,6 @@ class Agent:
         job.asking = 0
         assert self._spawn is not None
         for assignment in answer.assignments:
-            job.wire = assignment.wire
             if assignment.stage > job.stage:  # whose tasks may take long
                 job.stage, job.width = assignment.stage, 1
             if assignment.attempt not in job.running:

@@ -24,9 +24,10 @@ from peerdisco.coordination.inputs.resolving import locator, named_inputs, names
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.notices import Notices
 from peerdisco.coordination.ports import Ports
-from peerdisco.coordination.replica import JobGroup, command, commands
+from peerdisco.coordination.replica import JobGroup, command
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.core import Answer, CoordinatorCore, Turn
+from peerdisco.coordination.state.fitness import ALL_FIT, Fitness, judge_fitness
 from peerdisco.coordination.state.giving_up import abandoned
 from peerdisco.coordination.state.input_list import PIECE_INPUTS
 from peerdisco.coordination.state.kept_outputs import KeptOutputs, OutputsRequest
@@ -44,7 +45,6 @@ from peerdisco.coordination.state.messages import (
     Start,
 )
 from peerdisco.coordination.state.view import job_status
-from peerdisco.coordination.state.wire_versions import supporting_nodes
 from peerdisco.coordination.voters import VoterUpkeep
 from peerdisco.messages import Finished, MoreInputs, TaskError
 
@@ -108,9 +108,8 @@ class Coordinator:
         self._over = asyncio.Event()
         self._pending: dict[str, _Pending] = {}
         self._commits: list[asyncio.Future[None]] = []
-        self._unfit: list[str] = []
-        """Living nodes that cannot run this job."""
-        self._unfit_until = float("-inf")
+        self._fitness = ALL_FIT
+        self._fitness_until = float("-inf")
         """When to update that: a node announces its Python version shortly after it has joined."""
         self._closed = False
         self._is_first = is_first
@@ -241,7 +240,16 @@ class Coordinator:
     def _has_visibly_ended(self) -> bool:
         """Whether clients may see that the job has ended."""
         state = self._replica.state
-        return state.is_kept or (state.ended and not self._ending.is_saving)
+        is_kept = state.is_kept and not self._may_replace_results()
+        return is_kept or (state.ended and not self._ending.is_saving)
+
+    def _may_replace_results(self) -> bool:
+        """Whether temporary results of an older release lack a part, so that the job may restart.
+
+        It does not count as ready meanwhile: the URLs of these results would be of no use.
+        """
+        state = self._replica.state
+        return state.keeps_results and not state.complete and state.wire < self._config.wire
 
     def _knows_status(self) -> bool:
         return (
@@ -260,7 +268,10 @@ class Coordinator:
 
     def view(self) -> JobStatus:
         """The committed status now; a job is ready when its results can be found."""
-        return self._ending.shown(self._committed_status())
+        status = self._ending.shown(self._committed_status())
+        if self._may_replace_results():
+            return msgspec.structs.replace(status, status=JobPhase.ACTIVE, ended=0.0, results=())
+        return status
 
     def _committed_status(self) -> JobStatus:
         me, group, state = self._ports.me, self._group, self._replica.state
@@ -278,7 +289,7 @@ class Coordinator:
 
     def members_changed(self) -> None:
         """A node joined, is suspected, died or left."""
-        self._unfit_until = float("-inf")
+        self._fitness_until = float("-inf")
         self._work.set()
 
     def depose(self) -> None:
@@ -363,10 +374,10 @@ class Coordinator:
         commits, self._commits = self._commits, []
         now = asyncio.get_running_loop().time()
         alive, wall = self._ports.members.alive(), self._ports.wall_time()
-        if core.python and now >= self._unfit_until:
-            self._unfit = self._find_unfit(core.python, alive)
-            self._unfit_until = now + self._config.offer_interval_s
-        turn = core.turn(alive, now, wall, unfit=self._unfit)
+        if core.submitted and now >= self._fitness_until:
+            self._fitness = self._judge_fitness(core, alive)
+            self._fitness_until = now + self._config.offer_interval_s
+        turn = core.turn(alive, now, wall, self._fitness)
         for node in turn.offers:
             # Before the commit: a response to an offer is processed by the next turn anyway.
             spawn(self._notices.offer(node, self._group.voters, core))
@@ -388,20 +399,23 @@ class Coordinator:
 
     async def _commit(self, turn: Turn) -> bool:
         try:
-            for entry in commands(turn.events) if turn.events else ():
+            for entry in self._replica.entries(turn.events) if turn.events else ():
                 await self._group.propose(entry, timeout=self._config.commit_timeout_s)
         except self._ports.failures.election as error:
             logger.info("event=commit_failed job=%s error=%s", self._job, error)
             return False
         return True
 
-    def _find_unfit(self, python: str, alive: Sequence[str]) -> list[str]:
-        """Nodes that are paused, or lack the job's wire version or a Python that others have."""
-        able = supporting_nodes(alive, self._ports.members.wires(), self._wire)
-        foreign = self._ports.members.unfit(python)
-        fit = [node for node in able if node not in foreign] or able
-        paused = self._ports.members.paused()
-        return [node for node in alive if node not in fit or node in paused]
+    def _judge_fitness(self, core: CoordinatorCore, alive: Sequence[str]) -> Fitness:
+        members = self._ports.members
+        return judge_fitness(
+            alive,
+            members.wires(),
+            job_wire=core.wire,
+            own_wire=self._config.wire,
+            other_python=members.unfit(core.python) if core.python else (),
+            paused=members.paused(),
+        )
 
     async def _wait(self, until: float | None) -> None:
         if until is None:

@@ -50,6 +50,7 @@ from peerdisco.coordination.state.wire_versions import (
     common_wire,
     form_method,
     supporting_nodes,
+    wire_of_new_job,
 )
 from peerdisco.coordination.voters import choose_voters
 from peerdisco.jobpack import PACK_BYTES_MAX
@@ -192,7 +193,7 @@ class Jobs:
         pause = self._config.pause_min_s
         while True:
             wires = members.wires()
-            wire = max(spec.wire, common_wire(wires))
+            wire = wire_of_new_job(wires, spec.wire)
             able = supporting_nodes(members.alive(), wires, wire)
             unable = [node for node in wires if node not in supporting_nodes(wires, wires, wire)]
             known = [node for node in members.known() if node not in unable]

@@ -28,7 +28,8 @@ class Notices:
 
     async def offer(self, node: str, voters: Sequence[str], core: CoordinatorCore) -> None:
         """Offer work to the node, or request a missing heartbeat."""
-        offer = Offer(self._job, self._ports.me, tuple(voters), core.submitted_at, core.priority)
+        me = self._ports.me
+        offer = Offer(self._job, me, tuple(voters), core.submitted_at, core.priority, core.wire)
         await self._send(node, "job/offer", offer)
 
     async def report_fault(self, node: str) -> None:

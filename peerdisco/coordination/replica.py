@@ -1,6 +1,10 @@
 """`JobReplica`: one voter's copy of a job's state, as the state machine of the job's group.
 
 It decodes log entries, applies their events and reports the change. All rules are in `state.py`.
+
+A job that was restarted on a newer release may still have voters of an older one. These must
+neither meet what they cannot decode, nor continue the job with their own workers. So from then on
+every entry and snapshot tells them that the job died, and has the truth in a field that they skip.
 """
 
 from __future__ import annotations
@@ -8,10 +12,23 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from peerdisco.codec import decode, encode
 from peerdisco.coordination.ports import Group
-from peerdisco.coordination.state.log_events import Batch, LogEvent
+from peerdisco.coordination.state.giving_up import on_newer_release
+from peerdisco.coordination.state.log_events import (
+    Batch,
+    Entry,
+    JobEnded,
+    JobPhase,
+    JobRestarted,
+    JobSubmitted,
+    LogEvent,
+)
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.tasks import Snapshot
+from peerdisco.messages import WIRE
 
 ENTRY_BYTES_MAX = 4 << 20
 """Events that take more than this are split into several log entries, each valid by itself."""
@@ -33,7 +50,7 @@ def commands(events: Sequence[LogEvent]) -> list[bytes]:
 
 @dataclass(slots=True)
 class JobGroup:
-    """The Raft group of a job on this node. `wire` is the job's wire version."""
+    """The Raft group of a job on this node. `wire` is the version that all its voters support."""
 
     job: str
     group: Group
@@ -49,25 +66,54 @@ class JobReplica:
         on_change: Called after every change.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, wire: int = WIRE) -> None:
+        self._wire = wire
+        self._restarted_on = 0
+        """The wire version with which the job was restarted, if it was."""
         self.state = JobState()
         self.on_change: Callable[[], None] | None = None
 
+    def entries(self, events: Sequence[LogEvent]) -> list[bytes]:
+        """The log entries of events that follow this state."""
+        restarts = (event.wire for event in events if isinstance(event, JobRestarted))
+        wire = max(restarts, default=self._restarted_on)
+        if not wire:
+            return commands(events)
+        died = (_died(events[-1].at),)
+        return [encode(Entry(died, wire, newer)) for newer in commands(events)]
+
     def apply(self, index: int, command: bytes) -> None:  # noqa: ARG002 - election's signature
         """Apply a committed entry. Raises BadMessage when this version does not know its events."""
-        for event in decode(command, Batch).events:
+        entry = decode(command, Entry)
+        batch: Batch = entry
+        if entry.newer and entry.wire <= self._wire:
+            batch, self._restarted_on = decode(entry.newer, Batch), entry.wire
+        for event in batch.events:
             self.state.apply(event)
         self._changed()
 
     def snapshot(self) -> bytes:
         """All state so far."""
-        return self.state.snapshot()
+        state = self.state
+        if not self._restarted_on or state.spec is None:
+            return state.snapshot()
+        dead = JobState()
+        dead.apply(JobSubmitted(state.spec, state.pack, state.submitted_at, self._restarted_on))
+        dead.apply(_died(state.submitted_at))
+        return encode(replace(decode(dead.snapshot(), Snapshot), newer=state.snapshot()))
 
     def restore(self, data: bytes) -> None:
         """Replace all state by that of a snapshot."""
-        self.state = JobState.restored(data)
+        image, self._restarted_on = decode(data, Snapshot), 0
+        if image.newer and image.wire <= self._wire:
+            image, self._restarted_on = decode(image.newer, Snapshot), image.wire
+        self.state = JobState.of(image)
         self._changed()
 
     def _changed(self) -> None:
         if self.on_change is not None:
             self.on_change()
+
+
+def _died(at: float) -> JobEnded:
+    return JobEnded(JobPhase.DEAD, (), on_newer_release(), at)

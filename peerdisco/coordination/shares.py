@@ -38,6 +38,7 @@ class Claim:
         has_work: Whether its coordinator may have tasks for another slot.
         lost: Whether the last heartbeat found no coordinator.
         is_paused: Whether it waits for a moment after a failure.
+        is_declined: Whether its tasks are for nodes of another release.
         counted: The slots that `Shares` counts for it.
         rank: Its place among the jobs that wait for slots; None when it does not.
     """
@@ -51,13 +52,14 @@ class Claim:
     has_work: bool = True
     lost: bool = False
     is_paused: bool = False
+    is_declined: bool = False
     counted: int = 0
     rank: Rank | None = None
 
     @property
     def may_ask(self) -> bool:
         """Whether it may have slots; else other jobs could have them."""
-        return not (self.lost or self.is_paused)
+        return not (self.lost or self.is_paused or self.is_declined)
 
     @property
     def slots(self) -> int:

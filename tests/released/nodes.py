@@ -17,6 +17,8 @@ from peerdisco.demo.nodes import DaemonProcess, join_token_of
 ROOT = Path(__file__).parents[2]
 RELEASE = "ecfe15c"
 """The first one: whose clusters, data and programs every later commit must go on with."""
+RELEASES = {RELEASE: 1, "e6549858": 2}
+"""All of them, each with its highest wire version."""
 
 SOURCES = (".", "gossip", "dht_storage", "election", "webui", "simulations")
 

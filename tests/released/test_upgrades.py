@@ -1,4 +1,4 @@
-"""A cluster of the first release is upgraded node by node while it works."""
+"""A cluster of an earlier release is upgraded node by node while it works."""
 
 from __future__ import annotations
 
@@ -15,17 +15,25 @@ import pytest
 
 from peerdisco import DDFS, Job, result_iterator
 from peerdisco.client.errors import Refused
-from tests.released.nodes import RELEASE, ROOT, Node, NoHistory, run_three, take_out
+from peerdisco.coordination.state.state import RESTARTED
+from peerdisco.messages import WIRE
+from tests.released.nodes import RELEASE, RELEASES, ROOT, Node, NoHistory, run_three, take_out
 
 TEXT = [f"w{number % 7} w{number % 11}" for number in range(40)]
 TRUTH = Counter(word for line in TEXT for word in line.split())
+TASKS = 12
+
+
+@pytest.fixture(params=RELEASES)
+def release(request: pytest.FixtureRequest) -> str:
+    return request.param
 
 
 @pytest.fixture
-def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The source of the first release."""
+def released(release: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The source of the release."""
     try:
-        return take_out(RELEASE, tmp_path_factory.mktemp("released"))
+        return take_out(release, tmp_path_factory.mktemp("released"))
     except NoHistory as reason:
         pytest.skip(str(reason))
 
@@ -67,6 +75,38 @@ def count_words(peers: str, name: str, *, pause_s: float = 0.0, isolated: bool =
     return Job(name, peer=peers).run(
         input=inputs, map=count, reduce=add, params=pause_s, partitions=3, isolated=isolated
     )
+
+
+def name_release(line: str, params: str) -> Iterator[tuple[int, int]]:
+    """Count the wire version of the worker's release. The task "held" waits for a file."""
+    import os
+
+    from peerdisco import messages
+
+    while line == "held" and not os.path.exists(params):
+        time.sleep(0.05)
+    yield getattr(messages, "WIRE", 1), 1
+
+
+def count_releases(peers: str, name: str, gate: Path, *, is_held: bool = False) -> Job:
+    inputs = ["raw://free"] * (TASKS - is_held) + ["raw://held"] * is_held
+    return Job(name, peer=peers).run(input=inputs, map=name_release, params=str(gate))
+
+
+def releases_of(job: Job) -> Counter[int]:
+    return Counter(wire for wire, _ in result_iterator(job.wait(timeout=120)))
+
+
+def wait_until_held(job: Job, event: str = "New job") -> None:
+    """Return when the job has this event, and after it all tasks but one are done."""
+    deadline = time.monotonic() + 60
+    while True:
+        has_event = any(one.text.startswith(event) for one in job.cluster.events(job.name))
+        view = job.cluster.job(job.name)
+        if has_event and view.stages and view.stages[0].done == TASKS - 1:
+            return
+        assert time.monotonic() < deadline, view
+        time.sleep(0.1)
 
 
 class Load:
@@ -124,7 +164,9 @@ class Load:
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
-def test_a_cluster_is_upgraded_node_by_node_under_load(cluster: list[Node], released: Path) -> None:
+def test_a_cluster_is_upgraded_node_by_node_under_load(
+    cluster: list[Node], release: str, released: Path
+) -> None:
     """The first one is put back once: whoever has doubts after one node can return."""
     first, *others = cluster
     with Load(cluster) as load:
@@ -132,8 +174,9 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(cluster: list[Node], rele
         for source in (ROOT, released, ROOT):
             first.run(source)
             first.wait_ready(3)
-        with pytest.raises(Refused, match="version 2"):
-            count_words(others[0].http, "choosy", isolated=True)
+        if release == RELEASE:
+            with pytest.raises(Refused, match="version 2"):
+                count_words(others[0].http, "choosy", isolated=True)
         assert TRUTH == counts_of(count_words(first.http, "choosy", isolated=True))
         for node in others:
             node.run(ROOT)
@@ -144,4 +187,30 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(cluster: list[Node], rele
         others[0].wait_ready(3)
         assert TRUTH == counts_of(newer)
     load.check()
+    assert not any("Traceback" in node.log.read_text() for node in cluster)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+def test_a_job_has_the_result_of_one_release(
+    cluster: list[Node], release: str, released: Path, tmp_path: Path
+) -> None:
+    """Whoever coordinates it, and although an older node has its log again in the end."""
+    first, *others = cluster
+    peers, gate = ",".join(node.http for node in cluster), tmp_path / "gate"
+    across = count_releases(peers, "across", gate, is_held=True)
+    wait_until_held(across)
+    first.run(ROOT)
+    first.wait_ready(3)
+    for coordinator in (first, others[0]):
+        amid = count_releases(coordinator.http, "amid", gate)
+        assert {RELEASES[release]: TASKS} == releases_of(amid)
+    for node in others:
+        node.run(ROOT)
+        node.wait_ready(3)
+    wait_until_held(across, RESTARTED)
+    first.run(released)
+    first.wait_ready(3)
+    gate.touch()
+    assert {WIRE: TASKS} == releases_of(across)
     assert not any("Traceback" in node.log.read_text() for node in cluster)

@@ -9,6 +9,7 @@ from typing import Any
 import cbor2
 
 from peerdisco.codec import decode, encode
+from peerdisco.messages import WIRE
 from peerdisco_dht import NodeState
 from peerdisco_election.messages import Envelope, Frame, VoteReply
 from peerdisco_sim.campaign.execute import execute
@@ -130,4 +131,4 @@ def test_once_a_cluster_is_upgraded_new_jobs_have_the_newest_wire():
     outcome = execute(schedule, watchers=[wires])
     assert [] == [failure.line() for failure in outcome.failures]
     assert sorted(wires.seen) == wires.seen
-    assert {1, 2} == set(wires.seen)
+    assert {1, WIRE} == set(wires.seen)

@@ -89,7 +89,8 @@ class CoordinationConfig:
         keepalive_s: Between heartbeats of a node that runs attempts.
         idle_check_s: Between heartbeats of a node that knows a job but runs none of its attempts.
         give_up_s: After how long without a coordinator a node drops a job.
-        unseen_grace_s: How long a new coordinator waits for nodes that it has not seen alive yet.
+        unseen_grace_s: How long a new coordinator waits for nodes that it has not seen alive yet,
+            and any coordinator for a node of the job's release, before the job starts again.
         upkeep_interval_s: Between checks of a group's voters.
         voter_missing_s: After how long a voter that is not alive is replaced.
         abandoned_s: After how long a group that never received its job ends.

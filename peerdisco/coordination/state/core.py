@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from peerdisco.codec import encode
 from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.state.fitness import ALL_FIT, Fitness
 from peerdisco.coordination.state.gathering import Gathering
 from peerdisco.coordination.state.history import PRINTED_MAX
 from peerdisco.coordination.state.log_events import (
@@ -30,6 +31,7 @@ from peerdisco.coordination.state.log_events import (
     InputsResolved,
     JobEnded,
     JobPhase,
+    JobRestarted,
     JobSubmitted,
     LinesPrinted,
     LogEvent,
@@ -113,9 +115,9 @@ class CoordinatorCore:
         self._job = job
         self._config = config
         self._draft = draft
-        self._scheduler = Scheduler(config.scheduler, locate)
+        self._locate = locate
         self._peers: dict[str, Peer] = {}
-        self._offers = Offers(job, draft, self._peers, self._scheduler, config)
+        self._begin_to_schedule()
         self._heartbeats: dict[str, Heartbeat] = {}
         self._gathering = Gathering(draft, config)
         self._began_at = now
@@ -125,6 +127,10 @@ class CoordinatorCore:
         self._wall = 0.0
         self._able = 1
         """How many nodes can run the job."""
+        self._is_paused = False
+        """Whether it was said that the job waits for a paused node."""
+        self._stranded_since: float | None = None
+        """Since when the job has work that no node of its release can take."""
         self._lines_left = 0
         self._lines_left_until = now
         """So many lines that tasks print may be committed until then."""
@@ -134,10 +140,15 @@ class CoordinatorCore:
         """Nodes that failed a task which then succeeded on another one."""
         if draft.lacks_inputs:  # an earlier coordinator did not complete the list
             self._record(InputsListed(encode(()), 0, (), True, False, draft.submitted_at))
-        self._unfed: dict[int, None] = {}
-        """Stages with attempts that lack inputs."""
         for number, attempt in draft.attempts.items():
             self._began(number, attempt.stage, now)
+
+    def _begin_to_schedule(self) -> None:
+        """Start without any knowledge of the job's tasks."""
+        self._scheduler = Scheduler(self._config.scheduler, self._locate)
+        self._offers = Offers(self._job, self._draft, self._peers, self._scheduler, self._config)
+        self._unfed: dict[int, None] = {}
+        """Stages with attempts that lack inputs."""
 
     @property
     def ended(self) -> bool:
@@ -158,6 +169,11 @@ class CoordinatorCore:
     def priority(self) -> int:
         """The job's priority; 0 until it was received."""
         return self._draft.spec.options.priority if self._draft.spec is not None else 0
+
+    @property
+    def wire(self) -> int:
+        """The job's wire version: the highest one of the nodes that run its tasks."""
+        return self._draft.wire
 
     @property
     def python(self) -> str:
@@ -249,31 +265,49 @@ class CoordinatorCore:
     # The turn.
 
     def turn(
-        self, alive: Sequence[str], now: float, wall: float, *, unfit: Sequence[str] = ()
+        self, alive: Sequence[str], now: float, wall: float, fitness: Fitness = ALL_FIT
     ) -> Turn:
-        """Decide everything that can be decided now. Nodes that are `unfit` get no task."""
-        self._wall, draft = wall, self._draft
-        others = dict.fromkeys(unfit)
-        able = dict.fromkeys(node for node in alive if node not in others)
-        if self._able and not able and draft.wire >= PRINTING_WIRE and not draft.ended:
-            self._record(NodesPaused(wall))
-        self._able = len(able)
+        """Decide everything that can be decided now."""
+        able = dict.fromkeys(node for node in alive if node not in fitness.unfit)
+        self._wall, self._able = wall, len(able)
         pulls, known_faulty = self._take_heartbeats(), len(self._faulty)
         self._remove_dead(alive, now)
         for pull in pulls:
             self._reconcile(pull, now)
+        retry_at = self._check_stranded(fitness, now)
         self._advance(now)
-        self._assign([pull for pull in pulls if pull.node not in others], able, now)
+        self._assign([pull for pull in pulls if pull.node not in fitness.unfit], able, now)
         offers, again_at = self._offers.choose(alive, able, now)
         events = self._gathering.take_due(now)
         if self._heartbeats:
             again_at = now
         elif not self._draft.ended:
-            dues = (again_at, self._check_dead_at, self._gathering.due_at)
+            dues = (again_at, retry_at, self._check_dead_at, self._gathering.due_at)
             again_at = min(due for due in dues if due is not None)
         faulty = tuple(self._faulty)[known_faulty:]
         answers = tuple(map(self._answer, pulls))
         return Turn(events, answers, offers, again_at, faulty, self._gathering.is_first)
+
+    def _check_stranded(self, fitness: Fitness, now: float) -> float | None:
+        """If no node may take the job's tasks, restart it or say why not; when to check again."""
+        draft = self._draft
+        if self._able or draft.ended:
+            self._is_paused, self._stranded_since = False, None
+            return None
+        if fitness.has_paused and not fitness.may_restart and not self._is_paused:
+            self._is_paused = True
+            if draft.wire >= PRINTING_WIRE:
+                self._record(NodesPaused(self._wall))
+        if draft.attempts or draft.complete or draft.fatal_error is not None:
+            self._stranded_since = None
+            return None
+        if self._stranded_since is None:
+            self._stranded_since = now
+        is_due = now >= self._stranded_since + self._config.unseen_grace_s
+        if is_due and fitness.may_restart and draft.wire < self._config.wire:
+            self._record(JobRestarted(self._config.wire, self._wall))
+            self._begin_to_schedule()
+        return now + self._config.offer_interval_s
 
     def _take_heartbeats(self) -> list[_Pull]:
         """The heartbeats of this turn, oldest first."""
@@ -311,6 +345,8 @@ class CoordinatorCore:
                 self._peers[node].offered_at = float("-inf")  # it may have restarted
         self._present, self._check_dead_at = present, now + self._config.unseen_grace_s
         self._seen.update(present)
+        if not self._able and self._draft.keeps_results and self._draft.complete:
+            return  # no node could make the same results again, and they may return with theirs
         for node in self._draft.holders():
             if self._is_dead(node) or (node not in present and self._overdue(node, now)):
                 self._record(NodeLost(node, self._wall))
@@ -432,7 +468,7 @@ class CoordinatorCore:
         for pull in pulls:
             if self._is_dead(pull.node):
                 self._peers[pull.node].unserved = pull.request.slots
-            elif pull.request.slots > 0 and pull.request.wire >= self._draft.wire:
+            elif pull.request.slots > 0 and pull.request.wire == self._draft.wire:
                 asking.append(pull)
         while asking and not self._draft.ended:
             served = []

@@ -74,6 +74,15 @@ def out_of_memory(
     )
 
 
+def on_newer_release() -> TaskError:
+    """How a restarted job ends if a node of an older release becomes its coordinator."""
+    return TaskError(
+        ErrorKind.NODE,
+        "the job had started again on a newer release when a node of an older one took it over; "
+        "upgrade all nodes and run it again",
+    )
+
+
 def abandoned() -> TaskError:
     """The error of a job whose functions were never received."""
     return TaskError(

@@ -6,7 +6,7 @@ state, so that another version comes to the same state. Events that are committe
 
 A node cannot continue a job whose log has an event that it does not know. So a new kind of event
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
-`InputsListed` and `NodesPaused`: 2).
+`InputsListed` and `NodesPaused`: 2; `JobRestarted`: 3).
 
 Next: `state.py`, which applies them.
 """
@@ -43,7 +43,7 @@ class JobSubmitted(Message, frozen=True, array_like=True, tag="submitted"):
         spec: The job's specification.
         pack: Id of the job pack, which holds its functions.
         at: Wall time at the leader.
-        wire: The wire version that the job uses until its end.
+        wire: The wire version that the job uses, until a `JobRestarted`.
         logged_pack: The job pack, unless it is a blob.
     """
 
@@ -175,6 +175,16 @@ class NodesPaused(Message, frozen=True, array_like=True, tag="nodes_paused"):
     at: float
 
 
+class JobRestarted(Message, frozen=True, array_like=True, tag="restarted"):
+    """No node of the job's release is left: all tasks run again, on the release with this version.
+
+    Voters of older releases never decode this event or any after it, see `Entry`.
+    """
+
+    wire: int
+    at: float
+
+
 class JobEnded(Message, frozen=True, array_like=True, tag="job_ended"):
     """The job's last event."""
 
@@ -197,6 +207,7 @@ LogEvent = (
     | OutputsLost
     | NodeLost
     | NodesPaused
+    | JobRestarted
     | JobEnded
 )
 
@@ -205,3 +216,16 @@ class Batch(Message, frozen=True, array_like=True):
     """One log entry: events that are committed together, in order."""
 
     events: tuple[LogEvent, ...]
+
+
+class Entry(Batch, frozen=True, array_like=True):
+    """A log entry as it is read: a `Batch`, or one of a job that was restarted on a newer release.
+
+    Attributes:
+        events: For voters that do not support `wire`. After a restart they say that the job died.
+        wire: The version of `newer`.
+        newer: An encoded `Batch` that all other voters apply instead.
+    """
+
+    wire: int = 0
+    newer: bytes = b""

@@ -219,7 +219,7 @@ class JobRecord(Message, frozen=True, array_like=True):
         digest: SHA-256 of the pack, which distinguishes a repeated submission from another job of
             the same name.
         left_out: Former voters. Only they can have deleted their copy of the group.
-        wire: The job's wire version, which all its voters and workers support.
+        wire: The job's wire version, which all its voters support.
     """
 
     state: RecordState
@@ -309,6 +309,7 @@ class Offer(Message, frozen=True, array_like=True):
         voters: The nodes to call if it does not respond.
         submitted: Wall time of the submission, by which `first-come` orders jobs.
         priority: Of the job.
+        wire: The job's wire version; coordinators of releases before version 3 leave it out.
     """
 
     job: str
@@ -316,6 +317,7 @@ class Offer(Message, frozen=True, array_like=True):
     voters: tuple[str, ...]
     submitted: float
     priority: int = 0
+    wire: int = 1
 
 
 class InputsRequest(Message, frozen=True, array_like=True):

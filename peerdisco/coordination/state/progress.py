@@ -45,7 +45,7 @@ from peerdisco.messages import LOGGED_BYTES_MAX, Grouping, Input, JobSpec, MoreI
 
 LOGGING_TASKS_MAX = 16
 """More tasks store their results themselves, which one coordinator would do slower."""
-COPIED = [name for name in Snapshot.__struct_fields__ if name not in ("listed", "blocks")]
+COPIED = [name for name in Snapshot.__struct_fields__ if name not in ("listed", "blocks", "newer")]
 
 
 class Progress(History):
@@ -441,7 +441,11 @@ class Progress(History):
     @classmethod
     def restored(cls, data: bytes) -> Self:
         """The state of a snapshot. Raises BadMessage."""
-        image = decode(data, Snapshot)
+        return cls.of(decode(data, Snapshot))
+
+    @classmethod
+    def of(cls, image: Snapshot) -> Self:
+        """The state of a decoded snapshot. Raises BadMessage."""
         state = cls()
         for name in COPIED:
             setattr(state, name, getattr(image, name))

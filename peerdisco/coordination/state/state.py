@@ -27,6 +27,7 @@ from peerdisco.coordination.state.log_events import (
     InputsResolved,
     JobEnded,
     JobPhase,
+    JobRestarted,
     JobSubmitted,
     LinesPrinted,
     LogEvent,
@@ -77,6 +78,10 @@ VOID = {
     "records_out": 0,
 }
 ALL_PAUSED = "WARNING: all nodes that can run this job are paused; it waits until one is resumed"
+RESTARTED = (
+    "WARNING: no node of the job's release is left to run it; all tasks run again on the newer "
+    "release, so that the result is no mixture of both"
+)
 
 
 class JobState(Progress):
@@ -114,6 +119,8 @@ class JobState(Progress):
                 self._node_lost(event)
             case NodesPaused():
                 self.add_event(event.at, "", ALL_PAUSED)
+            case JobRestarted():
+                self._restarted(event)
             case JobEnded():
                 self._job_ended(event)
             case _:
@@ -159,6 +166,19 @@ class JobState(Progress):
 
         The tags may have changed since.
         """
+        self._forget_tasks()
+        self.inputs, self.input_nodes = InputList(), ()
+
+    def _restarted(self, event: JobRestarted) -> None:
+        if event.wire > self.wire:
+            self._forget_tasks()
+            self.wire, self.logged_results = event.wire, ()
+            self.ready_at, self.results = 0.0, ()  # temporary ones are made anew
+            self.add_event(event.at, "", RESTARTED)
+
+    def _forget_tasks(self) -> None:
+        """Discard all stages, attempts and outputs. Numbers of attempts are not used again."""
+        self.segments_on.clear()
         self.attempts.clear()
         self.attempts_on.clear()
         self.lost_attempts.clear()
@@ -169,7 +189,6 @@ class JobState(Progress):
         self._totals.clear()
         self._grouped.clear()
         self.blocks.clear()
-        self.inputs, self.input_nodes = InputList(), ()
 
     def _grow(self, at: float) -> None:
         """Add a task to the first stage for each new input."""

@@ -242,7 +242,7 @@ class Idle:
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True):
-    """All of a state that cannot be derived, as stored on disk."""
+    """All of a state that cannot be derived, as stored on disk. For `newer` see `replica.py`."""
 
     spec: JobSpec | None
     pack: str
@@ -274,6 +274,7 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     input_error: TaskError | None = None
     logged_pack: bytes = b""
     logged_results: tuple[bytes, ...] = ()
+    newer: bytes = b""
 
 
 def input_task(number: int) -> Task:

@@ -1,9 +1,10 @@
 """Which wire version a job uses, and which nodes support it. Pure.
 
-While a cluster is upgraded node by node, it runs releases that partition keys, log and report in
-different ways. A job keeps one wire version until its end: the highest that all nodes support when
-it is submitted. So all nodes can take part, and once the last node is upgraded, new jobs use the
-new version. Only nodes that support a job's version hold its log or run its tasks.
+While a cluster is upgraded node by node, it runs releases that read inputs, partition keys, log and
+report in different ways. A release is known by its highest wire version. A job gets that of the
+oldest release in the cluster that understands it. All nodes that support this version may hold the
+job's log, but only nodes of that very release run its tasks, so that its result is no mixture. When
+none of them is left, the job starts again with its coordinator's version (`JobRestarted`).
 
 - 1: the first release.
 - 2: equal keys go to the same partition, whatever their zone and type; lines are reported while a
@@ -44,6 +45,16 @@ Wires = Mapping[str, tuple[int, int]]
 def common_wire(wires: Wires) -> int:
     """The highest version that all nodes support."""
     return min((highest for _, highest in wires.values()), default=1)
+
+
+def wire_of_new_job(wires: Wires, needed: int) -> int:
+    """The version of the oldest release that understands a job which needs this version."""
+    return min((highest for _, highest in wires.values() if highest >= needed), default=needed)
+
+
+def nodes_of_release(nodes: Iterable[str], wires: Wires, wire: int) -> list[str]:
+    """Those of the nodes whose highest version is this one."""
+    return [node for node in nodes if wires.get(node, (1, 1))[1] == wire]
 
 
 def supporting_nodes(nodes: Iterable[str], wires: Wires, wire: int) -> list[str]:

@@ -22,8 +22,10 @@ from peerdisco.coordination.state.log_events import (
     AttemptLost,
     Batch,
     CoordinatorElected,
+    Entry,
     InputsResolved,
     JobEnded,
+    JobRestarted,
     JobSubmitted,
     LogEvent,
     NodeLost,
@@ -139,7 +141,7 @@ class JobChecker:
 
     def _applied(self, job: str, index: int, command: bytes) -> None:
         if self.rules.is_news(job, index):
-            for event in decode(command, Batch).events:
+            for event in decode(decode(command, Entry).newer or command, Batch).events:
                 self._event(job, event)
 
     def _event(self, job: str, event: LogEvent) -> None:
@@ -173,6 +175,9 @@ class JobChecker:
             case NodeLost():
                 self.marks["job.node_lost"] += 1
                 rules.node_lost(job, event.node)
+            case JobRestarted():
+                self.marks["job.restarted"] += 1
+                rules.restarted(job)
             case OutputsLost() | InputsResolved():
                 pass
             case StageOpened():
@@ -194,6 +199,7 @@ class JobChecker:
         key = (assignment.stage, assignment.task)
         busy, slots = len(node.runner._running) + 1, node.runner.slots
         self.rules.runs(job, attempt, key, me, self._arena.world.now, busy=busy, slots=slots)
+        self.rules.runs_on(job, attempt, node._wire)
         self.marks["job.ran_ahead"] += attempt in self.rules.job(job).ahead
 
         def ended(outcome: Outcome) -> None:

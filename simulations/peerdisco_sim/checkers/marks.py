@@ -45,6 +45,7 @@ MARKS: Mapping[str, str] = {
     "job.node_lost": "a node died under a job",
     "job.inputs_lost": "an attempt could not read what another had made",
     "job.taken_over": "another node became the coordinator of a job",
+    "job.restarted": "a job started again, since no node of its release was left",
     "job.late": "an attempt that was given up succeeded after all",
     "job.killed": "a job was killed",
     "job.failed": "a job died of its author's mistake",

@@ -45,6 +45,8 @@ class _Job:
     given: dict[TaskKey, list[float]] = field(default_factory=dict)
     ran: dict[int, str] = field(default_factory=dict)
     ahead: dict[int, tuple[TaskKey, str]] = field(default_factory=dict)
+    releases: dict[int, int] = field(default_factory=dict)
+    release: int = 0
     exact: bool = False
     temporary: bool = False
     ended: str = ""
@@ -144,10 +146,20 @@ class JobRules:
         return found is not None and attempt in job.running.get(found[0], {})
 
     def finished(self, name: str, attempt: int) -> None:
-        """An attempt has succeeded: all copies of its task are retired."""
+        """An attempt has succeeded: all copies of its task are retired (J2)."""
         job = self.job(name)
+        release = job.releases.get(attempt, job.release)
+        if job.release not in (0, release):
+            detail = f"{name}: attempt {attempt} ran on release {release}, others on {job.release}"
+            self._fail("J2 releases mixed", detail, "")
+        job.release = release
         if attempt in job.assigned:
             job.running.pop(job.assigned[attempt][0], None)
+
+    def restarted(self, name: str) -> None:
+        """Nothing that ran so far counts."""
+        job = self.job(name)
+        job.running, job.release = {}, 0
 
     def node_lost(self, name: str, node: str) -> None:
         """All attempts on a node were lost."""
@@ -189,6 +201,10 @@ class JobRules:
             self._fail("J6 started after the end", f"{name}: {late:.1f} s after it", node)
         if busy > slots:
             self._fail("J7 too few slots", f"{busy} attempts in {slots} slots", node)
+
+    def runs_on(self, name: str, attempt: int, release: int) -> None:
+        """The highest wire version of the node that starts an attempt."""
+        self.job(name).releases[attempt] = release
 
     def read(self, name: str, attempt: int, node: str, records: int, written: int) -> None:
         """An attempt succeeded after reading so many of the records written for it (J2)."""

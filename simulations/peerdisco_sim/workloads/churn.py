@@ -8,7 +8,8 @@ knows. Half of the nodes are taken back to this version later. Old and new must 
 other all the time, on the wire and on disk. The field is added where `msgspec` turns messages into
 plain values, which all packages use; this is undone when the world closes. Where the cluster began
 with an older wire version (`coordination.wire`), each node uses the newest from its upgrade on,
-also when it is taken back: jobs of both run side by side.
+also when it is taken back: jobs of both run side by side, and those of the older one start again
+when its last node is upgraded.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from peerdisco.coordination.state.messages import (
     Reply,
     ReplyCode,
 )
-from peerdisco.messages import Assignment, ErrorKind, Failed, Input
+from peerdisco.messages import WIRE, Assignment, ErrorKind, Failed, Input
 
 
 class Play:
@@ -52,10 +52,10 @@ class Play:
             return encode(Reply(ReplyCode.NOT_LEADER, b"", self.leader, (self.leader,)))
         return encode(Reply(ReplyCode.OK, encode(self.answer(request)), self.node, (self.node,)))
 
-    async def offer(self, to, job, submitted=1.0):
+    async def offer(self, to, job, submitted=1.0, wire=WIRE):
         record = JobRecord(RecordState.ACTIVE, (self.node,), b"")
         await self.world.registers.create(f"job/{job}", encode(record))
-        offer = encode(Offer(job, self.node, (self.node,), submitted))
+        offer = encode(Offer(job, self.node, (self.node,), submitted, wire=wire))
         await self.world.nodes[self.node].rpc.call(to, "job/offer", offer, timeout=1.0)
 
 

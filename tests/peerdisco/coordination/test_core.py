@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from peerdisco.codec import decode, encode
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.core import CoordinatorCore
+from peerdisco.coordination.state.fitness import Fitness
 from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -78,7 +79,7 @@ class Lead:
         assert self.core.heartbeat(node, request, self.now)
 
     def turn(self, alive=ALIVE, unfit=()):
-        turn = self.core.turn(alive, self.now, 100.0 + self.now, unfit=unfit)
+        turn = self.core.turn(alive, self.now, 100.0 + self.now, Fitness(unfit))
         for event in decode(encode(Batch(turn.events)), Batch).events:
             self.state.apply(event)
         return turn

@@ -100,7 +100,7 @@ async def test_a_silent_job_costs_no_exchanges_but_those_that_say_that_its_nodes
 
 
 async def test_nobody_who_leads_a_job_of_the_first_release_is_sent_lines(world, pack):
-    world.wires = {"n2": 1}
+    world.wires = {"n0": 1}
     world.config = replace(world.config, listen_s=0.001)
     await world.start("n0", "n1", "n2", slots=1)
     world.gates["map"] = asyncio.Event()

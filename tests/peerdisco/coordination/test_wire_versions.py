@@ -56,18 +56,18 @@ async def test_who_is_away_for_a_short_while_counts(world, pack):
 
 
 @pytest.mark.parametrize("taker", ["n0", "n1"])
-async def test_in_the_midst_of_an_upgrade_everybody_takes_part(world, pack, taker):
+async def test_in_the_midst_of_an_upgrade_a_job_runs_on_the_older_release(world, pack, taker):
     """An old node takes the submission and leads, or a new one does; then another one leads."""
     world.wires = {"n0": 1, "n2": 1}
     await world.start("n0", "n1", "n2", "n3", slots=1)
     world.gates["reduce"] = asyncio.Event()
     handle = await world.nodes[taker].jobs.submit(pack(inputs=INPUTS))
-    await world.until(lambda: len(world.nodes["n3"].execution.ran) > 1)
+    await world.until(lambda: len(world.nodes["n2"].execution.ran) > 1)
     await world.crash(handle.coordinator)
     world.gates["reduce"].set()
     assert ANSWER == world.counts(await world.ended("n3", "job@1"))
     assert {1} == wires_in_logs(world)
-    assert all({1} == wires for wires in wires_of(world).values())
+    assert {"n0": {1}, "n1": set(), "n2": {1}, "n3": set()} == wires_of(world)
 
 
 async def test_a_job_that_needs_the_newest_wire_leaves_old_nodes_out(world, pack):
@@ -76,7 +76,7 @@ async def test_a_job_that_needs_the_newest_wire_leaves_old_nodes_out(world, pack
     handle = await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS, wire=2))
     assert {"n0", "n2", "n3"} == {*handle.voters}
     assert ANSWER == world.counts(await world.ended("n2", "job@1"))
-    assert {"n0": {2}, "n1": set(), "n2": {2}, "n3": {2}} == wires_of(world)
+    assert {"n0": {WIRE}, "n1": set(), "n2": {WIRE}, "n3": {WIRE}} == wires_of(world)
 
 
 async def test_an_old_node_that_joins_later_has_nothing_to_do_with_a_newer_job(world, pack):

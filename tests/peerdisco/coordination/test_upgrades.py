@@ -1,0 +1,178 @@
+"""A job that runs across an upgrade has the result of one release."""
+
+import asyncio
+from collections import Counter
+
+import cbor2
+import pytest
+
+from peerdisco.coordination.replica import JobReplica
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.coordination.state.state import ALL_PAUSED, RESTARTED
+from peerdisco.messages import WIRE
+
+TASKS = 6
+INPUTS = ["raw://word"] * TASKS
+NODES = ("n0", "n1", "n2")
+FIRST_EVENTS = {
+    *("elected", "submitted", "inputs", "opened", "assigned", "ended", "lost"),
+    *("outputs_lost", "node_lost", "job_ended"),
+}
+"""The kinds of events that the first release can decode."""
+
+
+@pytest.fixture
+def world(world):
+    """Each release reads the same word as another one."""
+    fetch = world.fetch
+
+    def reads_by_release(node, _assignment):
+        word = Counter([f"word of {world.wire(node)}"])
+        world.fetch = lambda url, job: word if url in INPUTS else fetch(url, job)
+
+    world.misbehave = reads_by_release
+    return world
+
+
+async def start(world, wire, names=NODES):
+    world.wires = dict.fromkeys(names, wire)
+    await world.start(*names, slots=1)
+
+
+async def upgrade(world, *names):
+    """Each node returns with this release, and with its segments."""
+    for name in names:
+        segments = world.nodes[name].execution.segments
+        await world.crash(name)
+        await asyncio.sleep(world.config.unseen_grace_s / 2)
+        del world.wires[name]
+        await world.restart(name, slots=1)
+        world.nodes[name].execution.segments = segments
+        world.elect()
+        await asyncio.sleep(2 * world.config.unseen_grace_s)
+
+
+def state_of(world):
+    group = world.groups["job/job@1"]
+    return group.members[group.leader].machine.state
+
+
+def messages(status):
+    return [event.message for event in status.events]
+
+
+async def run_until(world, pack, task, **options):
+    """Submit a job, and hold it at this task."""
+    world.gates[task] = asyncio.Event()
+    await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS, **options))
+    await asyncio.sleep(1.0)
+    assert state_of(world).stages[-1].done
+    return world.gates[task]
+
+
+@pytest.mark.parametrize("wire", range(1, WIRE))
+@pytest.mark.parametrize("names", [NODES, NODES[:1]])
+@pytest.mark.parametrize("task", ["map:5", "reduce:1"])
+async def test_a_job_starts_again_when_its_release_is_gone(world, pack, wire, names, task):
+    await start(world, wire, names)
+    gate = await run_until(world, pack, task)
+    await upgrade(world, *names)
+    gate.set()
+    status = await world.ended("n0", "job@1")
+    assert {f"word of {WIRE}": TASKS} == world.counts(status)
+    assert 1 == messages(status).count(RESTARTED)
+
+
+@pytest.mark.parametrize("wire", range(1, WIRE))
+async def test_a_job_ends_on_its_release_while_a_node_of_that_is_left(world, pack, wire):
+    await start(world, wire)
+    gate = await run_until(world, pack, "map:5")
+    await upgrade(world, "n0", "n1")
+    gate.set()
+    status = await world.ended("n0", "job@1")
+    assert {f"word of {wire}": TASKS} == world.counts(status)
+
+
+async def test_a_coordinator_of_an_older_release_is_asked_for_no_tasks(world, pack):
+    """It would give them to any node."""
+    await start(world, 1, ["n0"])
+    await world.start("n1")
+    asked, serve = [], world.nodes["n0"].rpc.handlers["job/exchange"]
+
+    async def noted(peer, body):
+        asked.append((peer, cbor2.loads(body)[3]))
+        return await serve(peer, body)
+
+    world.nodes["n0"].rpc.handlers["job/exchange"] = noted
+    gate = await run_until(world, pack, "map:5")
+    as_released = cbor2.dumps(["job@1", "n0", ["n0"], 1.0])
+    await world.nodes["n0"].rpc.call("n1", "job/offer", as_released, timeout=1.0)
+    await asyncio.sleep(1.0)
+    gate.set()
+    assert {0} == {slots for peer, slots in asked if peer == "n1"}
+
+
+@pytest.mark.parametrize("reason", ["down", "paused", "another Python"])
+async def test_a_new_job_does_not_wait_for_the_last_old_node(world, pack, reason):
+    await start(world, 2, ["n2"])
+    await world.start("n0", "n1")
+    if reason == "down":
+        await world.crash("n2")
+    elif reason == "paused":
+        world.nodes["n2"].pauses.change("to be upgraded")
+    else:
+        world.pythons["n2"] = "3.0"
+    await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS))
+    status = await world.ended("n0", "job@1")
+    assert {f"word of {WIRE}": TASKS} == world.counts(status)
+    assert ALL_PAUSED not in messages(status)
+
+
+async def test_a_voter_of_an_older_release_finds_a_restarted_job_dead(world, pack):
+    """It can decode all that it gets, and as a coordinator would not go on with its own workers."""
+    await start(world, 1)
+    gate = await run_until(world, pack, "map:5")
+    await upgrade(world, *NODES)
+    group = world.groups["job/job@1"]
+    leader = group.members[group.leader].machine
+    by_log, by_snapshot, upgraded = JobReplica(wire=1), JobReplica(wire=1), JobReplica()
+    for index, entry in enumerate(group.log, 1):
+        by_log.apply(index, entry)
+    by_snapshot.restore(leader.snapshot())
+    upgraded.restore(leader.snapshot())
+    assert leader.snapshot() == upgraded.snapshot()
+    assert (JobPhase.ACTIVE, WIRE) == (upgraded.state.phase, upgraded.state.wire)
+    for old in (by_log, by_snapshot):
+        assert JobPhase.DEAD is old.state.phase
+        assert "started again on a newer release" in old.state.error.message
+    gate.set()
+    await world.ended("n0", "job@1")
+    assert {event[0] for entry in group.log for event in cbor2.loads(entry)[0]} <= FIRST_EVENTS
+
+
+async def upgrade_with_temporary_results(world, pack):
+    await start(world, 2)
+    await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS, temporary=True))
+    await world.ended("n0", "job@1")
+    await upgrade(world, *NODES)
+
+
+async def temporary_results(world):
+    """What a client reads as soon as the job says that it is ready."""
+    assert JobPhase.READY is (await world.ended("n0", "job@1")).status
+    kept = await world.nodes["n0"].room.outputs.outputs("job@1", 1)
+    assert kept.complete
+    return sum((Counter(world.fetch(one.output.url, "job@1")) for one in kept.outputs), Counter())
+
+
+async def test_temporary_results_outlast_an_upgrade(world, pack):
+    await upgrade_with_temporary_results(world, pack)
+    assert {"word of 2": TASKS} == await temporary_results(world)
+
+
+async def test_temporary_results_that_lose_a_part_after_an_upgrade_are_all_made_anew(world, pack):
+    await upgrade_with_temporary_results(world, pack)
+    outputs = world.nodes["n0"].room.outputs
+    lost = (await outputs.outputs("job@1", 1)).outputs[0]
+    await outputs.outputs("job@1", 1, [lost.task], [lost.output.url])
+    assert {f"word of {WIRE}": TASKS} == await temporary_results(world)
