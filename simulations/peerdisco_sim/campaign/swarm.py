@@ -28,6 +28,9 @@ TRUSTING_SHARE = 0.65
 """Of the seeds; in the others a machine stays as broken as the fault phase left it."""
 FOREIGN_SHARE = 0.5
 """Of the pipelines that have workers in another language."""
+SCATTER_SHARE = 0.4
+"""Of the seeds with `PLAIN_JOBS`: they get jobs that are not deterministic instead."""
+PLAIN_JOBS = ("wordcount", "sort", "join")
 NODES_TO_SPARE = 5
 """With so many nodes, one may lose its data."""
 
@@ -156,7 +159,10 @@ def generate(
         knobs, work = {**knobs, **SHORT_LIVES}, (WorkloadSpec("turnover"),)
     if any(spec.kind == "upgrade" for spec in work):
         knobs["coordination.wire"] = 1
-    if any(spec.kind == "pipeline" for spec in work):  # which the first version does not know
+    if stream(seed, "swarm", "scatter").random() < SCATTER_SHARE and "scatter" in names:
+        work = tuple(WorkloadSpec("scatter") if spec.kind in PLAIN_JOBS else spec for spec in work)
+        work = tuple({spec.kind: spec for spec in work}.values())
+    if any(spec.kind in ("pipeline", "scatter") for spec in work):  # they need the newest version
         knobs.pop("coordination.wire", None)
         work = tuple(spec for spec in work if spec.kind != "upgrade")
         if stream(seed, "swarm", "foreign").random() < FOREIGN_SHARE:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
+from functools import partial
 
 from peerdisco.codec import decode
 from peerdisco.coordination import JobPhase, NoSuchJob
@@ -33,6 +34,7 @@ from peerdisco.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.coordination.state.messages import JobHandle, JobStatus
+from peerdisco.coordination.state.state import JobState
 from peerdisco.execution.paths import SEGMENTS, SPOOL, job_of
 from peerdisco.messages import Assignment, Finished, InputsLost, MoreInputs, Outcome
 from peerdisco.node import Node
@@ -41,7 +43,7 @@ from peerdisco_dht.blobs.putting import BlobInfo, PutOptions
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.rules.histories import JobHistory
 from peerdisco_sim.rules.job_model import DEAD, READY, End, JobModel
-from peerdisco_sim.rules.jobs import JobRules
+from peerdisco_sim.rules.jobs import JobRules, TaskKey
 from peerdisco_sim.rules.linearizability import Operation, Verdict, decide
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.world.disk import SimDisk
@@ -76,6 +78,9 @@ class JobChecker:
         self._followed: Counter[tuple[str, int]] = Counter()
         """Records that were written for an attempt after it had begun."""
         self._logged: dict[str, list[bytes]] = {}
+        self._reported: dict[str, list[tuple[TaskKey, str]]] = {}
+        """The digests in the entry that a job is applying."""
+        self._digests: dict[tuple[str, TaskKey], str] = {}
         self._stored_at: dict[str, float] = {}
         """When results from the log of a job last became blobs: it may look active until then."""
         arena.observe(self._observe)
@@ -89,7 +94,7 @@ class JobChecker:
             del recovered
             if isinstance(machine, JobReplica):
                 job = group.removeprefix(PREFIX)
-                taps.before(machine, "apply", lambda i, data: self._applied(job, i, data))
+                taps.around(machine, "apply", partial(self._applies, job, machine))
 
         def submitted(_: bytes) -> taps.Observer:
             def acknowledged(handle: JobHandle) -> None:
@@ -139,10 +144,22 @@ class JobChecker:
         taps.around_async(directory, "kill", lambda job: lambda _: self.rules.killed(job, me))
         taps.before(directory, "purge", self.rules.purged)
 
-    def _applied(self, job: str, index: int, command: bytes) -> None:
-        if self.rules.is_news(job, index):
-            for event in decode(decode(command, Entry).newer or command, Batch).events:
-                self._event(job, event)
+    def _applies(self, job: str, replica: JobReplica, index: int, command: bytes) -> taps.Observer:
+        if not self.rules.is_news(job, index):
+            return lambda _: None
+        for event in decode(decode(command, Entry).newer or command, Batch).events:
+            self._event(job, event)
+        return lambda _: self._look_for_versions(job, replica.state)
+
+    def _look_for_versions(self, job: str, state: JobState) -> None:
+        """Note when the state has taken outputs that differ from the earlier ones of their task."""
+        for key, digest in self._reported.pop(job, ()):
+            is_taken = state._known(*key) and state.task(key).digest == digest
+            if is_taken and digest != self._digests.setdefault((job, key), digest):
+                self._digests[job, key] = digest
+                self.marks["job.changed"] += 1
+                self._note(job, "changed")
+                self.rules.changed(job, key[0])
 
     def _event(self, job: str, event: LogEvent) -> None:
         rules = self.rules
@@ -167,6 +184,9 @@ class JobChecker:
                     self.marks["job.result_logged"] += bool(event.outcome.logged_results)
                     self._logged.setdefault(job, []).extend(event.outcome.logged_results)
                     rules.finished(job, event.attempt)
+                    if (digest := event.outcome.digest) and not rules.job(job).ended:
+                        key, _ = rules.job(job).assigned[event.attempt]
+                        self._reported.setdefault(job, []).append((key, digest))
                 else:
                     rules.retired(job, event.attempt)
             case AttemptLost():

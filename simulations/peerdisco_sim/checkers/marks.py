@@ -44,6 +44,7 @@ MARKS: Mapping[str, str] = {
     "job.attempt_lost": "an attempt vanished",
     "job.node_lost": "a node died under a job",
     "job.inputs_lost": "an attempt could not read what another had made",
+    "job.changed": "a task that ran again wrote something else than before",
     "job.taken_over": "another node became the coordinator of a job",
     "job.restarted": "a job started again, since no node of its release was left",
     "job.late": "an attempt that was given up succeeded after all",

@@ -3,25 +3,31 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
+
+from msgspec.structs import replace
 
 from peerdisco.coordination.coordinator import Coordinator
 from peerdisco.coordination.ending import Ending
 from peerdisco.coordination.state.core import Turn
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import Attempt
-from peerdisco.messages import Finished
+from peerdisco.coordination.state.tasks import Attempt, TaskKey
+from peerdisco.execution.spool import Spool
+from peerdisco.execution.staging import Stager
+from peerdisco.messages import WIRE, Finished, Input
 from peerdisco.peers.service import Peers
 from peerdisco_dht.blobs import blob_store
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.members import MemberState
 from peerdisco_gossip.messages import Alive, Claim
-from peerdisco_sim.planted.bug import DURATION_S, bug, focused, put, with_work
+from peerdisco_sim.planted.bug import DURATION_S, NO_FAULTS, bug, focused, put, with_work
 from peerdisco_sim.run.schedule import Fault, Schedule
 from peerdisco_sim.streams import stream
 
 SLOW = 25
+LOSSES = 15
 
 
 @bug("F1", schedule=with_work("small_jobs", "wordcount"))
@@ -102,6 +108,46 @@ def greedy_purge() -> None:
         return Pins((), tuple(sorted({*pins.gone, *pins.live})))
 
     put(blob_store, "release", release)
+
+
+def _lost_outputs(seed: int, *kinds: str) -> Schedule:
+    """Nodes that come back soon, so that many jobs lose outputs halfway."""
+    draws = stream(seed, "planted", "lost outputs")
+    times = (round(draws.uniform(1.0, DURATION_S - 5), 3) for _ in range(LOSSES))
+    faults = [Fault(at, "power_cut", "worker", {"back_s": 0.5}) for at in times]
+    work = {kind: {"pause_s": 0.1} for kind in kinds}
+    return focused(
+        seed, work=work, kinds=NO_FAULTS, faults=faults, knobs={"coordination.wire": WIRE}
+    )
+
+
+@bug("J1 wrong result", schedule=lambda seed: _lost_outputs(seed, "scatter"))
+def stale_consumer() -> None:
+    """A finished task keeps its outputs although one that it has read has written others since."""
+    original = JobState._undo
+
+    def undo(self: JobState, key: TaskKey, at: float) -> None:
+        if not self.task(key).done:
+            original(self, key, at)
+
+    def make_void(self: JobState, key: TaskKey, at: float) -> None:
+        if not self.task(key).done:
+            voiding(self, key, at)
+
+    voiding = JobState._make_void
+    put(JobState, "_undo", undo)
+    put(JobState, "_make_void", make_void)
+
+
+@bug("J1 wrong result", "J2", schedule=lambda seed: _lost_outputs(seed, "foreign"))
+def unchecked_outputs() -> None:
+    """Readers trust outputs as they find them, although nothing has synced them."""
+    original = Stager.inputs
+
+    async def inputs(self: Stager, given: Sequence[Input], spool: Spool, first: int = 0) -> object:
+        return await original(self, [replace(one, digest="") for one in given], spool, first)
+
+    put(Stager, "inputs", inputs)
 
 
 @bug("B8 too many calls", "M6", "N5", schedule=with_work("small_jobs"))

@@ -29,6 +29,7 @@ from peerdisco.client import (
 )
 from peerdisco.client.cluster import Cluster as Rest
 from peerdisco.client.results import ResultUrls
+from peerdisco.functions import this_partition
 from peerdisco_sim.real.foreign import foreign_counts, submit_foreign
 from peerdisco_sim.rules.histories import AppendHistory
 from peerdisco_sim.rules.linearizability import NEVER
@@ -37,7 +38,7 @@ from peerdisco_sim.rules.list_append import Append, Read, judge
 APPENDERS = 3
 COUNTERS = 2
 """The first one's jobs have a Python function and a worker in another language by turns; the other
-one's tasks are a burden to their node."""
+one's tasks are a burden to their node, and every second of its jobs is not deterministic."""
 TAGS = 2
 APPENDS_PER_TAG = 60
 PAUSE_S = 0.05
@@ -74,6 +75,21 @@ def add(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
     for word, number in pairs:
         totals[word] = totals.get(word, 0) + number
     yield from sorted(totals.items())
+
+
+def scatter(line: str, params: object) -> Iterator[tuple[int, str]]:
+    """A map that is not deterministic: each word goes to any partition."""
+    del params
+    draws = random.Random(os.urandom(8))
+    for word in line.split():
+        yield draws.randrange(1 << 16), word
+
+
+def gather(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
+    """Its reduce. Partitions take different times, so that some are done when a node dies."""
+    del params
+    time.sleep(NAP_S * this_partition())
+    yield from Counter(word for _, word in pairs).items()
 
 
 def be_a_burden(entries: Any, params: object) -> None:
@@ -262,7 +278,7 @@ class Clients:
                 job = (
                     submit_foreign(rest, tag)
                     if is_foreign
-                    else _submit(rest, tag, is_burden=number > 0)
+                    else _submit(rest, tag, is_burden=number > 0, scatters=turn % 2 > 0)
                 )
             except PeerdiscoError:
                 self.unknown += 1
@@ -340,12 +356,12 @@ def _chunk(rest: Rest, tag: str, text: str) -> str:
     return tag
 
 
-def _submit(rest: Rest, tag: str, *, is_burden: bool) -> Job:
+def _submit(rest: Rest, tag: str, *, is_burden: bool, scatters: bool) -> Job:
     return Job("count", peer=rest).run(
         input=[f"tag://{tag}"],
-        map=count,
-        reduce=add,
-        partitions=PARTITIONS,
+        map=scatter if scatters else count,
+        reduce=gather if scatters else add,
+        partitions=2 * PARTITIONS if scatters else PARTITIONS,
         map_init=be_a_burden if is_burden else None,
     )
 
@@ -360,7 +376,10 @@ def _story(job: Job) -> str:
 
 
 def _counts(urls: ResultUrls) -> Counter[str]:
-    return Counter(dict(result_iterator(urls)))
+    counts = Counter[str]()
+    for word, number in result_iterator(urls):
+        counts[word] += number
+    return counts
 
 
 def _results(job: Job) -> ResultUrls:

@@ -161,6 +161,12 @@ class JobRules:
         job = self.job(name)
         job.running, job.release = {}, 0
 
+    def changed(self, name: str, stage: int) -> None:
+        """A task has made other outputs than before: attempts of later stages may be stopped."""
+        running = self.job(name).running
+        for key in [key for key in running if key[0] > stage]:
+            del running[key]
+
     def node_lost(self, name: str, node: str) -> None:
         """All attempts on a node were lost."""
         for attempt, (_, where) in self.job(name).assigned.items():

@@ -15,6 +15,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from peerdisco.execution.paths import SEGMENTS
+from peerdisco.output_index import INDEX
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.run.atlas import blobs_in_files, is_last_copy, last_copies
@@ -263,16 +265,23 @@ def _disk_slow(injector: Injector, names: list[str], params: Params) -> Undo:
 
 
 def _corrupt(injector: Injector, names: list[str], params: Params) -> None:
-    """Flip bits in files of blobs; in the last good copy only with `last_copy`."""
+    """Flip bits in outputs of tasks, and in blobs; in the last good copy only with `last_copy`."""
     rotted = 0
     for name in names:
+        disk = disk_of(injector.cluster.node(name))
+        paths = disk.files.paths(SEGMENTS)
+        finished = {path.rpartition("/")[0] for path in paths if path.endswith(f"/{INDEX}")}
+        outputs = [path for path in paths if path.rpartition("/")[0] in finished]
+        for path in injector.draws.sample(outputs, min(int(params["files"]), len(outputs))):
+            disk.corrupt(path)
+            rotted += 1
         blobs = blobs_in_files(injector.cluster, name)
         for blob in injector.draws.sample(blobs, min(int(params["files"]), len(blobs))):
             if is_last_copy(injector.arena, name, blob):
                 if not params["last_copy"]:
                     continue
                 injector.give_up(name, blob)
-            disk_of(injector.cluster.node(name)).corrupt(file_path(blob))
+            disk.corrupt(file_path(blob))
             rotted += 1
     if not rotted:
         raise Moot
@@ -400,7 +409,7 @@ FAULTS: Mapping[str, Kind] = {
         keeps=True,
     ),
     "disk_slow": Kind("a slow disk", _disk_slow, {"for_s": 5.0, "factor": 30.0}, keeps=True),
-    "bit_rot": Kind("bits flip in blobs", _corrupt, {"files": 1, "last_copy": False}),
+    "bit_rot": Kind("bits flip in blobs and outputs", _corrupt, {"files": 1, "last_copy": False}),
     "disk_loss": Kind("back with an empty disk", _lose_disk, {"back_s": 3.0, "last_copy": False}),
     "worker_kill": Kind("a worker is killed", _worker_kill),
     "worker_crash": Kind("workers crash", _worker_crash, {"for_s": 4.0, "chance": 0.2}, keeps=True),

@@ -14,6 +14,7 @@ from typing import Any
 from urllib.parse import quote
 
 from peerdisco import jobpack
+from peerdisco.coordination.outputs import changed
 from peerdisco.dataflow import read_records
 from peerdisco.messages import Assignment, Finished, JobSpec, Outcome
 from peerdisco.node import Node
@@ -227,14 +228,17 @@ class _JobClient:
                 return
 
     async def _kept(self, job: str, url: str) -> bytes | None:
-        """A temporary result, however often it has to be made again; None if that failed."""
+        """A temporary result, however often it has to be made again; None if it is gone."""
         began = self._arena.world.now
         while True:
             try:
                 path = f"/api/v1/outputs?url={quote(url, safe='')}"
                 place = await self._client.call("GET", path, OutputView)
                 return (await self._client.request("GET", place.path)).body
-            except ClientError:
+            except ClientError as error:
+                if changed(job) in str(error):  # if only in the order of its records
+                    await self.purge(job)
+                    return None
                 view = await self._wait(job)
             if view.error is not None:
                 if not is_excused(view.error, self._arena.recorder.events, began):

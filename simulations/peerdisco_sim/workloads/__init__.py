@@ -5,6 +5,7 @@ blobs        put and read by concurrent clients, named by a tag
 turnover     unreferenced blobs, for the garbage collection
 wordcount    sort    join    ingest    pagerank    jobs one after the other
 pipeline     jobs of four stages that overlap; their functions fail, and some results are temporary
+scatter      pipelines whose tasks write something else in each attempt
 foreign      jobs of a worker in another language
 paused       word counts while an operator pauses and resumes nodes
 mistake      jobs whose own code misbehaves
@@ -29,7 +30,8 @@ from peerdisco_sim.workloads.crowd import CrowdWork
 from peerdisco_sim.workloads.intruder import IntruderWork
 from peerdisco_sim.workloads.operator import OperatorWork
 from peerdisco_sim.workloads.pauses import PausedWork
-from peerdisco_sim.workloads.programs import PROGRAMS
+from peerdisco_sim.workloads.programs import PROGRAMS, pipeline
+from peerdisco_sim.workloads.scattering import scattered
 from peerdisco_sim.workloads.tags import TagsWork
 from peerdisco_sim.workloads.turnover import TurnoverWork
 
@@ -41,7 +43,8 @@ WORKLOADS: Mapping[str, Factory] = {
     "turnover": TurnoverWork,
     **{name: partial(BatchWork, name) for name in PROGRAMS},
     "ingest": IngestWork,
-    "pipeline": PipelineWork,
+    "pipeline": partial(PipelineWork, "pipeline", pipeline),
+    "scatter": partial(PipelineWork, "scatter", scattered),
     "pagerank": PageRankWork,
     "paused": PausedWork,
     "small_jobs": CrowdWork,

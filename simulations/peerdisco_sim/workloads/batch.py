@@ -81,12 +81,15 @@ class IngestWork(BatchWork):
 class PipelineWork(BatchWork):
     """Pipelines. Some leave temporary results, which another job reads before they are purged."""
 
-    def __init__(self, params: Mapping[str, Value]) -> None:
-        super().__init__("pipeline", params)
+    def __init__(
+        self, name: str, draw: Callable[[Stream], Program], params: Mapping[str, Value]
+    ) -> None:
+        super().__init__(name, params)
+        self._draw = draw
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
         """One pipeline, and what follows from it."""
-        program, runner = programs.pipeline(draws), JobRunner(self, client)
+        program, runner = self._draw(draws), JobRunner(self, client)
         finished = await runner.run(job, program)
         if not program.temporary:
             return

@@ -15,6 +15,7 @@ from io import BytesIO
 from typing import Any
 from urllib.parse import quote
 
+from peerdisco.coordination.outputs import changed
 from peerdisco.coordination.state.kept_outputs import SCHEME
 from peerdisco.dataflow import read_records
 from peerdisco.jobpack import PYTHON, build
@@ -43,6 +44,12 @@ GIVEN_UP = "was given up"
 """After a minute, a node gives up an incomplete submission."""
 NAMES_MAX = 3
 """A job is then submitted again, under so many names in turn."""
+VERSIONS_MAX = 20
+"""Of temporary results that one reader tries."""
+
+
+class _Changed(Exception):
+    """Temporary results were made again, and differ."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +90,7 @@ class JobRunner:
         if view.state is JobState.DEAD or program.fails:
             self._judge_death(view, program, began)
             return None
-        finished = await self.fetch(view)
+        finished = await self._fetch_newest(view)
         if finished is not None:
             self._judge(finished, program)
             await self._judge_side_results(view, program)
@@ -189,6 +196,18 @@ class JobRunner:
             history.ended(number, self._work.now, None)
         return True
 
+    async def _fetch_newest(self, view: JobView) -> Finished | None:
+        """All results. If temporary ones change meanwhile, reading starts again with new URLs."""
+        for _ in range(VERSIONS_MAX):
+            try:
+                return await self.fetch(view)
+            except _Changed:
+                if (newer := await self.wait(view.name)) is None:
+                    return None
+                view = newer
+        self._work.wrong("J1 results keep changing", view.name)
+        return None
+
     async def fetch(self, view: JobView) -> Finished | None:
         """All results, read record by record; None when one could not be read."""
         records, urls = [], []
@@ -210,6 +229,8 @@ class JobRunner:
             try:
                 return await self._read(url)
             except ClientError as error:
+                if is_kept and self._has_changed(str(error)):
+                    raise _Changed from error
                 if is_kept:
                     is_gone = isinstance(error, Refused)
                 else:
@@ -233,6 +254,14 @@ class JobRunner:
             found = f"{API}/outputs?url={quote(url, safe='')}"
             path = (await self._client.call("GET", found, OutputView, patience_s=READ_S)).path
         return (await self._client.request("GET", path, patience_s=READ_S)).body
+
+    def _has_changed(self, message: str) -> bool:
+        """Whether a message says that a job's outputs have changed, and its log confirms that."""
+        return any(
+            changed(str(event.data["job"])) in message
+            for event in self._work.arena.recorder.events
+            if event.kind == "job" and event.data["what"] == "changed"
+        )
 
     def _is_on(self, machines: Sequence[str], url: str) -> bool:
         """Whether the disk of one of the machines has an intact copy of a blob."""
@@ -277,6 +306,8 @@ class JobRunner:
             if program.fails.strip() not in f"{error.message} {error.traceback}":
                 detail = f"{view.name} failed with {error.message!r}, not {program.fails!r}"
                 self._work.wrong("J3 wrong cause", detail)
+        elif self._has_changed(error.message):
+            pass  # its input was another job's temporary results
         elif not is_excused(error, self._work.arena.recorder.events, began):
             detail = f"{view.name}: {error.kind}: {error.message}"
             self._work.wrong("J3 died innocently", detail)

@@ -337,7 +337,7 @@ def again(pair: tuple[str, int], params: object) -> Iterator[tuple[str, int]]:
 
 
 def reader(truth: Counter[Any]) -> Program:
-    """A program that reads the results of another one, which are sums of words."""
+    """A program that reads the results of another one, which are sums by key."""
     return Program({"map": again, "reduce": add_up}, (), 2, truth=truth)
 
 
@@ -406,7 +406,6 @@ PROGRAMS: Mapping[str, Callable[[Stream], Program]] = {
     "wordcount": word_count,
     "sort": sort,
     "join": inner_join,
-    "pipeline": pipeline,
     "foreign": foreign,
     "mistake": mistake,
 }

@@ -1,15 +1,16 @@
 """A worker in another language inside the world: its conversation with the node, without a process.
 
 It counts words. The first stage gets texts, and writes the counts of each to labels; all others add
-up what they get, label by label. The real task is in `peerdisco/worker/process/foreign_task.py`.
+up what they get, label by label. Between stages the counts are plain text. The real task is in
+`peerdisco/worker/process/foreign_task.py`.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Generator
+from typing import BinaryIO
 
-from peerdisco.dataflow import read_records
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.format import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
@@ -96,13 +97,21 @@ class SimForeignTask(Task):
                         for word in file.read().decode().split():
                             counts[len(word) % LABELS][word] += 1
                     else:
-                        for word, number in read_records(file):
-                            counts[label][word] += number
+                        for word, number in map(str.split, file.read().decode().splitlines()):
+                            counts[label][word] += int(number)
         for label, words in sorted(counts.items()):
             path = f"{self._request.output_directory}/{label}"
             with self._files.open_write(path) as copy:
-                writer = RecordWriter(copy)
-                writer.write(Batch(list(words), list(words.values()), None))
-                writer.close()
-            yield encode_frame("OUTPUT", [label, path, writer.size])
+                size = _write(copy, words, is_result=task["stage"] == STAGES[-1].name)
+            yield encode_frame("OUTPUT", [label, path, size])
         yield encode_frame("DONE")
+
+
+def _write(file: BinaryIO, words: Counter[str], *, is_result: bool) -> int:
+    """Write counts, and return the size. Results are records, as all workloads read them."""
+    if not is_result:
+        return file.write("".join(f"{word} {number}\n" for word, number in words.items()).encode())
+    writer = RecordWriter(file)
+    writer.write(Batch(list(words), list(words.values()), None))
+    writer.finish()
+    return writer.size

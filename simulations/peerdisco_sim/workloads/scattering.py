@@ -1,0 +1,92 @@
+"""Programs whose outputs differ from attempt to attempt, judged by conservation.
+
+Every record has a number of its own, and each stage passes it on under a label that the attempt
+draws. Whatever ran twice, each number must be in the results once. Some stages write plain text,
+in which only the index of the outputs can show damage.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Iterable
+from typing import Any, BinaryIO
+
+from peerdisco.client.submitting.packing import planned
+from peerdisco.client.submitting.stages import Stage
+from peerdisco.functions import Task
+from peerdisco.messages import Grouping
+from peerdisco_sim.streams import Stream
+from peerdisco_sim.workloads.programs import Program
+
+INPUTS = 6
+FLAKY = 9
+"""One of so many attempts fails, so that stages are half done for a while."""
+
+
+def scatter(interface: Any, labels: int, label: int, entries: Iterable[Any]) -> None:
+    """Pass numbers on: those of a text, or of the stage before. One attempt in two draws alike."""
+    del label
+    if Task.attempt % FLAKY == 0:
+        raise ConnectionResetError("the server has restarted")
+    seed = Task.attempt % 2 * Task.attempt
+    for entry in entries:
+        for number in map(int, entry.split()) if isinstance(entry, str) else entry[:1]:
+            interface.output(random.Random(f"{seed} {number}").randrange(labels)).add(number, 1)
+
+
+def label_count(interface: Any, params: int) -> int:
+    """The state of a task."""
+    del interface
+    return params
+
+
+class _Lines:
+    """An output stream with a line for each key."""
+
+    def __init__(self, stream: BinaryIO, label: int, url: str) -> None:
+        del label, url
+        self._stream = stream
+
+    def add(self, key: int, value: int) -> None:
+        del value
+        self._stream.write(b"%d\n" % key)
+
+    def close(self) -> None:
+        """Nothing is held back."""
+
+
+def as_lines(stream: BinaryIO, label: int, url: str) -> _Lines:
+    """An output stream of plain text."""
+    return _Lines(stream, label, url)
+
+
+def scattered(draws: Stream) -> Program:
+    """Two to four stages of any groupings. With few records, labels come and go."""
+    each = draws.choice((1, 3, 40))
+    numbers = range(INPUTS * each)
+    texts = tuple(" ".join(map(str, numbers[first::INPUTS])) for first in range(INPUTS))
+    count = draws.randint(2, 4)
+    pipeline = [
+        (
+            draws.choice(list(Grouping)).value if number else "split",
+            Stage(
+                f"s{number}",
+                init=label_count,
+                process=scatter,
+                output_chain=[as_lines] if number < count - 1 and draws.random() < 0.4 else [],
+            ),
+            number > 0 and draws.random() < 0.3,
+        )
+        for number in range(count)
+    ]
+    plan = planned({"pipeline": pipeline, "params": 2 if count > 2 else 5, "retries": 20})
+    truth: Counter[Any] = Counter((number, 1) for number in numbers)
+    return Program(
+        plan.functions,
+        texts,
+        truth=truth,
+        stages=plan.stages,
+        options=plan.options,
+        temporary=draws.random() < 0.3,
+    )
