@@ -26,6 +26,7 @@ from typing import IO, Any, ClassVar, NamedTuple, cast
 
 import msgspec
 
+from peerdisco import limits
 from peerdisco.codec import BadMessage, Message, decode, encode
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.messages import INPUTS_MAX, WIRE, Grouping, JobSpec, Stage
@@ -215,6 +216,12 @@ def check_new(spec: JobSpec) -> None:
     Jobs that earlier releases have accepted are not checked, so that they can still be read.
     """
     check_no_tokens(spec.inputs)
+    try:
+        limits.check_stages([stage.name for stage in spec.stages])
+        limits.check_partitions(spec.partitions)
+        limits.check_label(max(map(abs, spec.labels), default=0))
+    except limits.OverLimit as error:
+        raise BadPack(str(error)) from None
     if len(spec.owner) > OWNER_CHARACTERS_MAX or not spec.owner.isprintable():
         raise BadPack(
             f"invalid job owner {spec.owner[:60]!r}: use at most {OWNER_CHARACTERS_MAX} "
@@ -246,6 +253,11 @@ async def read_spec(pack: bytes) -> JobSpec:
     def read() -> JobSpec:
         spec = parse(pack).spec
         check_new(spec)
+        if header_end(pack) > limits.SPEC_BYTES_MAX:
+            raise BadPack(
+                f"the job's inputs and names take more than {limits.SPEC_BYTES_MAX >> 20} MiB: "
+                "use shorter names, or put the inputs into a tag"
+            )
         return spec
 
     if len(pack) <= PLAIN_HEADER_BYTES:

@@ -41,6 +41,7 @@ PURE = (
     "**/facts.py",
     "**/messages.py",
     "**/quorum.py",
+    "peerdisco/limits.py",
     "peerdisco/tag_urls.py",
     "peerdisco/dataflow/*.py",
     "peerdisco/coordination/state/*.py",

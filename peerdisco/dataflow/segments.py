@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.format import MAGIC, Batch, BatchEncoder, Framed, RecordWriter
+from peerdisco.limits import check_label, check_outputs
 
 HELD_RECORDS = 2048
 """So many records of a label make a batch that is worth its frame, and still fit into the cache."""
@@ -56,6 +57,7 @@ class SegmentWriter:
         self._files = files
         self._directory = directory
         self._extents: dict[int, list[_Extent]] = {}
+        self._labels: dict[int, None] = {}
         self.spills = 0
         self.magic = MAGIC
         self._encoder = BatchEncoder()
@@ -73,6 +75,7 @@ class SegmentWriter:
         Objects that were just made are encoded and freed much faster than old ones, and the next
         ones reuse their memory.
         """
+        self._admit(batches)
         for label, some in batches.items():
             for batch in some:
                 frames = list(self._encoder.encode(batch))
@@ -105,10 +108,19 @@ class SegmentWriter:
     def _after_held(
         self, batches: Mapping[int, Iterable[Batch | Framed]]
     ) -> dict[int, Iterable[Batch | Framed]]:
+        self._admit(batches)
         held, self._held, self.held_bytes = self._held, {}, 0
         return {
             label: chain(held.get(label, ()), batches.get(label, ())) for label in (*held, *batches)
         }
+
+    def _admit(self, labels: Iterable[int]) -> None:
+        """Raises OverLimit before a file is made for any of them."""
+        for label in labels:
+            if label not in self._labels:
+                self._labels[label] = None
+                check_label(label)
+                check_outputs(len(self._labels))
 
     def _note(self, label: int, extent: _Extent) -> None:
         extents = self._extents.setdefault(label, [])

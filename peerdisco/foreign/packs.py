@@ -17,6 +17,7 @@ from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 import msgspec
 
+from peerdisco.limits import STAGES_MAX, ZIP_ENTRIES_MAX
 from peerdisco.messages import INPUTS_MAX, Grouping, Stage
 
 MAGIC = 0xD5C0
@@ -24,9 +25,10 @@ VERSIONS = (1, 2)
 DICT_OFFSET = 128
 ITEMS_MAX = 20 * INPUTS_MAX
 """Lists and commas of a job dict; each takes far more memory than its byte."""
-STAGES_MAX = 1000
 CORES_UNLIMITED = 1 << 31
 """What Disco's clients send for no limit."""
+_ZIP64_END_BYTES = 76
+"""What a large zip has between its directory and the usual record of its end."""
 _HEADER = struct.Struct(">HHIIII")
 
 
@@ -109,6 +111,11 @@ def parse_disco(data: bytes) -> DiscoPack:
         raise BadDiscoPack("invalid_job_save_results")
     if not str(job.get("save_info", default="ddfs")).startswith("ddfs"):
         raise BadDiscoPack("invalid_job_save_info: results can only be saved in DDFS here")
+    if _zip_entries(data[home:rest]) > ZIP_ENTRIES_MAX:
+        raise BadDiscoPack(
+            f"invalid payload: the job home can have at most {ZIP_ENTRIES_MAX} files and "
+            "directories: put them into an archive that the worker unpacks"
+        )
     return DiscoPack(
         prefix,
         job.text("owner"),
@@ -120,6 +127,19 @@ def parse_disco(data: bytes) -> DiscoPack:
         data[home:rest],
         _max_cores(job),
     )
+
+
+def _zip_entries(home: bytes) -> int:
+    """How many entries a zip has at most; `ZipFile` would make an object of each to tell.
+
+    They are counted in its directory, since readers do not heed the number that a zip states.
+    """
+    end = home.rfind(b"PK\5\6")
+    size = home[end + 12 : end + 16]
+    if home[end - _ZIP64_END_BYTES :].startswith(b"PK\6\6"):
+        end -= _ZIP64_END_BYTES
+        size = home[end + 40 : end + 48]
+    return home.count(b"PK\1\2", max(0, end - int.from_bytes(size, "little")))
 
 
 def _variables(data: bytes) -> dict[str, str]:
@@ -200,7 +220,7 @@ def _second_version(job: _Dict) -> Described:
                 if name in stages:
                     raise BadDiscoPack("repeated_pipeline_stages")
                 if grouping not in tuple(Grouping):
-                    raise BadDiscoPack(f"invalid grouping '{grouping}'")
+                    raise BadDiscoPack(f"invalid grouping '{grouping:.100}'")
                 is_concurrent = bool(stages) and any(concurrent)
                 stages[name] = Stage(name, Grouping(grouping), is_concurrent)
             case _:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from peerdisco.foreign.frames import Frame, encode_frame, payload_of, text_of
+from peerdisco.limits import OverLimit, check_label, check_outputs
 
 VERSION = "1.1"
 SHOWN_CHARACTERS = 200
@@ -98,6 +99,7 @@ class Conversation:
         """When each replica failed last, by the number of the frame."""
         self._waiting: set[int] | None = None
         """The ids that a withheld reply shall leave out."""
+        self._outputs = 0
         self._uncounted = 0
         self._message_times: deque[float] = deque()
         """Of the last second."""
@@ -223,6 +225,12 @@ class Conversation:
     def _on_output(self, frame: Frame, payload: Any) -> bytes:
         match payload:
             case [int(label), str(location), int(size)] if location and not isinstance(label, bool):
+                self._outputs += 1
+                try:
+                    check_label(label)
+                    check_outputs(self._outputs)
+                except OverLimit as error:
+                    raise _fatal(frame, str(error)) from None
                 output = ForeignOutput(label, location, size, frame.number)
                 try:
                     self._wrote(output)

@@ -12,6 +12,7 @@ import cloudpickle
 
 from peerdisco.dataflow.errors import BadRecord, BadRow, CorruptRecords, UnreadableKind
 from peerdisco.jobpack import BadPack, PythonMismatch
+from peerdisco.limits import OverLimit
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.worker.entries import InputError
 from peerdisco.worker.exceptions import as_data
@@ -92,7 +93,7 @@ def _is_plain(error: BaseException) -> bool:
     ours = (
         CorruptRecords | InputError | UnreadableKind | BadRow | BadRecord | BadFunctions | BadPack
     )
-    return isinstance(error, ours)
+    return isinstance(error, ours | OverLimit)
 
 
 def _line(error: BaseException) -> str:

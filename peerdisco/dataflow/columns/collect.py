@@ -17,6 +17,7 @@ from peerdisco.dataflow.columns.tables import pa
 from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.format import TABLES_MAGIC, Framed
 from peerdisco.dataflow.segments import Segment, SegmentWriter
+from peerdisco.limits import check_outputs
 
 PART_BYTES = 1 << 17
 """Tables are gathered until each partition gets about so much of them..."""
@@ -52,6 +53,7 @@ class TableCollector:
     """
 
     def __init__(self, segments: SegmentWriter, memory_bytes_max: int, target: Target) -> None:
+        check_outputs(target.partitions)
         self._segments = segments
         segments.magic = TABLES_MAGIC
         self._memory_bytes_max = memory_bytes_max

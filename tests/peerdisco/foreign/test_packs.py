@@ -63,7 +63,7 @@ def test_a_pipeline_has_stages_of_two_or_three_parts_and_labelled_inputs():
         (disco_pack({**PIPELINE, "pipeline": [["a\n", "split"]]}, version=2), "Invalid job pip"),
         (disco_pack({**MAPREDUCE, "input": [[]] * ITEMS_MAX}), "more than 2000000 lists and"),
         (disco_pack({**MAPREDUCE, "input": ["a"] * 100_001}), "can name at most 100000"),
-        (disco_pack({**PIPELINE, "pipeline": [0] * 1001}, version=2), "at most 1000 stages"),
+        (disco_pack({**PIPELINE, "pipeline": [0] * 10_001}, version=2), "at most 10000 stages"),
         (
             disco_pack({**PIPELINE, "pipeline": [["a", "split"]] * 2}, version=2),
             "repeated_pipeline_stages",
