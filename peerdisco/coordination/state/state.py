@@ -236,20 +236,23 @@ class JobState(Progress):
         self.add_event(at, "", message, self._stage_name(stage), tasks)
 
     def _add_complete(self, stage: int, at: float) -> None:
-        """A stage is complete, so the tasks of the one after it and their inputs are settled."""
-        self.add_event(at, "", "Stage %s finished", self._stage_name(stage))
-        if stage + 1 == len(self.stages):
-            if self.ready_at and self.wire >= EXACT_WIRE:  # temporary results were made again
-                self.results = self.final_results()
-            return
-        following = self.stages[stage + 1]
-        was_complete, was_outdated = following.complete, following.is_outdated
-        if was_outdated:
-            self._revise(stage + 1, at)
-        following.is_growing = following.is_outdated = following.runs_again = False
-        if following.complete and not was_complete:
-            self._add_complete(stage + 1, at)
-        if was_outdated:
+        """A stage is complete, so the tasks of the next are settled, which may complete that too."""
+        is_revised = False
+        for number in range(stage, len(self.stages)):
+            self.add_event(at, "", "Stage %s finished", self._stage_name(number))
+            if number + 1 == len(self.stages):
+                if self.ready_at and self.wire >= EXACT_WIRE:  # temporary results were made again
+                    self.results = self.final_results()
+                break
+            following = self.stages[number + 1]
+            was_complete = following.complete
+            if following.is_outdated:
+                self._revise(number + 1, at)
+                is_revised = True
+            following.is_growing = following.is_outdated = following.runs_again = False
+            if was_complete or not following.complete:
+                break
+        if is_revised:  # tasks that begin again may need outputs that are lost
             self._reopen(at)
 
     def _assigned(self, event: Assigned) -> None:
