@@ -236,7 +236,7 @@ class JobState(Progress):
         self.add_event(at, "", message, self._stage_name(stage), tasks)
 
     def _add_complete(self, stage: int, at: float) -> None:
-        """A stage is complete, so the tasks of the next are settled, which may complete that too."""
+        """A stage is complete, so the tasks of the next are settled; that may complete it too."""
         is_revised = False
         for number in range(stage, len(self.stages)):
             self.add_event(at, "", "Stage %s finished", self._stage_name(number))
