@@ -242,7 +242,7 @@ class TaskError(Message, frozen=True, array_like=True):
         origin: What people call the input.
         out_of_memory: Whether the attempt ended because memory ran out.
         exception: The exception of the user's code as data, see `peerdisco/worker/exceptions.py`.
-        may_pass: Whether the user's code met a failure that may be over soon, as of a server.
+        may_pass: Whether the failure may be over soon, as that of a server or of an input's node.
     """
 
     kind: ErrorKind

@@ -405,7 +405,8 @@ class Runner:
             if one.input.producer < 0:
                 url = one.input.urls[0] if one.input.urls else ""
                 kind = ErrorKind.INPUT if one.is_gone else ErrorKind.NODE
-                return self._explain(assignment, TaskError(kind, str(one), input=url))
+                error = TaskError(kind, str(one), input=url, may_pass=not one.is_gone)
+                return self._explain(assignment, error)
         producers = sorted({one.input.producer for one in missing})
         gone = {one.input.producer for one in missing if one.is_gone}
         return InputsLost(tuple(producers), tuple(one for one in producers if one not in gone))

@@ -84,6 +84,7 @@ class CoordinationConfig:
         pause_min_s: First pause between two rounds of finding a coordinator; doubles.
         pause_max_s: The longest such pause.
         rest_max_s: The longest time for which a node requests no work of a job that fails on it.
+        all_failing_s: After how long a job ends if every node that may run it fails its attempts.
         offer_interval_s: Between offers to a node that does not respond to them.
         silence_s: After how long without heartbeats a node that runs attempts is asked for one.
         keepalive_s: Between heartbeats of a node that runs attempts.
@@ -133,6 +134,7 @@ class CoordinationConfig:
     pause_min_s: float = 0.05
     pause_max_s: float = 0.5
     rest_max_s: float = 10.0
+    all_failing_s: float = 40.0
     offer_interval_s: float = 1.0
     silence_s: float = 3.0
     keepalive_s: float = 2.0

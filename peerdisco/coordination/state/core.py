@@ -21,6 +21,7 @@ from peerdisco.codec import encode
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.fitness import ALL_FIT, Fitness
 from peerdisco.coordination.state.gathering import Gathering
+from peerdisco.coordination.state.giving_up import NodeFaults, is_fault_of_node
 from peerdisco.coordination.state.history import PRINTED_MAX
 from peerdisco.coordination.state.log_events import (
     Assigned,
@@ -50,6 +51,7 @@ from peerdisco.coordination.state.wire_versions import EXACT_WIRE, PRINTING_WIRE
 from peerdisco.messages import (
     GAVE_WAY,
     Assignment,
+    ErrorKind,
     Failed,
     Finished,
     Input,
@@ -147,6 +149,7 @@ class CoordinatorCore:
         """Start without any knowledge of the job's tasks."""
         self._scheduler = Scheduler(self._config.scheduler, self._locate)
         self._offers = Offers(self._job, self._draft, self._peers, self._scheduler, self._config)
+        self._faults = NodeFaults()
         self._unfed: dict[int, None] = {}
         """Stages with attempts that lack inputs."""
 
@@ -273,7 +276,8 @@ class CoordinatorCore:
         pulls, known_faulty = self._take_heartbeats(), len(self._faulty)
         self._remove_dead(alive, now)
         for pull in pulls:
-            self._reconcile(pull, now)
+            self._reconcile(pull, fitness, now)
+        self._check_faults(able, fitness, now)
         retry_at = self._check_stranded(fitness, now)
         self._advance(now)
         self._assign([pull for pull in pulls if pull.node not in fitness.unfit], able, now)
@@ -287,6 +291,15 @@ class CoordinatorCore:
         faulty = tuple(self._faulty)[known_faulty:]
         answers = tuple(map(self._answer, pulls))
         return Turn(events, answers, offers, again_at, faulty, self._gathering.is_first)
+
+    def _check_faults(self, able: Collection[str], fitness: Fitness, now: float) -> None:
+        """End a job that all nodes keep failing, unless another node or an attempt may succeed."""
+        error = self._faults.verdict(able, now, self._config.all_failing_s)
+        if error is None or fitness.has_paused or fitness.has_absent or fitness.may_restart:
+            return
+        oldest = next(iter(self._draft.attempts.values()), None)
+        if oldest is None or self._wall - oldest.at < self._config.rest_max_s:
+            self.end(JobPhase.DEAD, error, self._wall)
 
     def _check_stranded(self, fitness: Fitness, now: float) -> float | None:
         """If no node may take the job's tasks, restart it or say why not; when to check again."""
@@ -360,7 +373,7 @@ class CoordinatorCore:
         heard_at = self._began_at if peer is None else max(peer.heard_at, self._began_at)
         return now - heard_at >= self._config.unseen_grace_s
 
-    def _reconcile(self, pull: _Pull, now: float) -> None:
+    def _reconcile(self, pull: _Pull, fitness: Fitness, now: float) -> None:
         """Process a node's reports, and record as lost the attempts that it does not know."""
         request = pull.request
         self._take_lines(request.printed, now)
@@ -377,6 +390,10 @@ class CoordinatorCore:
                 outcome = self._without_doubtful(attempt, outcome)
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
                 self._check_memory(attempt, outcome)
+                if _may_fail_all(outcome) and not fitness.has_absent:
+                    self._scheduler.failed(draft, (attempt.stage, attempt.task), now)
+            if attempt is not None:
+                self._faults.note(pull.node, outcome, now)
             self._scheduler.ended(number, stage, now, size)
         known = dict.fromkeys(request.running)
         for number in list(draft.attempts_on.get(pull.node, ())):
@@ -534,3 +551,13 @@ class CoordinatorCore:
         is_over = draft.ended and not draft.keeps_stages
         answer = HeartbeatResponse(tuple(pull.assignments), tuple(unwanted), is_over, keep)
         return Answer(pull.node, pull.request.session, pull.request.number, answer)
+
+
+def _may_fail_all(outcome: Outcome) -> bool:
+    """Whether it is a failure that the retries of one task have to clear up for all of them.
+
+    Faults of nodes are judged by `NodeFaults`. What the user's code waits for may return.
+    """
+    if not isinstance(outcome, Failed):
+        return False
+    return outcome.error.kind is not ErrorKind.USER and not is_fault_of_node(outcome.error)

@@ -1,4 +1,4 @@
-"""When a task that keeps failing is not retried any more. Pure; used by `state.py`.
+"""When a task or a job that keeps failing is not retried any more. Pure.
 
 Only transient failures are retried: those of machines and the network, and the exceptions that a
 job lists in `retry_on`. Any other exception of the user's code would be raised again.
@@ -7,12 +7,13 @@ job lists in `retry_on`. Any other exception of the user's code would be raised 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection
 
 import msgspec
 
 from peerdisco.coordination.state.tasks import Task
 from peerdisco.coordination.state.wire_versions import RETRYING_WIRE
-from peerdisco.messages import ErrorKind, JobSpec, TaskError
+from peerdisco.messages import ErrorKind, Failed, JobSpec, Outcome, TaskError
 
 RETRIES = 5
 """How often a task is retried, unless the job or the configuration has another limit."""
@@ -21,6 +22,51 @@ NODE_FAILURES_MAX = 16
 """How often nodes may fail one task (disk full, no worker) before the job dies."""
 MEMORY_FAILURES = 3
 """Nodes on which a task may run out of memory; in a smaller cluster, how often it may."""
+FAULTS_MIN = 8
+"""Failures in a row before it may be said that no node can run a job; a busy node tries seldom."""
+
+
+class NodeFaults:
+    """The latest attempts of a job, as long as each has failed by the fault of its node.
+
+    A task's own limit would end a large job only after hours: its tasks take turns, and a node that
+    fails them asks for few. Only the coordinator knows this; its successor begins anew.
+    """
+
+    def __init__(self) -> None:
+        self._by_node = Counter[str]()
+        self._first_at = self._last_at = 0.0
+        self._last: TaskError | None = None
+
+    def note(self, node: str, outcome: Outcome, now: float) -> None:
+        """An attempt has ended."""
+        if not isinstance(outcome, Failed) or not is_fault_of_node(outcome.error):
+            self._by_node.clear()
+            self._last = None
+            return
+        if self._last is None:
+            self._first_at = now
+        self._by_node[node] += 1
+        self._last, self._last_at = outcome.error, now
+
+    def verdict(self, able: Collection[str], now: float, limit_s: float) -> TaskError | None:
+        """The job's error if all these nodes have failed, for that long and just now."""
+        lasted_s, failed = self._last_at - self._first_at, self._by_node
+        if self._last is None or self._last_at < now or lasted_s < limit_s:
+            return None
+        if not able or failed.total() < FAULTS_MIN or any(node not in failed for node in able):
+            return None
+        nodes = "its only node" if len(able) == 1 else f"all of its {len(able)} nodes"
+        message = (
+            f"no node can run this job: for {lasted_s:.0f} s each attempt has failed, on {nodes}. "
+            f"The last error: {self._last.message}"
+        )
+        return msgspec.structs.replace(self._last, message=message)
+
+
+def is_fault_of_node(error: TaskError) -> bool:
+    """Whether the node would have failed any other task of the job, too."""
+    return error.kind is ErrorKind.NODE and not (error.may_pass or error.out_of_memory)
 
 
 def is_hopeless(task: Task, error: TaskError, spec: JobSpec, wire: int) -> bool:

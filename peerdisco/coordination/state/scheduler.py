@@ -15,6 +15,9 @@ code, which may wait for a server. So are tasks whose inputs are unreachable, fr
 on: else they would use up their retries within seconds. An attempt that was lost with its node is
 repeated at once.
 
+Tasks that never ran go before retries, except one: while no task succeeds, the first that failed is
+retried as soon as it may be. So a large job whose tasks all fail ends as soon as a small one.
+
 A choice must not walk through all tasks or attempts: there may be 100,000 of them, and hundreds of
 nodes with free slots. Tasks that never ran are indexed by the nodes that hold their inputs
 (`_Untried`), those that pause after a failure by the end of the pause, and attempts are checked
@@ -177,6 +180,8 @@ class Scheduler:
         """How many bytes these read."""
         self._held: dict[int, dict[int, dict[str, int]]] = {}
         """For a stage and a label: how many bytes of its outputs each node holds."""
+        self._probe: TaskKey | None = None
+        """The task whose retries go first."""
 
     def started(self, attempt: int, now: float) -> None:
         """An attempt was assigned with all its inputs, or was found running by a new leader."""
@@ -193,6 +198,14 @@ class Scheduler:
             self._sizes.setdefault(stage, _Median()).add(size)
         if stage is not None:
             self._held.pop(stage, None)
+            self._probe = None
+
+    def failed(self, state: JobState, key: TaskKey, now: float) -> None:
+        """A task has failed in a way that all others may, too."""
+        if self._probe is None or state.task(self._probe).done:
+            self._probe = key
+        if key == self._probe and state.ready(key):
+            self._wait(state, key, now)  # its pause begins now, not when a resting node asks again
 
     def fed(self, state: JobState, stage: int, now: float) -> None:
         """All inputs of a stage are there: attempts that waited for them begin now."""
@@ -208,6 +221,8 @@ class Scheduler:
         """The next task for a node with a free slot. Changes only the times of waiting tasks."""
         if state.is_at_limit:
             return Choice()
+        if self._probe is not None and self._is_due(state, self._probe, node, alive, now):
+            return Choice(self._probe)
         again: list[float] = []
         nothing_ready = True
         for stage in state.by_urgency():
@@ -253,6 +268,15 @@ class Scheduler:
         if nothing_ready and not state.ended:
             return self.backup(state, node, alive, now)
         return Choice(again_at=min(again, default=None))
+
+    def _is_due(
+        self, state: JobState, key: TaskKey, node: str, alive: Collection[str], now: float
+    ) -> bool:
+        """Whether a task waits for a retry that this node may have now."""
+        task = state.task(key)
+        if task.done or task.running or not state.ready(key):
+            return False
+        return self._due(state, key, self._wait(state, key, now), node, alive) <= now
 
     def _choose_untried(
         self, state: JobState, stage: int, node: str, alive: Collection[str], now: float
