@@ -185,7 +185,10 @@ class OutputReader:
         if not found.complete:
             raise _lost(job, f"{missing} is lost", found.ended_by)
         if not addresses[missing].digest:
-            raise LookupError(f"{missing} is not among the outputs that job {job} keeps")
+            raise LookupError(
+                f"{missing} is not among the outputs that job {job} keeps. If it has started again "
+                "after an upgrade, start again with the URLs that it returns now"
+            )
         raise LookupError(changed(job))
 
     async def _why_deleted(self, job: str) -> str:

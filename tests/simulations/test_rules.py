@@ -498,6 +498,18 @@ def test_jobs_attempts_that_were_not_assigned_are_noticed():
     assert verdicts.taken() == ["J2 records lost or doubled"]
 
 
+def test_jobs_successes_on_two_releases_are_noticed_unless_the_job_restarted():
+    verdicts = Verdicts()
+    rules = JobRules(verdicts)
+    for attempt, release in enumerate((1, 3, 1), 1):
+        assert verdicts.taken() == []
+        rules.runs_on("j", attempt, release)
+        rules.finished("j", attempt)
+        if attempt == 1:
+            rules.restarted("j")
+    assert verdicts.taken() == ["J2 releases mixed"]
+
+
 def test_jobs_excess_is_noticed():
     verdicts = Verdicts()
     rules = JobRules(verdicts)

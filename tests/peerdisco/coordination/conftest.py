@@ -525,7 +525,8 @@ class FakeExecution:
             path = f"{assignment.job}/{assignment.attempt}/{label}"
             self.segments[assignment.job, path] = part
             outputs.append(Output(label, f"segment://{self.me}/{path}", 10, len(part)))
-        return Finished(tuple(outputs), sum(counts.values()), len(counts))
+        digest = f"{zlib.crc32(encode(sorted(counts.items()))):08x}" if assignment.indexed else ""
+        return Finished(tuple(outputs), sum(counts.values()), len(counts), digest=digest)
 
 
 class Node:

@@ -174,5 +174,8 @@ async def test_temporary_results_that_lose_a_part_after_an_upgrade_are_all_made_
     await upgrade_with_temporary_results(world, pack)
     outputs = world.nodes["n0"].room.outputs
     lost = (await outputs.outputs("job@1", 1)).outputs[0]
+    (earlier,), *_ = (await world.ended("n0", "job@1")).results
     await outputs.outputs("job@1", 1, [lost.task], [lost.output.url])
     assert {f"word of {WIRE}": TASKS} == await temporary_results(world)
+    with pytest.raises(LookupError, match="started again after an upgrade"):
+        await outputs.locate(earlier)
