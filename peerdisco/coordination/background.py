@@ -63,17 +63,23 @@ async def each(items: Sequence[A], work: Callable[[A], Coroutine[None, None, Non
     The first error is raised as it is, and ends the rest.
     """
     waiting = iter(items)
+    errors: list[Exception] = []
 
     async def some() -> None:
-        for item in waiting:
-            await work(item)
+        # A TaskGroup that is cancelled while a child fails raises the failure alone, and a caller
+        # that retries would never end.
+        try:
+            for item in waiting:
+                await work(item)
+        except Exception as error:
+            errors.append(error)
+            for task in tasks:
+                task.cancel()
 
-    try:
-        async with asyncio.TaskGroup() as group:
-            for _ in range(min(AT_ONCE_MAX, len(items))):
-                group.create_task(some())
-    except ExceptionGroup as failed:
-        raise failed.exceptions[0] from None
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(some()) for _ in range(min(AT_ONCE_MAX, len(items)))]
+    if errors:
+        raise errors[0]
 
 
 async def outliving(spawn: Spawn, work: Coroutine[None, None, A]) -> A:
