@@ -12,14 +12,20 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain
 
-from peerdisco.codec import BadMessage
+from peerdisco.codec import BadMessage, decode
 from peerdisco_dht.blobs.acknowledgement import Durability
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.blobs import Blobs
 from peerdisco_dht.blobs.leases import Leases
 from peerdisco_dht.blobs.pinning import Pinner
 from peerdisco_dht.blobs.putting import BlobInfo, Putter
-from peerdisco_dht.blobs.replica_sets import ReplicaSets, check_replicas, durability_of, replicas_of
+from peerdisco_dht.blobs.replica_sets import (
+    RESERVED,
+    ReplicaSets,
+    check_replicas,
+    durability_of,
+    replicas_of,
+)
 from peerdisco_dht.blobs.sending import Sender
 from peerdisco_dht.blobs.service import BlobService
 from peerdisco_dht.blobs.verification import Verification
@@ -49,6 +55,7 @@ from peerdisco_dht.registers.router import Router
 from peerdisco_dht.registers.rows import AcceptorRows
 from peerdisco_dht.registers.service import serve_registers
 from peerdisco_dht.registers.value import Kind
+from peerdisco_dht.registers.watching import Watch
 from peerdisco_dht.repair.repair import Repair
 from peerdisco_dht.repair.requests import ReplicaRequests
 from peerdisco_dht.site import Site
@@ -71,6 +78,9 @@ class Storage:
         owner_of: The owner that a plain register keeps alive, by key and value, if any: the garbage
             collection keeps what a living owner has put.
         busy: Whether the node has other foreground work, so that repair must yield.
+
+    Attributes:
+        single_copies: The tags on this node that asked for one copy.
     """
 
     def __init__(
@@ -103,13 +113,14 @@ class Storage:
         with_room = WritableMembers(site.me, site.members, disk_space)
         putter = Putter(site, self._blob_store, sender, with_room, self._repair.check_soon)
         pinner = Pinner(site, self._blob_store, verifier, self._repair.check_soon)
-        self.registers = Registers(router)
+        self.registers = Registers(router, self._rows)
         self.blobs = Blobs(
             site, self._blob_store, verifier, putter, pinner, traffic, disk_space.check_put
         )
         segments = _Segments(self.blobs)
         self._compactor = Compactor(router, site.background, segments)
         self.tags = Tags(site, router, segments, pinner)
+        self.single_copies = Watch(self._rows, router, TAG_PREFIX, _asks_for_one_copy)
         self.usage = Usage(site, self.tags)
         self.quotas = Quotas(self.registers, self.usage, site.background)
         self._requests = ReplicaRequests(
@@ -147,6 +158,7 @@ class Storage:
             group.create_task(self._repair.run())
             group.create_task(self.health.run())
             group.create_task(self.collector.run())
+            group.create_task(self.single_copies.load())
             if self.kademlia is not None:
                 group.create_task(self.kademlia.run())
 
@@ -264,6 +276,15 @@ class Storage:
         if isinstance(content, TagHead) and not content.deleted:
             self._compactor.observe(name, content)
             self._requests.observe(name, content)
+
+
+def _asks_for_one_copy(data: bytes) -> bool | None:
+    """True for a tag that keeps one copy of its blobs, or whose puts wait for one only."""
+    if RESERVED.encode() not in data:  # most heads need not be decoded
+        return None
+    head = decode(data, TagHead)
+    asks = replicas_of(head.attributes) == 1 or durability_of(head.attributes) is Durability.LOCAL
+    return True if asks and not head.deleted else None
 
 
 def _throttle(traffic: Traffic, config: StorageConfig) -> Throttle:

@@ -6,13 +6,19 @@ linearizable by itself; nothing is promised about the order between two of them.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import TypeVar
 
 from peerdisco.codec import encode
 from peerdisco_dht.errors import Forgotten
 from peerdisco_dht.registers.messages import Operation, Result
 from peerdisco_dht.registers.plain import CompareAndSet, Create, Delete
 from peerdisco_dht.registers.router import Router
+from peerdisco_dht.registers.rows import AcceptorRows
+from peerdisco_dht.registers.watching import Watch
+
+T = TypeVar("T")
 
 PREFIX = "r/"
 """What names of plain registers begin with, so that kinds never collide."""
@@ -29,8 +35,13 @@ class Versioned:
 class Registers:
     """Small replicated values; every method raises Unavailable without a quorum."""
 
-    def __init__(self, router: Router) -> None:
+    def __init__(self, router: Router, rows: AcceptorRows) -> None:
         self._router = router
+        self._rows = rows
+
+    def watch(self, prefix: str, select: Callable[[bytes], T | None]) -> Watch[T]:
+        """Follow this node's replicas of the registers whose keys begin with a prefix."""
+        return Watch(self._rows, self._router, PREFIX + prefix, select)
 
     async def create(self, key: str, value: bytes) -> bytes:
         """Create the register if it does not exist; returns the value that stands.

@@ -11,7 +11,7 @@ import asyncio
 import bisect
 import logging
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from zlib import crc32
 
@@ -74,6 +74,15 @@ class AcceptorRows:
         self._layouts = layouts
         self._rows = _PendingWrites(store)
         self._remembered: dict[bytes, AcceptorRow] = {}
+        self._listeners: list[Callable[[str], None]] = []
+
+    def subscribe(self, listener: Callable[[str], None]) -> None:
+        """Be called with the name of each register for which a value was accepted."""
+        self._listeners.append(listener)
+
+    def value(self, name: str) -> bytes:
+        """The value that was accepted last; raises BadMessage for a corrupt row."""
+        return self._row(row_key(name)).value
 
     def is_blank(self, name: str) -> bool:
         """Whether this node has never heard of a register; raises BadMessage for a bad name."""
@@ -91,7 +100,7 @@ class AcceptorRows:
         """
         changed: dict[bytes, AcceptorRow] = {}
         writes: list[Write] = []
-        held = []
+        held, accepted = [], []
         for ask in asks:
             key = row_key(ask.name)
             try:
@@ -114,9 +123,15 @@ class AcceptorRows:
                     ballot = ask.ballot if ask.ballot.round else ZERO
                     entry = _encoded(NameEntry(ballot, ask.listed, ask.hidden))
                     writes.append((NAMES + ask.name.encode(), entry))
+                    accepted.append(ask.name)
         for key, row in changed.items():
             self._remember(key, row)
-        await self._commit(writes)
+        try:
+            await self._commit(writes)
+        finally:  # the commit goes on when its caller is cancelled
+            for name in accepted:
+                for listener in self._listeners:
+                    listener(name)
         return tuple(held)
 
     async def _commit(self, writes: list[Write]) -> None:

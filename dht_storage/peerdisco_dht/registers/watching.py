@@ -1,0 +1,84 @@
+"""`Watch`: the registers of some kind that this node has a replica of, kept in memory.
+
+It answers questions such as "which jobs are active" without a call and without reading all rows
+again. A majority has every change, so the watches of all living nodes together miss nothing. One
+alone may be outdated, if its node missed a change: `refresh` corrects that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Generic, TypeVar
+
+from peerdisco.codec import BadMessage, decode
+from peerdisco_dht.errors import StorageError
+from peerdisco_dht.registers.messages import NamesRequest, RegisterValue
+from peerdisco_dht.registers.router import Router
+from peerdisco_dht.registers.rows import SCAN_ROWS, AcceptorRows
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+
+class Watch(Generic[T]):
+    """Follows the registers whose names begin with a prefix.
+
+    Args:
+        select: What to keep of a register's content; None for a register of no interest.
+
+    Attributes:
+        found: What was selected, by name without the prefix.
+        is_complete: Whether the rows from before this node's start have been read.
+    """
+
+    def __init__(
+        self, rows: AcceptorRows, router: Router, prefix: str, select: Callable[[bytes], T | None]
+    ) -> None:
+        self.found: dict[str, T] = {}
+        self.is_complete = False
+        self._rows = rows
+        self._router = router
+        self._prefix = prefix
+        self._select = select
+        rows.subscribe(self._accepted)
+
+    async def load(self) -> None:
+        """Read the rows that are there already, a few at a time."""
+        after = ""
+        while not self.is_complete:
+            page = self._rows.names(NamesRequest(self._prefix, after, SCAN_ROWS))
+            for name in page.names:
+                self._accepted(name)
+            self.is_complete = not (page.more and page.names)
+            after = max(page.names, default="")
+            await asyncio.sleep(0)
+
+    async def refresh(self, key: str) -> None:
+        """Replace what was found by what a majority has, if one responds."""
+        before = self.found.get(key)
+        try:
+            value = await self._router.read(self._prefix + key)
+        except (StorageError, OSError) as error:
+            logger.debug(f"event=refresh_failed register={self._prefix}{key} {error=}")
+            return
+        if self.found.get(key) is before:  # else this node has accepted a change meanwhile
+            self._note(key, value)
+
+    def _accepted(self, name: str) -> None:
+        if name.startswith(self._prefix):
+            with suppress(BadMessage):  # the other replicas know what a corrupt row held
+                value = decode(self._rows.value(name), RegisterValue)
+                self._note(name.removeprefix(self._prefix), value)
+
+    def _note(self, key: str, value: RegisterValue) -> None:
+        selected = None
+        with suppress(BadMessage):
+            selected = None if value.data is None else self._select(value.data)
+        if selected is None:
+            self.found.pop(key, None)
+        else:
+            self.found[key] = selected
