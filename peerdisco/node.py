@@ -47,8 +47,9 @@ from peerdisco.layout_group import LayoutGroup
 from peerdisco.machine import Machine, Store
 from peerdisco.peers import Peers
 from peerdisco.status.facts import FACTS_KEY, NodeFacts, name_of
-from peerdisco.status.load import Loads
+from peerdisco.status.load import Loads, Weakest
 from peerdisco.status.pauses import Pauses
+from peerdisco.status.single_copies import announce_single_copies
 from peerdisco.status.slots import Slots
 from peerdisco_dht import PlannerConfig, Site, Storage, StorageConfig, StorageError, StorageNode
 from peerdisco_election import (
@@ -155,6 +156,8 @@ class Node:
         self.membership = self._make_membership(datagrams)
         self.peers.serve(EXCHANGE, self.membership.answer_exchange)
         self.membership.subscribe(self._on_member)
+        self._members = ClusterMembers(self.membership, lambda: self.storage.layout)
+        self._name_of = self._members.name_of
         self.reachability = Reachability(datagrams)
 
         self.groups = Groups(
@@ -192,7 +195,7 @@ class Node:
         anew = {LAYOUT_GROUP: self.layout_group.found_again}
         alive, damaged = self.membership.alive, partial(is_damaged, log)
         self._raft = Inspector(self.groups, self.peers, alive, damaged, anew)
-        self.loads = Loads(me, self.membership, datagrams, self.runner, self.storage, self._raft)
+        self.loads = Loads(me, self.membership, datagrams, self.runner, self.storage, self._weakest)
         self.api = self._make_api()
 
     def _tuned(self, component: str, config: C) -> C:
@@ -249,7 +252,7 @@ class Node:
         return Ports(
             me=self.identity.node_id,
             rpc=self.peers,
-            members=ClusterMembers(self.membership, lambda: self.storage.layout),
+            members=self._members,
             groups=self.groups,
             registers=self.storage.registers,
             blobs=self.storage.blobs,
@@ -261,6 +264,13 @@ class Node:
             rng=self._machine.rng("coordination"),
             read_spec=read_spec,
         )
+
+    def _weakest(self) -> Weakest:
+        """The weakest Raft groups, including those of which only a job's record is here."""
+        spare, groups = self._raft.weakest()
+        if voterless := self.coordination.groups.voterless.groups():
+            return -1, sorted({*voterless, *(groups if spare < 0 else ())})
+        return spare, groups
 
     def _make_cluster_api(self) -> ClusterApi:
         return ClusterApi(
@@ -314,6 +324,7 @@ class Node:
                     self.storage.run(),
                     self.layout_group.run(),
                     self.loads.run(),
+                    announce_single_copies(self.storage, self.membership),
                     self.pauses.run(),
                     watch(me, self.membership, self._machine.own_host, self._on_moved),
                     give_way(self.membership),
@@ -472,10 +483,6 @@ class Node:
             for member in self.membership.members()
             if member.state is MemberState.ALIVE and member.id != me
         ]
-
-    def _name_of(self, node: str) -> str:
-        member = self.membership.member(node)
-        return name_of(member) if member is not None else node[:8]
 
 
 def _first(group: ExceptionGroup[Exception]) -> PeerdiscoError | None:

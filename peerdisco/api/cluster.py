@@ -23,6 +23,7 @@ from peerdisco.status.facts import FACTS_KEY, NodeLoad, facts_of
 from peerdisco.status.load import Loads
 from peerdisco.status.pauses import pause_of, paused
 from peerdisco.status.promise import fewest_copies, lacking, standing_still
+from peerdisco.status.single_copies import single_copies
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberChanged
 from peerdisco_webui.errors import NotFound, Unavailable
@@ -166,6 +167,7 @@ class ClusterApi:
             python=PYTHON,
             lacking=lacking(layout, living, quiet_s),
             copies=fewest_copies(living),
+            single_copies=single_copies(living),
             notices=(
                 *left_open(living),
                 *open_to_network(living),

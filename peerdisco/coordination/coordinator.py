@@ -160,6 +160,10 @@ class Coordinator:
         core = await self._ready()
         core.end(JobPhase.KILLED, None, self._ports.wall_time())
         await self._committed()
+        try:
+            await self._ending.kill()
+        except self._ports.failures.election:
+            raise Deposed from None
         deadline = asyncio.get_running_loop().time() + self._config.settle_s
         await self._until(self._has_visibly_ended, deadline)
         if not self._has_visibly_ended():  # it was ready before, and still looks active
@@ -487,8 +491,9 @@ class Coordinator:
     # The end.
 
     async def _close(self, pins: InputPins) -> None:
-        await self._ending.close(self._committed_status(), pins, is_new=self._is_new)
-        self._closed = True
+        self._closed = await self._ending.close(self._committed_status, pins, is_new=self._is_new)
+        if not self._closed:
+            self.depose()
         self._work.set()
 
 

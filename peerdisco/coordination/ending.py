@@ -3,6 +3,9 @@
 Small results travel in the job's log, and become blobs while they are committed. A status says
 that a job is ready only when its results can be read, by their URLs and under their tag. Every step
 may be repeated by a later coordinator.
+
+If the results cannot be stored, the coordinator that ended the job commits that no client has seen
+it ready (`ResultsWithheld`). From then on any coordinator may end it as killed.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import cached_property
 
 from msgspec.structs import replace
 
@@ -22,9 +26,10 @@ from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.replica import JobGroup
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.coordination.state.log_events import JobEnded, JobPhase, LogEvent, ResultsWithheld
 from peerdisco.coordination.state.messages import ArchivedJob, Event, JobStatus, RecordState
 from peerdisco.coordination.state.view import before_ready
+from peerdisco.coordination.state.wire_versions import EXACT_WIRE
 
 logger = logging.getLogger(__name__)
 
@@ -46,6 +51,8 @@ class Ending:
         on_saved: Callable[[], None],
     ) -> None:
         self._job = group.job
+        self._group = group.group
+        self._doubtful_at = group.doubtful_at
         self._replica = group.replica
         self._ports = ports
         self._job_records = job_records
@@ -65,7 +72,14 @@ class Ending:
         state = self._replica.state
         if state.phase is not JobPhase.READY or self._has_saved:
             return False
-        return not self._has_stored() or (state.spec is not None and state.spec.save_results)
+        has_tag = state.spec is not None and state.spec.save_results
+        return has_tag or state.is_withheld or self._may_be_killed or not self._has_stored()
+
+    @cached_property
+    def _may_be_killed(self) -> bool:
+        """Whether the job may have been killed as lost before it got ready; decided at its end."""
+        is_doubtful = asyncio.get_running_loop().time() >= self._doubtful_at
+        return is_doubtful and not self._replica.state.ready_at
 
     @property
     def is_unknown(self) -> bool:
@@ -74,7 +88,7 @@ class Ending:
 
     def shown(self, status: JobStatus) -> JobStatus:
         """The committed status as clients may see it."""
-        if not self.is_saving:
+        if not self.is_saving or self._replica.state.is_withheld:
             return status
         shown = before_ready(status)
         warning = Event(status.ended, "", f"WARNING: {self.hindrance}", status.events_total)
@@ -82,8 +96,8 @@ class Ending:
 
     def take_over(self, spawn: Spawn) -> None:
         """Continue what earlier coordinators have begun."""
-        self._was_ready = self.is_saving
         state = self._replica.state
+        self._was_ready = self.is_saving and not state.is_withheld
         if state.keeps_stages or not state.ended:  # else it may be purged, which `close` finds out
             self.begin_to_store(state.logged_results, spawn)
 
@@ -99,14 +113,27 @@ class Ending:
             await asyncio.wait(self._begun.values(), timeout=self._config.settle_s)
         return self._has_stored()
 
-    async def close(self, status: JobStatus, pins: InputPins, *, is_new: bool) -> None:
+    async def kill(self) -> None:
+        """End the job as killed if its results are withheld. Raises the failures of its group."""
+        if self._replica.state.is_withheld:
+            await self._commit(JobEnded(JobPhase.KILLED, (), None, self._ports.wall_time()))
+
+    async def close(
+        self, status: Callable[[], JobStatus], pins: InputPins, *, is_new: bool
+    ) -> bool:
         """Archive the job and update the job record, with retries while DDFS is unavailable.
 
-        `is_new` says that no earlier coordinator can have done that.
+        `is_new` says that no earlier coordinator can have done that. Returns False when a commit
+        failed: it may still take effect, so this coordinator must not show the job any more.
         """
         state = self._replica.state
         tasks = await archived_tasks(state)
-        record = ArchivedJob(status, state.spec, state.pack, tasks, logged_pack=state.logged_pack)
+
+        def record() -> ArchivedJob:
+            return ArchivedJob(
+                status(), state.spec, state.pack, tasks, logged_pack=state.logged_pack
+            )
+
         logger.info("event=job_ended job=%s phase=%s", self._job, state.phase)
         if state.keeps_stages and state.spec is not None:
             with suppress(TimeoutError):
@@ -116,25 +143,54 @@ class Ending:
             await asyncio.wait(self._begun.values())
         while True:
             try:
-                if is_new or await self._is_active():
-                    await self._leave(record, pins)
-                self._saved()
-                return
-            except self._ports.failures.storage as error:
+                if (is_new and not self._may_be_killed) or await self._is_active():
+                    await self._save(record())
+                    await self._leave(record(), pins)
+                return True
+            except self._ports.failures.any as error:
                 logger.warning("event=archive_failed job=%s error=%s", self._job, error)
                 self.hindrance = f"the results cannot be stored yet, retrying: {error}"
-                await asyncio.sleep(self._config.archive_pause_s)
+            is_new = False
+            if not await self._withhold():
+                return False
+            await asyncio.sleep(self._config.archive_pause_s)
+
+    async def _save(self, record: ArchivedJob) -> None:
+        """Make the results readable."""
+        state = self._replica.state
+        if not self.is_saving:
+            return
+        await each(state.logged_results, self._store)
+        if record.status.saved:
+            status = replace(record.status, results=state.results)
+            await self._archive.save_results(replace(record, status=status))
+        if state.is_withheld:
+            now = self._ports.wall_time()
+            await self._commit(JobEnded(JobPhase.READY, state.results, None, now))
+        self._has_saved = True
+        self._on_saved()
 
     async def _leave(self, record: ArchivedJob, pins: InputPins) -> None:
-        if self.is_saving:
-            await each(self._replica.state.logged_results, self._store)
-            if record.status.saved:
-                await self._archive.save_results(record)
-            self._saved()
         await self._archive.write(record)
         await pins.release()
         if not await self._job_records.finish(self._job, RecordState.DONE):
             await self._archive.delete(self._job)  # it was purged meanwhile
+
+    async def _withhold(self) -> bool:
+        """Commit that no client has seen the job ready, if that is so; False when that failed."""
+        state = self._replica.state
+        is_unseen = self.is_saving and not self.is_unknown and not state.ready_at
+        if is_unseen and not state.is_withheld and state.wire >= EXACT_WIRE:
+            try:
+                await self._commit(ResultsWithheld(self.hindrance, self._ports.wall_time()))
+            except self._ports.failures.election as error:
+                logger.info("event=commit_failed job=%s error=%s", self._job, error)
+                return False
+        return True
+
+    async def _commit(self, event: LogEvent) -> None:
+        for entry in self._replica.entries([event]):
+            await self._group.propose(entry, timeout=self._config.commit_timeout_s)
 
     async def _keep_storing(self, data: bytes) -> None:
         while True:
@@ -155,10 +211,6 @@ class Ending:
 
     def _has_stored(self) -> bool:
         return all(data in self._stored for data in self._replica.state.logged_results)
-
-    def _saved(self) -> None:
-        self._has_saved = True
-        self._on_saved()
 
     async def _is_active(self) -> bool:
         """Whether the job record is active. Otherwise the job is archived, and maybe purged."""

@@ -14,11 +14,15 @@ class NoSuchJob(PeerdiscoError):
 
 
 class JobRefused(PeerdiscoError):
-    """The job pack cannot be accepted; nothing was changed."""
+    """The job pack or the request cannot be accepted; nothing was changed."""
 
 
 class JobUnreachable(TimedOut):
     """No coordinator or storage responded in time. The request may still take effect."""
+
+
+class JobLost(JobRefused, JobUnreachable):
+    """Most voters of the job are lost, so waiting does not help; the message says what does."""
 
 
 class JobOver(Exception):

@@ -43,6 +43,7 @@ from peerdisco.coordination.state.messages import (
 )
 from peerdisco.coordination.state.view import before_ready, job_status, job_summary
 from peerdisco.coordination.state.wire_versions import form_method
+from peerdisco.coordination.voterless import VoterlessJobs
 from peerdisco.messages import ErrorKind, TaskError
 
 logger = logging.getLogger(__name__)
@@ -84,6 +85,7 @@ class JobGroups:
         self._ports = ports
         self._config = config
         self.job_records = JobRecords(ports.registers, config.wire)
+        self.voterless = VoterlessJobs(ports, config)
         self._hosted: dict[str, _Hosted] = {}
         self._waiting: dict[str, None] = {}
         """Groups in the store that are not reopened yet."""
@@ -99,6 +101,7 @@ class JobGroups:
             self._serve_calls()
             self._ports.members.subscribe(lambda _change: self._members_changed())
             spawn(self._reopen())
+            spawn(self.voterless.run())
             await self._sweep()
 
     def route(self, job: str) -> tuple[str, tuple[str, ...]] | None:
@@ -156,7 +159,8 @@ class JobGroups:
 
     def _host(self, job: str, group: Group, replica: JobReplica, wire: int) -> None:
         assert self._spawn is not None
-        hosted = self._hosted[job] = _Hosted(job, group, replica, wire)
+        doubtful_at = asyncio.get_running_loop().time() + self._config.voters_lost_s
+        hosted = self._hosted[job] = _Hosted(job, group, replica, wire, doubtful_at)
         group.subscribe(lambda _change: self._leader_changed(hosted))
         replica.on_change = lambda: self._state_changed(hosted)
         hosted.task = self._spawn(self._lead(hosted))
@@ -226,20 +230,25 @@ class JobGroups:
         return _Role.VOTER if self._ports.me in record.voters else _Role.NON_VOTER
 
     async def _sweep(self) -> None:
-        """Delete groups without a leader whose jobs are over, or which moved to other nodes."""
+        """Delete groups whose jobs are over, or which moved to other nodes.
+
+        It checks those without a leader, and old ones (`JobGroup.doubtful_at`).
+        """
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(self._config.sweep_interval_s)
-            leaderless = []
+            doubtful = []
             for hosted in self._hosted.values():
                 # A voter notices that its leader is gone; a node that is no voter never does.
                 if hosted.group.leader is not None and self._ports.me in hosted.group.voters:
                     hosted.leaderless_since = None
+                    if loop.time() >= hosted.doubtful_at:
+                        doubtful.append(hosted)
                 elif hosted.leaderless_since is None:
                     hosted.leaderless_since = loop.time()
                 else:
-                    leaderless.append(hosted)
-            await each(leaderless, self._check)
+                    doubtful.append(hosted)
+            await each(doubtful, self._check)
 
     async def _check(self, hosted: _Hosted) -> None:
         try:
@@ -384,7 +393,8 @@ class JobGroups:
         jobs = [job_summary(status) for status in shown if status]
         unopened = (name.removeprefix(PREFIX) for name in self._waiting)
         jobs += [JobSummary(job, "", JobPhase.ACTIVE, 0.0) for job in unopened]
-        return encode(JobSummaries(tuple(jobs)))
+        voterless = self.voterless.summaries()
+        return encode(JobSummaries((*jobs, *voterless.jobs), voterless.whole))
 
     def _shown(self, hosted: _Hosted) -> JobStatus | None:
         """The status of a job, if this node or no node coordinates it; others report the rest."""
@@ -396,8 +406,7 @@ class JobGroups:
         state = hosted.replica.state
         status = job_status(hosted.job, state, coordinator="", term=group.term, voters=group.voters)
         # Only a coordinator can know whether the results are stored.
-        may_be_saving = state.phase is JobPhase.READY and (state.logged_results or status.saved)
-        return before_ready(status) if may_be_saving else status
+        return before_ready(status) if state.logged_results or status.saved else status
 
     async def _serve_start(self, _peer: str, body: bytes) -> bytes:
         request = decode(body, Start)

@@ -163,6 +163,15 @@ def owner_of(key: str, value: bytes) -> str | None:
     return key.removeprefix(PREFIX) if active else None
 
 
+def active_record(value: bytes) -> JobRecord | None:
+    """The record in a register, if it is that of an active job."""
+    try:
+        record = decode_record(value)
+    except OSError:
+        return None
+    return record if record.state is RecordState.ACTIVE else None
+
+
 def _encoded(record: JobRecord) -> bytes:
     if record.wire == 1 or record.state is not RecordState.ACTIVE:
         return encode(record)

@@ -22,7 +22,7 @@ import msgspec
 from peerdisco.codec import BadMessage, decode, encode
 from peerdisco.coordination.archive import Archive, newest_first
 from peerdisco.coordination.background import Spawn, background, both, each, outliving
-from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
+from peerdisco.coordination.errors import JobLost, JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.inputs.resolving import Unresolvable, check_limits, named_inputs
 from peerdisco.coordination.job_groups import JobGroups
 from peerdisco.coordination.leader_client import LeaderClient, Route
@@ -79,7 +79,8 @@ class JobList:
 class Jobs:
     """Submits, finds, watches and removes jobs.
 
-    Methods raise NoSuchJob for unknown names, and JobUnreachable when no responsible node responds.
+    Methods raise NoSuchJob for unknown names, and JobUnreachable when no responsible node responds;
+    that is a JobLost when none is expected to.
     """
 
     def __init__(self, ports: Ports, host: JobGroups, config: CoordinationConfig) -> None:
@@ -200,7 +201,8 @@ class Jobs:
             zones, size = members.zones(), self._config.voters
             voters = choose_voters(me, able, known, zones, size, self._ports.rng)
             if wire == 1 or 2 * sum(node in able for node in voters) > len(voters):
-                return JobRecord(RecordState.ACTIVE, voters, digest, wire=wire)
+                now = self._ports.wall_time()
+                return JobRecord(RecordState.ACTIVE, voters, digest, (), wire, spec.owner, now)
             await asyncio.sleep(pause)
             pause = min(2 * pause, self._config.pause_max_s)
 
@@ -344,25 +346,28 @@ class Jobs:
         """The jobs that are not archived, and whether the list is complete.
 
         Voters report jobs that have no coordinator; after a restart they may lack the start time.
+        Jobs whose voters are down are reported by the nodes that have their records.
         """
         timeout = self._config.call_timeout_s
-        summaries: dict[str, tuple[JobSummary, ...]] = {}
+        summaries: dict[str, JobSummaries] = {}
 
         async def ask(node: str) -> None:
             try:
                 answer = await self._ports.rpc.call(node, "job/list", b"", timeout=timeout)
-                summaries[node] = decode(answer, JobSummaries).jobs
+                summaries[node] = decode(answer, JobSummaries)
             except (OSError, BadMessage) as error:
                 logger.debug("event=list_failed node=%s error=%s", node, error)
 
         nodes = self._ports.members.alive()
         await each(nodes, ask)
-        found = [job for node in nodes for job in summaries.get(node, ())]
-        found.sort(key=lambda job: (job.coordinator != "", job.submitted))
-        known = {job.name: job for job in found}
-        is_whole = len(summaries) == len(nodes)
-        is_whole = is_whole and all(job.coordinator or job.submitted for job in known.values())
-        return list(known.values()), is_whole
+        answers = [summaries.get(node, JobSummaries(whole=False)) for node in nodes]
+        found = [job for answer in answers for job in answer.jobs]
+        found.sort(key=_detail)
+        known = {job.name: job for job in found}.values()
+        is_whole = all(answer.whole for answer in answers) and all(
+            job.coordinator or job.submitted or job.is_voterless for job in known
+        )
+        return list(known), is_whole
 
     async def _ended(self, prefix: str) -> tuple[frozenset[str], bool]:
         """Names of archived jobs, and whether those are all."""
@@ -409,11 +414,26 @@ class Jobs:
         with contextlib.suppress(JobOver):
             try:
                 await self._ask(name, "job/kill", request, self._route(name))
+            except JobLost:
+                await self._kill_lost(name)
             except JobUnreachable:
                 # The submission may have been interrupted before the job had a group.
                 if (route := await self._formed_late(name)) is None:
                     raise
                 await self._ask(name, "job/kill", request, route)
+
+    async def _kill_lost(self, name: str) -> None:
+        try:
+            record = await self._job_records.read(name)
+            if record is None or record.state is not RecordState.ACTIVE:
+                return
+            if not self._leader_client.is_lost(record.voters):  # it has others by now
+                raise self._leader_client.unreachable(name, Route("", record.voters))
+            await self._host.voterless.kill(name, record)
+        except self._ports.failures.storage as error:
+            raise JobUnreachable(
+                f"job {name!r} is lost, and cannot be ended yet: {error}; see `peerdisco status`"
+            ) from None
 
     async def purge(self, name: str) -> None:
         """Kill a job and delete it, with its temporary inputs; its results tag stays.
@@ -466,3 +486,8 @@ class Jobs:
 
     async def _ask(self, name: str, method: str, request: bytes, route: Route) -> bytes:
         return await self._leader_client.ask(name, method, request, route)
+
+
+def _detail(job: JobSummary) -> tuple[bool, bool, bool]:
+    """Sort key for the reports of one job: the best last."""
+    return job.coordinator != "", job.tasks > 0, job.submitted > 0 or job.is_voterless

@@ -2,19 +2,20 @@
 
 It tries the last known leader, then the voters, in rounds with growing pauses until a deadline. The
 request is encoded anew for every attempt, so that it is never outdated. When a whole round failed,
-the job record is read: it may list new voters, or say that the job is over.
+the job record is read: it may list new voters, or say that the job is over. A job is
+*lost* when most of its voters were removed, or have been down for `voters_lost_s`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from peerdisco.codec import BadMessage, decode
-from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
-from peerdisco.coordination.job_records import JobRecords
+from peerdisco.coordination.errors import JobLost, JobOver, JobRefused, JobUnreachable, NoSuchJob
+from peerdisco.coordination.job_records import PREFIX, JobRecords
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import RecordState, Reply, ReplyCode
@@ -45,6 +46,7 @@ class LeaderClient:
         self._ports = ports
         self._config = config
         self._job_records = JobRecords(ports.registers, config.wire)
+        self._started_at = asyncio.get_running_loop().time()
 
     async def call(
         self,
@@ -69,6 +71,7 @@ class LeaderClient:
         Raises:
             JobOver: The job has ended and is archived.
             NoSuchJob: It has no job record, or was purged.
+            JobLost: Most of its voters are lost.
             JobRefused: The coordinator refused the request.
             JobUnreachable: No response in time; the call may have taken effect.
         """
@@ -82,7 +85,7 @@ class LeaderClient:
             if answer is not None:
                 return answer
             await self._look_up(job, route)
-            if loop.time() + pause > deadline:
+            if loop.time() + pause > deadline or self.is_lost(route.voters):
                 raise self.unreachable(job, route)
             await asyncio.sleep(pause)
             pause = min(2 * pause, self._config.pause_max_s)
@@ -110,8 +113,25 @@ class LeaderClient:
             call_timeout_s=timeout_s / 2,
         )
 
+    def is_lost(self, voters: Sequence[str]) -> bool:
+        """Whether most of these voters are lost."""
+        return 2 * len(self._lost(voters)) > len(voters)
+
+    def _lost(self, voters: Sequence[str]) -> list[str]:
+        members, limit_s = self._ports.members, self._config.voters_lost_s
+        alive = members.alive()
+        away = [node for node in voters if node not in alive]
+        if not away:
+            return []
+        # A node that has just started cannot know for how long others have been away.
+        can_tell = asyncio.get_running_loop().time() - self._started_at >= limit_s
+        awaited, removed = members.recent(limit_s) if can_tell else away, members.removed()
+        return [node for node in away if node in removed or node not in awaited]
+
     def unreachable(self, job: str, route: Route) -> JobUnreachable:
         """Why no coordinator responds, as far as this node knows."""
+        if self.is_lost(route.voters):
+            return JobLost(self._loss(job, route.voters))
         if route.hindrance:
             return JobUnreachable(f"job {job!r}: {route.hindrance}")
         alive = self._ports.members.alive()
@@ -125,9 +145,23 @@ class LeaderClient:
         if 2 * away >= len(route.voters) > 0:
             reason += (
                 f": {away} of the {len(route.voters)} nodes in its Raft group are down, and the "
-                "job is paused until a majority is back"
+                "job is paused until a majority is back; it can be killed or purged when they "
+                f"have been down for {self._config.voters_lost_s:.0f} s"
             )
         return JobUnreachable(reason)
+
+    def _loss(self, job: str, voters: Sequence[str]) -> str:
+        members, lost = self._ports.members, self._lost(voters)
+        ways = "It continues if they are started again"
+        if left := [node for node in voters if node in members.alive()]:
+            keep = members.name_of(left[0])
+            ways += f", or after `peerdisco raft recover {PREFIX}{job} --keep {keep}`"
+        return (
+            f"job {job!r} is lost: {len(lost)} of the {len(voters)} nodes that hold its log were "
+            f"removed or have been down for {self._config.voters_lost_s:.0f} s: "
+            f"{', '.join(map(members.name_of, lost))}. {ways}. "
+            f"Otherwise remove it with `peerdisco job purge {job}`"
+        )
 
     async def _round(
         self, method: str, request: Callable[[], bytes], route: Route, timeout_s: float

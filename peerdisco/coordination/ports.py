@@ -8,11 +8,13 @@ from __future__ import annotations
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from peerdisco.messages import Assignment, JobSpec, Outcome
 
 NodeId = str
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 
 class Rpc(Protocol):
@@ -33,6 +35,15 @@ class Members(Protocol):
 
     def known(self) -> list[NodeId]:
         """Sorted ids of all nodes that have not left, dead ones included."""
+
+    def recent(self, absent_s: float) -> list[NodeId]:
+        """Nodes that are alive, or were no longer ago than this."""
+
+    def removed(self) -> list[NodeId]:
+        """Nodes that have left, or that an operator has removed or given up."""
+
+    def name_of(self, node: NodeId) -> str:
+        """The display name of a node."""
 
     def zones(self) -> Mapping[NodeId, str]:
         """The zone of each node that stores data; a node without a zone is one of its own."""
@@ -162,8 +173,29 @@ class Versioned(Protocol):
         """The value."""
 
 
+class Watch(Protocol[T_co]):
+    """Some of the registers that this node has a replica of; these may be outdated."""
+
+    @property
+    def found(self) -> Mapping[str, T_co]:
+        """What was selected of each, by its key without the prefix."""
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether `load` has returned."""
+
+    async def load(self) -> None:
+        """Read the registers from before this node's start."""
+
+    async def refresh(self, key: str) -> None:
+        """Replace what was found by the newest value, if that can be read."""
+
+
 class Registers(Protocol):
     """Linearizable registers. Failures are `Failures.storage`."""
+
+    def watch(self, prefix: str, select: Callable[[bytes], T | None]) -> Watch[T]:
+        """Follow the registers with a prefix, except those for which `select` returns None."""
 
     async def create(self, key: str, value: bytes) -> bytes:
         """Create a register if it is absent; returns the value that it has now."""

@@ -50,12 +50,17 @@ def commands(events: Sequence[LogEvent]) -> list[bytes]:
 
 @dataclass(slots=True)
 class JobGroup:
-    """The Raft group of a job on this node. `wire` is the version that all its voters support."""
+    """The Raft group of a job on this node.
+
+    `wire` is the version that all its voters support. From `doubtful_at` on, by the loop's clock,
+    they may have been cut off for so long that the job was killed without them.
+    """
 
     job: str
     group: Group
     replica: JobReplica
     wire: int
+    doubtful_at: float
 
 
 class JobReplica:

@@ -18,7 +18,7 @@ from peerdisco.errors import JoinFailed
 from peerdisco.joining.joining import JOIN_TIMEOUT_S
 from peerdisco.joining.reachability import Reachability
 from peerdisco.machine import Disk
-from peerdisco.status.facts import FACTS_KEY, facts_of
+from peerdisco.status.facts import FACTS_KEY, facts_of, name_of
 from peerdisco.status.pauses import pause_of
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberChanged, Membership, MemberState, addresses_in
@@ -162,11 +162,25 @@ class ClusterMembers:
 
     def known(self) -> list[str]:
         """Sorted ids of all nodes of the cluster, including those that are down."""
-        members, nodes = self._membership.members(), self._layout().nodes
-        gone = {member.id for member in members if member.state is MemberState.LEFT}
-        gone |= {node.id for node in nodes if node.state is NodeState.GONE}
-        known = [*self._membership.known(absent_s=AWAY_S), *(node.id for node in nodes)]
+        gone = dict.fromkeys(self.removed())
+        known = [*self.recent(AWAY_S), *(node.id for node in self._layout().nodes)]
         return sorted({*self.alive(), *(node for node in known if node not in gone)})
+
+    def recent(self, absent_s: float) -> list[str]:
+        """Ids of the nodes that are alive, or were no longer ago than this."""
+        return self._membership.known(absent_s)
+
+    def removed(self) -> list[str]:
+        """Ids of the nodes that have left, or that an operator has removed or given up."""
+        members, layout = self._membership.members(), self._layout()
+        left = [member.id for member in members if member.state is MemberState.LEFT]
+        gone = [node.id for node in layout.nodes if node.state is NodeState.GONE]
+        return [*left, *gone, *layout.lost]
+
+    def name_of(self, node: str) -> str:
+        """The display name of a node."""
+        member = self._membership.member(node)
+        return name_of(member) if member is not None else node[:8]
 
     def zones(self) -> dict[str, str]:
         """The zone of each node that stores data; a node without a zone is one of its own."""

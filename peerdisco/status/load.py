@@ -50,13 +50,6 @@ class Runner(Protocol):
         """Those that run now."""
 
 
-class Groups(Protocol):
-    """The Raft groups of this node."""
-
-    def weakest(self) -> Weakest:
-        """Those that can lose the fewest voters."""
-
-
 class Datagrams(Protocol):
     """Encrypted datagrams."""
 
@@ -84,14 +77,14 @@ class Loads:
         datagrams: Datagrams,
         runner: Runner,
         storage: Storage,
-        groups: Groups,
+        weakest: Callable[[], Weakest],
     ) -> None:
         self._me = me
         self._membership = membership
         self._datagrams = datagrams
         self._runner = runner
         self._storage = storage
-        self._groups = groups
+        self._weakest = weakest
         self._asked_at = -math.inf
         self._silent: dict[str, bytes | None] = {}
         """Nodes that were asked and have not answered, with what they had announced."""
@@ -111,7 +104,7 @@ class Loads:
                 health.condition(),
                 self._storage.layout,
                 self._storage.handover_s(),
-                self._groups.weakest(),
+                self._weakest(),
             )
             if news_in(load) != reported:
                 reported, announced = news_in(load), encode(load)

@@ -1,8 +1,16 @@
 """The verdict on real daemons: nothing is promised before it holds, and all nodes agree."""
 
+import pytest
+
+from peerdisco.api.jobs import JobsApi
 from peerdisco.coordination.state.messages import Form
+from peerdisco.jobpack import PYTHON, build
+from peerdisco.messages import Grouping, JobSpec, Stage
 from peerdisco_sim.run.daemon import PEER_PORT
+from peerdisco_sim.run.schedule import Place
+from peerdisco_sim.workloads.programs import count_words
 from peerdisco_sim.world.world import World
+from peerdisco_webui import errors
 from peerdisco_webui.verdict import judge
 from tests.peerdisco.test_layout_group import Spread
 
@@ -56,3 +64,70 @@ def test_a_job_that_only_one_node_knows_of_stands_still_in_the_eyes_of_all():
         assert [("job/x",)] * 3 == [
             spread.node(name).api.cluster.status().stuck for name in NAMES[:3]
         ]
+
+
+def done(spread, name, work):
+    return spread.world.run_until_done(spread.cluster.node(name).spawn(work), 30.0)
+
+
+def test_a_job_that_lost_all_its_voters_is_shown_until_it_is_purged():
+    """Its record has to be found on the disks: all nodes that have it restart meanwhile."""
+    with World(43) as world:
+        stores = NAMES[:3]
+        spread = Spread(world, stores)
+        seeds = ((spread.cluster.node("n1").ip, PEER_PORT),)
+        for name in "xyz":
+            spread.cluster.start(name, seeds, spread.ready, {}, Place(stores=False))
+        world.run_for(AGREED_S)
+        voters = {spread.node(name).identity.node_id: name for name in "xyz"}
+        spread.node("x")._members.zones = lambda: voters
+        spec = JobSpec("j", "ann", (Stage("map", Grouping.SPLIT),), (("raw://a",),), 1, PYTHON)
+        for name in (*stores, *"xyz"):
+            node = spread.node(name)
+            node._members.paused = node._members.alive  # so the job waits
+        done(
+            spread,
+            "x",
+            spread.node("x").coordination.jobs.submit(build(spec, {"map": count_words})),
+        )
+        for name in "xyz":
+            spread.cluster.kill(name)
+        for name in stores:
+            spread.cluster.restart(
+                name, seeds * (name != "n1"), spread.ready, {"coordination.voters_lost_s": 30.0}
+            )
+            world.run_for(AGREED_S)
+        jobs = JobsApi(spread.node("n3").coordination.jobs, str, None)
+        page = done(spread, "n3", jobs.list(prefix="", after="", limit=9))
+        assert ([("j", "ann", "active")], False) == (
+            [(one.name, one.owner, one.state) for one in page.jobs],
+            page.incomplete,
+        )
+        assert all("unavailable: job/j" in one.headline for one in verdicts(spread, *stores))
+        with pytest.raises(errors.Unavailable, match="paused until a majority is back"):
+            done(spread, "n3", jobs.status("j"))
+        world.run_for(30.0)
+        with pytest.raises(errors.BadRequest, match="job 'j' is lost: 3 of the 3 nodes"):
+            done(spread, "n3", jobs.status("j"))
+        done(spread, "n3", spread.node("n3").coordination.jobs.purge("j"))
+        assert not done(spread, "n3", jobs.list(prefix="", after="", limit=9)).jobs
+        until(world, lambda: all(one.can_lose for one in verdicts(spread, *stores)), 10.0)
+        assert not world.failures
+
+
+def test_all_nodes_name_the_tags_that_asked_for_one_copy():
+    with World(44) as world:
+        spread = Spread(world, NAMES)
+        tags = spread.node("n1").storage.tags
+        asked = {"a": ("replicas", "1"), "b": ("replicas", "2"), "c": ("durability", "local")}
+        for name, (key, value) in asked.items():
+            done(spread, "n1", tags.append(name, [["raw://x"]]))
+            done(spread, "n1", tags.set_attribute(name, f"ddfs:{key}", value))
+
+        def all_end_with(words):
+            return all(one.headline.endswith(words) for one in verdicts(spread, *NAMES))
+
+        until(world, lambda: all_end_with("tags that asked for one copy: a, c"), 15.0)
+        done(spread, "n1", tags.delete("a"))
+        done(spread, "n1", tags.delete_attribute("c", "ddfs:durability"))
+        until(world, lambda: all_end_with("without losing data or jobs"), 15.0)

@@ -575,6 +575,20 @@ def test_jobs_that_are_called_ready_before_their_results_are_stored_are_noticed(
     assert verdicts.taken() == []
 
 
+def test_results_may_be_withheld_only_while_no_client_has_seen_the_job_ready():
+    verdicts = Verdicts()
+    rules = JobRules(verdicts)
+    for name in "jk":
+        rules.ended(name, "ready", "", 1.0)
+    rules.told("k", rules.asked("k"), 3, "ready", "a")
+    rules.withheld("j")
+    rules.ended("j", "killed", "", 2.0)
+    rules.told("j", rules.asked("j"), 5, "killed", "a")
+    assert verdicts.taken() == []
+    rules.withheld("k")
+    assert verdicts.taken() == ["J4 end not final"]
+
+
 def test_jobs_retries_without_pauses_are_noticed():
     verdicts = Verdicts()
     rules = JobRules(verdicts)

@@ -106,3 +106,17 @@ def test_a_full_disk_is_reported_beside_the_losses_that_are_survived():
     verdict = judge(FACTS, [msgspec.structs.replace(full, space="read-only"), *others])
     assert (Level.WARNING, 1) == (verdict.level, verdict.can_lose)
     assert "The disk of n0 is full" in verdict.detail
+
+
+def test_no_promise_includes_tags_that_asked_for_one_copy():
+    facts = msgspec.structs.replace(FACTS, single_copies=("a", "b", "c", "d"))
+    verdict = judge(facts, members(3))
+    assert (verdict.level, verdict.can_lose) == (Level.GOOD, 1)
+    assert verdict.headline.endswith("except in tags that asked for one copy: a, b, c and others")
+    assert verdict.detail.startswith("Every other file has 3 copies")
+    assert "with any node: a, b, c" in judge(facts, members(2, dead=1)).detail
+
+
+def test_the_verdict_says_how_to_remove_a_job_without_voters():
+    facts = msgspec.structs.replace(FACTS, stuck=("job/x",))
+    assert "`peerdisco job purge JOB`" in judge(facts, members(3)).detail

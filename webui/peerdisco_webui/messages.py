@@ -120,6 +120,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         copies: How many nodes have the rarest file, where some lack a majority of their copies; -1
             when none does.
         notices: Messages for the operator.
+        single_copies: The first few tags that asked for one copy, by `ddfs:replicas` or
+            `ddfs:durability`; no promise covers their data.
     """
 
     cluster: str
@@ -136,6 +138,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     lacking: tuple[Lack, ...] = ()
     copies: int = -1
     notices: tuple[str, ...] = ()
+    single_copies: tuple[str, ...] = ()
 
 
 class Level(enum.StrEnum):
@@ -152,7 +155,8 @@ class Verdict(View, frozen=True, kw_only=True):
     Attributes:
         headline: One line.
         detail: What to expect or to do; may be empty.
-        can_lose: How many more nodes may be lost without losing anything.
+        can_lose: How many more nodes may be lost without losing anything, except in the tags of
+            `ClusterFacts.single_copies`.
         copies: How many copies of every file, at least, are on nodes that answer.
     """
 

@@ -23,6 +23,7 @@ from peerdisco_webui.messages import (
 from peerdisco_webui.present import few, span
 
 NODES_FOR_SAFETY = 3
+TAGS_SHOWN_MAX = 3
 READ_ONLY = "read-only"
 """The `space` of a member that takes no data."""
 
@@ -38,6 +39,8 @@ def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
     if facts.copies >= 0:
         copies = min(copies, facts.copies)
     verdict = replace(_say(facts, alive, stores, silent), copies=max(0, copies))
+    if facts.single_copies:
+        verdict = _besides_single(verdict, facts.single_copies)
     full = [member.name or member.id[:8] for member in alive if member.space == READ_ONLY]
     return _besides_full(verdict, full) if full else verdict
 
@@ -75,6 +78,17 @@ def _say(
     )
 
 
+def _besides_single(verdict: Verdict, tags: Sequence[str]) -> Verdict:
+    """Their owners accept the risk, so it is no warning; but no promise may include them."""
+    names = ", ".join(tags[:TAGS_SHOWN_MAX]) + (" and others" if tags[TAGS_SHOWN_MAX:] else "")
+    if verdict.can_lose:
+        but = f"except in tags that asked for one copy: {names}"
+        detail = verdict.detail.replace("Every file", "Every other file")
+        return replace(verdict, headline=f"{verdict.headline}, {but}", detail=detail)
+    what = f"Tags that asked for one copy may lose data with any node: {names}"
+    return replace(verdict, detail=f"{verdict.detail} {what}.".lstrip())
+
+
 def _besides_full(verdict: Verdict, names: Sequence[str]) -> Verdict:
     """A full disk loses no data, but the operator has to free space."""
     what = f"The disk of {few(names)} is full, so no new data is stored there: free some space"
@@ -88,12 +102,14 @@ def _besides_full(verdict: Verdict, names: Sequence[str]) -> Verdict:
 def _stuck(count: str, groups: Sequence[str]) -> Verdict:
     names = few(groups)
     frozen = "Until then, no node can be added or replaced. "
+    lost = " A job that has lost all its voters can only be removed: `peerdisco job purge JOB`."
     return Verdict(
         level=Level.DANGER,
         headline=f"{count}; no majority in these Raft groups, which are unavailable: {names}",
         detail=(frozen if "layout" in groups else "")
         + "Restart the nodes that are down; the groups then recover automatically. Only if the "
-        "nodes are lost for good: `peerdisco raft show GROUP`, then `peerdisco raft recover`.",
+        "nodes are lost for good: `peerdisco raft show GROUP`, then `peerdisco raft recover`."
+        + (lost if any(group.startswith("job/") for group in groups) else ""),
     )
 
 

@@ -94,6 +94,8 @@ class CoordinationConfig:
             and any coordinator for a node of the job's release, before the job starts again.
         upkeep_interval_s: Between checks of a group's voters.
         voter_missing_s: After how long a voter that is not alive is replaced.
+        voters_lost_s: After how long without most of its voters a job fails its waiters, and can
+            be killed without them.
         abandoned_s: After how long a group that never received its job ends.
         resolve_timeout_s: Reading the tags among a job's inputs.
         keep_inputs_after_s: After how long a job's inputs are protected from garbage collection.
@@ -143,6 +145,7 @@ class CoordinationConfig:
     unseen_grace_s: float = 5.0
     upkeep_interval_s: float = 1.0
     voter_missing_s: float = 2.0
+    voters_lost_s: float = 600.0
     abandoned_s: float = 60.0
     resolve_timeout_s: float = 60.0
     keep_inputs_after_s: float = 60.0

@@ -50,6 +50,12 @@ class History:
         for line in () if self.is_muted else lines:
             self._keep(self.printed, at, node, f"MSG: [{task}] {line}", PRINTED_MAX)
 
+    def withdraw_event(self) -> None:
+        """Take back the last event, which no client has seen."""
+        if not self.is_muted:
+            self.events.pop()
+            self.events_total -= 1
+
     def omit(self, count: int) -> None:
         """Count printed lines that are omitted."""
         self.events_total += count

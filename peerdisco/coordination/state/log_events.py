@@ -6,7 +6,7 @@ state, so that another version comes to the same state. Events that are committe
 
 A node cannot continue a job whose log has an event that it does not know. So a new kind of event
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
-`InputsListed` and `NodesPaused`: 2; `JobRestarted`: 3).
+`InputsListed` and `NodesPaused`: 2; `JobRestarted` and `ResultsWithheld`: 3).
 
 Next: `state.py`, which applies them.
 """
@@ -185,8 +185,18 @@ class JobRestarted(Message, frozen=True, array_like=True, tag="restarted"):
     at: float
 
 
+class ResultsWithheld(Message, frozen=True, array_like=True, tag="withheld"):
+    """The job ended as ready, but its results cannot be stored, and no client has seen that end.
+
+    So it is open again: another `JobEnded` follows when they are stored, or when it is killed.
+    """
+
+    why: str
+    at: float
+
+
 class JobEnded(Message, frozen=True, array_like=True, tag="job_ended"):
-    """The job's last event."""
+    """The job's last event, unless `ResultsWithheld` follows."""
 
     phase: JobPhase
     results: tuple[tuple[str, ...], ...]
@@ -208,6 +218,7 @@ LogEvent = (
     | NodeLost
     | NodesPaused
     | JobRestarted
+    | ResultsWithheld
     | JobEnded
 )
 

@@ -220,6 +220,8 @@ class JobRecord(Message, frozen=True, array_like=True):
             the same name.
         left_out: Former voters. Only they can have deleted their copy of the group.
         wire: The job's wire version, which all its voters support.
+        owner: The user who submitted it, for lists when its voters are down.
+        submitted: Wall time of that; 0 if an earlier release created the record.
     """
 
     state: RecordState
@@ -227,6 +229,8 @@ class JobRecord(Message, frozen=True, array_like=True):
     digest: bytes
     left_out: tuple[str, ...] = ()
     wire: int = 1
+    owner: str = ""
+    submitted: float = 0.0
 
 
 class ReplyCode(enum.StrEnum):
@@ -398,7 +402,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
 
 
 class JobSummary(Message, frozen=True, array_like=True):
-    """One line in a list of jobs."""
+    """One line in a list of jobs. That of a voterless job has only what its record says."""
 
     name: str
     owner: str
@@ -408,9 +412,11 @@ class JobSummary(Message, frozen=True, array_like=True):
     coordinator: str = ""
     tasks_done: int = 0
     tasks: int = 0
+    is_voterless: bool = False
 
 
 class JobSummaries(Message, frozen=True, array_like=True):
-    """The jobs that one node coordinates."""
+    """The jobs that one node reports, and whether it knows of all that it should report."""
 
     jobs: tuple[JobSummary, ...] = ()
+    whole: bool = True

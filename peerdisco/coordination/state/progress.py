@@ -95,6 +95,8 @@ class Progress(History):
         self.error: TaskError | None = None
         self.fatal_error: TaskError | None = None
         self.ended_at = 0.0
+        self.is_withheld = False
+        """Whether the job counts as active although it has ended; see `ResultsWithheld`."""
         self.coordinator = ""
         self.version = 0
         self.wire = 1

@@ -2,7 +2,7 @@
 
 It reads no clock and draws no random number, so the same events give the same state on every voter.
 Repeated and late events are harmless: attempt numbers are used once, the first success of a task
-wins, and after `JobEnded` nothing changes any more.
+wins, and after `JobEnded` nothing changes any more, unless the results are withheld.
 
 Scheduling is in `scheduler.py`, communication in `coordinator.py`. The subtle parts are the loss of
 outputs, in `recovery.py`, and outputs that differ when they are made again, in `revision.py`.
@@ -34,6 +34,7 @@ from peerdisco.coordination.state.log_events import (
     NodeLost,
     NodesPaused,
     OutputsLost,
+    ResultsWithheld,
     StageOpened,
 )
 from peerdisco.coordination.state.messages import AttemptState
@@ -92,6 +93,7 @@ class JobState(Progress):
     def apply(self, event: LogEvent) -> None:
         """Apply an event. One that is late, repeated or impossible changes nothing."""
         if self.ended:
+            self._after_end(event)
             return
         self.version += 1
         match event:  # the frequent ones first, since each comparison takes time
@@ -123,6 +125,8 @@ class JobState(Progress):
                 self._restarted(event)
             case JobEnded():
                 self._job_ended(event)
+            case ResultsWithheld():
+                pass
             case _:
                 assert_never(event)
         is_temporary = self.spec is not None and self.spec.temporary
@@ -576,6 +580,17 @@ class JobState(Progress):
             case _:
                 reason = event.error.message if event.error else "Job died"
                 self.add_event(event.at, "", "ERROR: %s", reason)
+
+    def _after_end(self, event: LogEvent) -> None:
+        if self.is_withheld and isinstance(event, JobEnded):
+            self.version, self.is_withheld = self.version + 1, False
+            self._job_ended(event)
+        elif self.phase is JobPhase.READY and isinstance(event, ResultsWithheld):
+            self.version += 1
+            if not self.is_withheld:
+                self.withdraw_event()  # READY
+            self.is_withheld = True
+            self.add_event(event.at, "", "WARNING: %s", event.why)
 
     # Helpers.
 

@@ -275,6 +275,7 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     logged_pack: bytes = b""
     logged_results: tuple[bytes, ...] = ()
     newer: bytes = b""
+    is_withheld: bool = False
 
 
 def input_task(number: int) -> Task:

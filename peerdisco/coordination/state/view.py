@@ -28,7 +28,7 @@ def job_status(
     is_ready = state.keeps_results
     done = [state.task(key) for key in state.with_side_results]
     done.sort(key=lambda task: task.finished_version)
-    return JobStatus(
+    status = JobStatus(
         name=name,
         owner=state.spec.owner if state.spec else "",
         status=JobPhase.READY if is_ready else state.phase,
@@ -51,19 +51,19 @@ def job_status(
         saved=bool(state.spec and state.spec.save_results),
         sources=_sources(state),
     )
+    return _active(status) if state.is_withheld else status
 
 
 def before_ready(status: JobStatus) -> JobStatus:
-    """The status of a job whose log says ready, but whose results cannot be read yet."""
-    return replace(
-        status,
-        status=JobPhase.ACTIVE,
-        ended=0.0,
-        results=(),
-        sources=(),
-        events=status.events[:-1],  # the last one says READY
-        events_total=status.events_total - 1,
-    )
+    """A status as it is shown while the job's results cannot be read yet."""
+    if status.status is not JobPhase.READY:
+        return status
+    events = status.events[:-1]  # the last one says READY
+    return replace(_active(status), events=events, events_total=status.events_total - 1)
+
+
+def _active(status: JobStatus) -> JobStatus:
+    return replace(status, status=JobPhase.ACTIVE, ended=0.0, results=(), sources=())
 
 
 def job_summary(status: JobStatus) -> JobSummary:

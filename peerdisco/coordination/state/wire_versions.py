@@ -11,7 +11,7 @@ none of them is left, the job starts again with its coordinator's version (`JobR
   task runs; a job's inputs are listed in pieces, and there may be millions; small packs and
   results are in the log.
 - 3: outputs have checksums, and what has read one version of an output runs again when its task
-  makes another.
+  makes another; a job whose results cannot be stored can be killed.
 
 A node that has not announced its versions yet is excluded from jobs above version 1. The first
 release announces none, and knows no version 2. So above version 1 a group is formed by another

@@ -31,6 +31,7 @@ from peerdisco.coordination.state.log_events import (
     LogEvent,
     NodeLost,
     OutputsLost,
+    ResultsWithheld,
     StageOpened,
 )
 from peerdisco.coordination.state.messages import JobHandle, JobStatus
@@ -202,6 +203,9 @@ class JobChecker:
                 pass
             case StageOpened():
                 self._note(job, f"stage {event.stage}")
+            case ResultsWithheld():
+                rules.withheld(job)
+                self._note(job, "withheld")
             case JobEnded():
                 self.marks["job.killed"] += event.phase is JobPhase.KILLED
                 self.marks["job.failed"] += event.phase is JobPhase.DEAD

@@ -52,6 +52,7 @@ class _Job:
     ended: str = ""
     ended_at: float = 0.0
     results: Sequence[str] = ()
+    is_withheld: bool = False
     acknowledged: bool = False
     purged: bool = False
     told: tuple[int, str] = (-1, "")
@@ -111,7 +112,7 @@ class JobRules:
     ) -> None:
         """A node was given an attempt (J7, J8)."""
         job = self.job(name)
-        if job.ended:
+        if job.ended or job.is_withheld:
             return
         if job.assigned and attempt <= next(reversed(job.assigned)):
             self._fail("J2 number used twice", f"{name}: attempt {attempt}", node)
@@ -186,6 +187,13 @@ class JobRules:
         job.ended, job.ended_at, job.results = phase, now, results
         if phase == "dead" and not cause:
             self._fail("J3 died without a cause", name, "")
+
+    def withheld(self, name: str) -> None:
+        """The end as ready is taken back, which no client may have seen (J4)."""
+        job = self.job(name)
+        if job.told[1]:
+            self._fail("J4 end not final", f"{name}: {job.told[1]}, then withheld", "")
+        job.ended, job.is_withheld = "", True
 
     # -- what nodes do -------------------------------------------------------------------------
 

@@ -264,11 +264,36 @@ class Versioned:
     value: bytes
 
 
+@dataclass
+class FakeWatch:
+    """Every node has every register."""
+
+    registers: FakeRegisters
+    prefix: str
+    select: Callable[[bytes], Any]
+    is_complete: bool = False
+
+    @property
+    def found(self):
+        values = self.registers.values.items()
+        found = {key.removeprefix(self.prefix): self.select(one.value) for key, one in values}
+        return {key: value for key, value in found.items() if value is not None}
+
+    async def load(self):
+        self.is_complete = True
+
+    async def refresh(self, key):
+        """It is never outdated."""
+
+
 class FakeRegisters:
     def __init__(self):
         self.values: dict[str, Versioned] = {}
         self.answer = asyncio.Event()
         self.answer.set()
+
+    def watch(self, prefix, select):
+        return FakeWatch(self, prefix, select)
 
     async def create(self, key, value):
         await asyncio.sleep(0)
@@ -416,6 +441,16 @@ class FakeMembers:
 
     def known(self):
         return sorted({*self.world.seen_alive, *self.world.nodes})
+
+    def recent(self, absent_s):
+        since = asyncio.get_running_loop().time() - absent_s
+        return [*self.alive(), *(node for node, at in self.world.died_at.items() if at >= since)]
+
+    def removed(self):
+        return self.world.removed
+
+    def name_of(self, node):
+        return node
 
     def zones(self):
         zones = {node: self.world.zones.get(node, node) for node in self.known()}
@@ -573,6 +608,8 @@ class World:
         """Of nodes whose workers run another one than the jobs need."""
         self.zones: dict[str, str | None] = {}
         """Of nodes that share one; None for those that store no data."""
+        self.died_at: dict[str, float] = {}
+        self.removed: list[str] = []
         self.are_strangers = False
         """Whether nobody remembers those who are away."""
         self.wires: dict[str, int] = {}
@@ -628,6 +665,7 @@ class World:
         """Kill a node at once; then, if wanted, let gossip notice and its groups elect."""
         node = self.nodes[name]
         node.alive = False
+        self.died_at[name] = asyncio.get_running_loop().time()
         node.crashed.set()
         node.task.cancel()
         await asyncio.wait([node.task])

@@ -108,11 +108,72 @@ async def test_results_in_the_log_survive_the_node_that_made_them(world, pack):
     await world.nodes["n0"].jobs.submit(pack())
     await asyncio.sleep(1.0)
     await world.crash("n0")
+    waiting = await world.nodes["n2"].jobs.status("job@1")
+    assert waiting.status is JobPhase.ACTIVE
+    world.blobs.refusal = ""
+    ready = await world.ended("n1", "job@1")
+    assert world.counts(ready) == COUNTS
+    assert not any(world.nodes[name].execution.ran for name in NODES[1:])
+    assert ready.events[:-1] == waiting.events
+    assert ready.events[-1].message.startswith("READY")
+    assert ready.events[-1].number == waiting.events_total + 1
+
+
+@pytest.mark.parametrize("fails_over", [False, True])
+@pytest.mark.parametrize("what", ["blobs", "tag"])
+async def test_a_job_whose_results_cannot_be_stored_can_be_killed(world, pack, what, fails_over):
+    await world.start(*NODES)
+    if what == "blobs":
+        world.blobs.refusal = "no node has room"
+    else:
+        world.tags.fail = 10**9
+    await world.nodes["n0"].jobs.submit(pack(save_results=what == "tag"))
+    if fails_over:
+        await asyncio.sleep(1.0)
+        await world.crash("n0")
+    jobs = world.nodes["n1"].jobs
+    await jobs.kill("job@1")
+    assert (await jobs.status("job@1")).status is JobPhase.KILLED
+    world.blobs.refusal, world.tags.fail = "", 0
+    await world.until(lambda: not world.stored["n1"])
+    status = await jobs.status("job@1")
+    assert (status.status, status.results) == (JobPhase.KILLED, ())
+    assert not any("READY" in event.message for event in status.events)
+    assert list(world.tags.urls) == ["disco:job:job@1"]
+
+
+async def test_results_that_were_withheld_get_their_tag(world, pack):
+    await world.start(*NODES)
+    world.tags.fail = 3
+    await world.nodes["n0"].jobs.submit(pack(save_results=True))
+    status = await world.ended("n1", "job@1")
+    assert world.counts(status) == COUNTS
+    assert world.tags.urls["disco:results:job@1"] == status.results
+
+
+async def test_a_job_is_not_ready_while_a_commit_may_still_withhold_its_results(world, pack):
+    await world.start(*NODES)
+    world.tags.fail = 1
+    await world.nodes["n0"].jobs.submit(pack(save_results=True))
+    group = world.groups["job/job@1"]
+    group.late = 1
+    ready = await world.ended("n0", "job@1")
+    assert not group.late
+    assert group.committed == len(group.log)
+    assert "cannot be stored yet" in ready.events[-2].message
+
+
+async def test_a_job_that_may_have_been_seen_ready_is_not_killed(world, pack):
+    await world.start(*NODES)
+    world.tags.fail = 10**9  # so it is not archived
+    await world.nodes["n0"].jobs.submit(pack())
+    await world.ended("n0", "job@1")
+    world.blobs.refusal = "no node has room"
+    await world.crash("n0")
     with pytest.raises(JobUnreachable, match="cannot be stored yet, retrying: no node has room"):
-        await world.nodes["n2"].jobs.status("job@1")
+        await world.nodes["n2"].jobs.kill("job@1")
     world.blobs.refusal = ""
     assert world.counts(await world.ended("n1", "job@1")) == COUNTS
-    assert not any(world.nodes[name].execution.ran for name in NODES[1:])
 
 
 async def test_a_finished_partition_is_listed_only_when_it_can_be_read(world, pack):
@@ -176,6 +237,8 @@ async def test_a_side_result_is_committed_before_the_next_stage_begins(world, pa
 
 
 async def test_a_kill_is_not_acknowledged_while_the_job_looks_active(world, pack):
+    """Voters of an earlier release could not take its end back."""
+    world.wires = dict.fromkeys(NODES, 2)
     await world.start(*NODES)
     world.blobs.refusal = "no node has room"
     await world.nodes["n0"].jobs.submit(pack())

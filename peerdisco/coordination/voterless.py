@@ -1,0 +1,114 @@
+"""`VoterlessJobs`: active jobs that no group speaks for, since most of their voters are down.
+
+Only the job record is left of such a job, so the nodes that have a replica of it report the job, in
+lists and in the status of the cluster. It continues when its voters return. Once these are lost
+(`leader_client.py`), requests about it fail with `JobLost`, and a kill ends it without its group.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+
+from peerdisco.codec import encode
+from peerdisco.coordination.archive import Archive
+from peerdisco.coordination.background import each
+from peerdisco.coordination.inputs.pins import InputPins
+from peerdisco.coordination.job_records import PREFIX, JobRecords, active_record
+from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.coordination.state.messages import (
+    ArchivedJob,
+    Event,
+    JobRecord,
+    JobRequest,
+    JobStatus,
+    JobSummaries,
+    JobSummary,
+    RecordState,
+)
+
+logger = logging.getLogger(__name__)
+
+KILLED = "WARN: Job killed; its events and tasks were lost with the nodes that held its log"
+
+
+class VoterlessJobs:
+    """Finds such jobs among the records on this node, and ends lost ones."""
+
+    def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
+        self._ports = ports
+        self._config = config
+        self._job_records = JobRecords(ports.registers, config.wire)
+        self._archive = Archive(ports.blobs, ports.tags, records_cached_max=0)
+        self._active = ports.registers.watch(PREFIX, active_record)
+
+    async def run(self) -> None:
+        """Check the records of the reported jobs until cancelled: this node's may be outdated."""
+        await self._active.load()
+        changed = asyncio.Event()
+        self._ports.members.subscribe(lambda _change: changed.set())
+        while True:
+            changed.clear()
+            await each([*self._found()], self._active.refresh)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._config.sweep_interval_s):
+                    await changed.wait()
+
+    def groups(self) -> list[str]:
+        """The names of their Raft groups."""
+        return sorted(PREFIX + job for job in self._found())
+
+    def summaries(self) -> JobSummaries:
+        """What their records say about them."""
+        jobs = (
+            JobSummary(job, record.owner, JobPhase.ACTIVE, record.submitted, is_voterless=True)
+            for job, record in self._found().items()
+        )
+        return JobSummaries(tuple(jobs), whole=self._active.is_complete)
+
+    def _found(self) -> dict[str, JobRecord]:
+        active = self._active.found
+        alive = dict.fromkeys(self._ports.members.alive() if active else ())
+        return {
+            job: record
+            for job, record in active.items()
+            if 2 * sum(node in alive for node in record.voters) < len(record.voters)
+        }
+
+    async def kill(self, job: str, record: JobRecord) -> None:
+        """Archive a lost job as killed. Raises storage failures, and can be repeated.
+
+        Voters that return after all read in the record that the job is over.
+        """
+        try:
+            await self._archive.read(job)  # it may have ended just before its voters were lost
+        except LookupError:
+            await self._archive.write(ArchivedJob(self._killed(job, record), None, ""))
+        await InputPins(job, self._ports, is_new=False).release()
+        if not await self._job_records.finish(job, RecordState.DONE):
+            await self._archive.delete(job)  # it was purged meanwhile
+        logger.info("event=lost_job_killed job=%s", job)
+
+        async def notify(node: str) -> None:
+            request, timeout = encode(JobRequest(job)), self._config.call_timeout_s
+            with suppress(OSError):  # it finds out by its sweep
+                await self._ports.rpc.call(node, "job/over", request, timeout=timeout)
+
+        await each(self._ports.members.alive(), notify)
+
+    def _killed(self, job: str, record: JobRecord) -> JobStatus:
+        now = self._ports.wall_time()
+        return JobStatus(
+            job,
+            record.owner,
+            JobPhase.KILLED,
+            version=1,
+            voters=record.voters,
+            submitted=record.submitted,
+            ended=now,
+            events=(Event(now, "", KILLED, 1),),
+            events_total=1,
+        )
