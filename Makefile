@@ -1,4 +1,5 @@
-# One command for each habit. Every target makes its own virtual environment when there is none.
+# One command for each habit. Every target makes its own virtual environment when there is none,
+# and adds what it needs to one that is there.
 #   make demo             the main job on three real daemons, one of which is killed
 #   make test             all tests          make test-fast    without the slow ones
 #   make check            format, lint and types
@@ -11,6 +12,7 @@ VENV ?= .venv
 PYTHON ?= $(shell .ci/find-python)
 BIN = $(VENV)/bin
 STAMP = $(VENV)/.complete
+DATA_STAMP = $(VENV)/.data-libraries
 PACKAGES = peerdisco gossip dht_storage election webui simulations
 SEED ?= 17
 # These seeds have been seen clean, on CPython 3.11; a change of the code makes other plays of them.
@@ -30,7 +32,7 @@ export PYTHONDONTWRITEBYTECODE =
 demo: $(STAMP)
 	@$(BIN)/peerdisco demo $(ARGS)
 
-test: $(STAMP)
+test: $(DATA_STAMP)
 	$(PYTEST) $(ARGS)
 	@test -n "$(ARGS)" || test "$(STORMS)" = no || \
 	  $(MAKE) --no-print-directory storms MINUTES=1
@@ -63,18 +65,24 @@ bench: $(STAMP)
 	  ls benchmarks | sed -n 's/^\([a-z][a-z_]*\)\.py$$/  \1/p'; exit 2; }
 	@$(BIN)/python benchmarks/$(NAME).py $(ARGS)
 
-wheel: $(STAMP)
-	rm -rf dist
-	$(BIN)/python -m hatchling build
+wheel:
+	@.ci/make-wheel "$(PYTHON)" "$(WHEELS)"
 
 lock: $(STAMP)
 	uv pip compile -q --universal --generate-hashes --no-emit-index-url --no-emit-find-links \
 	  --no-header --python-version 3.11 --group dev --upgrade pyproject.toml -o requirements.lock
 
 clean:
-	rm -rf $(VENV) dist build .pytest_cache .mypy_cache .ruff_cache .hypothesis
+	test ! -e $(VENV)/.made-by-make || rm -rf $(VENV)
+	rm -rf dist build .pytest_cache .mypy_cache .ruff_cache .hypothesis
 
-# Other libraries need another environment; else only peerdisco itself is installed again.
+# They may not be built for the newest Python yet, or not be among the WHEELS.
+$(DATA_STAMP): tests/requirements.txt | $(STAMP)
+	@$(BIN)/python -m pip install -qq --disable-pip-version-check --only-binary :all: \
+	  $(if $(WHEELS),--no-index --find-links "$(WHEELS)") -r $< && touch $@ || \
+	  echo "The libraries of $< cannot be installed, so their tests are skipped." >&2
+
+# Other libraries are installed when the lock has changed; else only peerdisco itself is installed again.
 $(STAMP): requirements.lock pyproject.toml $(wildcard peerdisco/native/*.[ch])
 	@$(if $(filter requirements.lock,$?), \
 	  .ci/make-venv "$(PYTHON)" "$(VENV)" "$(WHEELS)", \

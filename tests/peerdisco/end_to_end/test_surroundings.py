@@ -61,6 +61,7 @@ class Started(DaemonProcess):
         ]  # fmt: skip
 
         def take_terminal():
+            signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
             if terminal is not None:
                 fcntl.ioctl(terminal, termios.TIOCSCTTY, 0)
 
