@@ -140,7 +140,7 @@ def _bytes(_context: click.Context, _option: click.Parameter, text: str | None) 
     from peerdisco.process.settings import number
 
     try:
-        return int(number("it", text, int))
+        return int(number("number of bytes", text, int))
     except ConfigurationError as error:
         raise click.BadParameter(str(error)) from error
 

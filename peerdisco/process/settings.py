@@ -16,6 +16,7 @@ from peerdisco.errors import ConfigurationError
 from peerdisco.execution import ExecutionConfig
 from peerdisco.knobs import tuned
 from peerdisco.machine import Knob
+from peerdisco.sizes import UNITS, parse_size
 from peerdisco_dht import PlannerConfig, StorageConfig
 from peerdisco_election import RaftConfig
 from peerdisco_gossip import GossipConfig
@@ -25,8 +26,6 @@ Number = int | float
 RETIRED = frozenset({"execution.logs_max"})
 """Obsolete settings, accepted and ignored."""
 RENAMED = {"execution.task_timeout_s": "coordination.job.timeout_s"}
-
-_UNITS = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
 
 
 def known_settings() -> Mapping[str, Number]:
@@ -90,7 +89,10 @@ def _configure(knob: Knob) -> None:
 
 def number(name: str, text: str, kind: type) -> Number:
     """A number with its unit; raises ConfigurationError, which calls it `name`."""
-    digits, unit = (text[:-1], _UNITS[text[-1]]) if text[-1:] in _UNITS else (text, 1)
+    # Only for sizes: the `5m` of a time must not pass for five million seconds.
+    if "bytes" in name and (size := parse_size(text)) is not None:
+        return size if kind is int else float(size)
+    digits, unit = (text[:-1], UNITS[text[-1]]) if text[-1:] in UNITS else (text, 1)
     try:
         value: Number = int(digits) * unit if kind is int else float(digits) * unit
     except ValueError:

@@ -17,7 +17,8 @@ from peerdisco.dataflow.format import Batch, Framed, is_record_stream, read_batc
 from peerdisco.dataflow.records import chain_reader, read_records
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.segments import Segment, SegmentWriter
-from peerdisco.dataflow.texts.decoding import lines
+from peerdisco.dataflow.texts.decoding import line_decoder, lines
+from peerdisco.dataflow.texts.disco_format import is_disco_stream, read_disco
 from peerdisco.dataflow.texts.streams import rewound
 from peerdisco.dataflow.texts.texts import HEAD_BYTES
 from peerdisco.functions.streams import task_input_stream, task_output_stream
@@ -65,6 +66,8 @@ def _entries(file: BinaryIO, url: str) -> Iterator[Any]:
     whole = rewound(head, file)
     if is_record_stream(head):
         return chain.from_iterable(map(expand, read_batches(whole, trusted=True)))
+    if is_disco_stream(head):
+        return read_disco(whole, trusted=True, line=line_decoder(name=url))
     return lines(whole, name=url)
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from peerdisco.client.submitting.options import run_options
 from peerdisco.errors import ConfigurationError
 from peerdisco.knobs import tuned
 from peerdisco.process.settings import knob_of, known_settings, parse_settings
@@ -22,6 +23,18 @@ def test_settings_change_only_their_fields():
     assert (config.repair_bytes_per_s, config.scrub_period_s) == (100 << 20, 3600.0)
     assert config.low_share == 0.2
     assert config.trash_s == StorageConfig().trash_s
+
+
+@pytest.mark.parametrize("text", ["1.5G", "1.5g", "1536MB", "1.5 GiB"])
+def test_sizes_are_written_as_for_the_memory_of_a_job(text):
+    size = run_options({"memory": text}).memory_bytes
+    names = ("coordination.job.memory_bytes", "storage.repair_bytes_per_s")
+    assert [3 << 29] * 3 == [size, *parse_settings([f"{name}={text}" for name in names]).values()]
+
+
+def test_minutes_are_not_taken_for_millions_of_seconds():
+    with pytest.raises(ConfigurationError, match="expected a number"):
+        parse_settings(["coordination.job.timeout_s=5m"])
 
 
 def test_a_renamed_setting_keeps_its_effect():

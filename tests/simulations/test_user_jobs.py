@@ -9,11 +9,13 @@ import subprocess
 import sys
 from collections import Counter
 from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
 
 import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
+from peerdisco import Stage
 from peerdisco.client import Job, JobError
 from peerdisco.client.errors import BadInput, BadJob
 from peerdisco.functions import csv_reader
@@ -103,6 +105,35 @@ def test_the_functions_may_come_as_a_class_or_a_mapping(program):
     by_name = load_program({"map": split, "reduce": total, "input": text}, nodes=2)
     assert 3 == by_class.partitions
     assert run_alone(by_class) == run_alone(by_name)
+
+
+def test_a_class_counts_with_the_attributes_that_a_real_run_takes():
+    def backwards(file, size, url):
+        return [file.read().decode()[::-1]]
+
+    def copy(interface, state, label, lines):
+        for line in lines:
+            interface.output(0).add(line, 1)
+
+    class Streamed(Words):
+        map_input_stream = (backwards,)
+        encoding = "the program's own business"
+
+    class Staged(Job):
+        pipeline = (("split", Stage("copy", process=copy)),)
+
+    for kind, expected in ((Streamed, ("ba", 1)), (Staged, ("ab", 1))):
+        real = kind().run(input=["raw://ab"], runner="inline").result()
+        assert [expected] == list(real) == list(run_alone(load_program(kind, ["raw://ab"])))
+
+
+def test_a_run_alone_partitions_keys_as_a_cluster_does():
+    def moments(line, params):
+        for hours in range(6):
+            yield datetime(2026, 1, 1, hours, tzinfo=timezone(timedelta(hours=hours))), 1
+
+    job = {"map": moments, "reduce": total, "partitions": 64, "input": "raw://x"}
+    assert [6] == [count for _, count in run_alone(load_program(job))]
 
 
 def test_pieces_hold_every_line_once_and_whole(program):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import wraps
 from typing import Any, ParamSpec, TypeVar
 
@@ -19,11 +19,7 @@ RUN_ONLY = ("encoding", "isolated", "temporary", "schemes", "runner", *PARAMETER
 
 
 def or_attributes(run: Callable[P, T]) -> Callable[P, T]:
-    """Take arguments that are not given from the attributes of that name, but none of RUN_ONLY.
-
-    So the signature has the real defaults, for `help` and editors. A job with a pipeline has no
-    functions but those of its stages, so `map` and the like may be attributes for other purposes.
-    """
+    """Let `run` get its `arguments_of`. So its signature has the real defaults, for editors."""
     defaults: dict[str, Any] = run.__kwdefaults__ or {}
 
     @wraps(run)
@@ -31,13 +27,24 @@ def or_attributes(run: Callable[P, T]) -> Callable[P, T]:
         for name in given.keys() - defaults.keys():
             hint = did_you_mean(name, defaults)
             raise TypeError(f"{run.__qualname__} has no argument {name!r}{hint}")
-        arguments = {
-            name: default if name in RUN_ONLY else getattr(job[0], name, default)
-            for name, default in defaults.items()
-        }
-        arguments |= given
-        if arguments["pipeline"] is not None:
-            arguments |= {name: given.get(name) for name in (*CLASSIC, *STREAMS, "partitions")}
-        return run(*job, **arguments)
+        return run(*job, **arguments_of(job[0], given, defaults))
 
     return complete
+
+
+def arguments_of(
+    job: object, given: Mapping[str, Any], defaults: Mapping[str, Any]
+) -> dict[str, Any]:
+    """All arguments of a run: those that are given, else the job's attributes, else the defaults.
+
+    A job with a pipeline has no functions but those of its stages, so `map` and the like may be
+    attributes for other purposes.
+    """
+    arguments = {
+        name: default if name in RUN_ONLY else getattr(job, name, default)
+        for name, default in defaults.items()
+    }
+    arguments |= given
+    if arguments["pipeline"] is not None:
+        arguments |= {name: given.get(name) for name in (*CLASSIC, *STREAMS, "partitions")}
+    return arguments

@@ -6,12 +6,12 @@ Every function raises BadJob for a bad value, and names the parameter.
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from peerdisco.client.errors import BadJob
 from peerdisco.messages import RunOptions
+from peerdisco.sizes import parse_size
 
 PARAMETERS = (
     "retries",
@@ -26,8 +26,6 @@ RETRIES_MAX = 100
 PRIORITY_MAX = 1000
 MEMORY_BYTES_MIN = 64 << 20
 """Python and its libraries alone take about as much."""
-UNITS = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
-_SIZE = re.compile(r"(?P<number>[0-9]{1,12}(\.[0-9]+)?) ?(?P<unit>[KMGT])(I?B)?")
 
 
 def run_options(arguments: Mapping[str, Any]) -> RunOptions:
@@ -84,9 +82,7 @@ def _bytes(name: str, value: Any) -> int | None:
     """Bytes, or a text such as `512M` or `1.5 GB`."""
     if value is None:
         return None
-    found: Any = value
-    if isinstance(value, str) and (size := _SIZE.fullmatch(value.upper())):
-        found = int(float(size["number"]) * UNITS[size["unit"]])
+    found = parse_size(value) if isinstance(value, str) else value
     if found == math.inf:
         return 0
     if not isinstance(found, int) or isinstance(found, bool) or found < MEMORY_BYTES_MIN:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from inspect import unwrap
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +18,9 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.inputs import Input
 from peerdisco.client.job import Job
+from peerdisco.client.jobs.arguments import arguments_of
 from peerdisco.client.session import Session
-from peerdisco.client.submitting.packing import FUNCTIONS, planned
+from peerdisco.client.submitting.packing import planned
 from peerdisco.client.target import LOCAL, Target
 from peerdisco.messages import RunOptions, Stage
 
@@ -104,7 +106,7 @@ def load_program(
 
 
 def _settings(source: Source) -> dict[str, Any]:
-    """All attributes of a job."""
+    """The name of a job, and the arguments with which `Job.run` would run it."""
     if isinstance(source, Mapping):
         settings = {} if "pipeline" in source else {"partitions": 1}
         return {"name": "job", **settings, **source}
@@ -114,9 +116,7 @@ def _settings(source: Source) -> dict[str, Any]:
         job, told = load(str(source), None, Cluster(Session(Target((LOCAL,)))))  # never asked
     else:
         job = source() if isinstance(source, type) else source
-    names = (*FUNCTIONS, "partitions", "input")
-    found = {name: getattr(job, name) for name in names if getattr(job, name, None) is not None}
-    return {"name": job.name, "partitions": 1, **found, **told}
+    return {**arguments_of(job, told, unwrap(Job.run).__kwdefaults__), "name": job.name}
 
 
 def _pieces(inputs: Sequence[Input], nodes: int, *, splits: bool) -> list[Piece]:

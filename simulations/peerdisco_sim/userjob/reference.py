@@ -21,7 +21,7 @@ from urllib.parse import unquote
 from peerdisco import jobpack
 from peerdisco.client.errors import JobError
 from peerdisco.dataflow import read_records
-from peerdisco.messages import Assignment, Finished, Grouping, Input, JobSpec, Output
+from peerdisco.messages import WIRE, Assignment, Finished, Grouping, Input, JobSpec, Output
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
     Completed,
@@ -155,6 +155,7 @@ class _Alone:
             inputs=tuple(Input((local.url,), own) for own, local in group),
             partitions=program.partitions,
             final=index == len(program.stages) - 1,
+            wire=WIRE,
         )
         inputs = tuple(local for _, local in group)
         request = RunTask(assignment, PACK, inputs, f"out-{self._tasks}", MEMORY_BYTES)

@@ -239,7 +239,7 @@ def test_quotas_are_set_shown_and_removed(run_there, tmp_path):
 def test_the_bytes_of_a_quota_may_have_a_unit(run_there):
     command = ("ddfs", "quota", "set", "owner", "ben", "--json", "--bytes")
     assert json.loads(run_there(*command, "2G").output)["bytes"] == 2 << 30
-    for wrong in ("1X", "-1", "", "1.5M"):
+    for wrong in ("1X", "-1", ""):
         refused = run_there(*command, wrong)
         assert refused.exit_code == 2, wrong
         assert "--bytes" in refused.output

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import gzip
+import io
 from functools import partial
 
 import pytest
 
 from peerdisco.dataflow import read_records
+from peerdisco.dataflow.texts.disco_format import DiscoWriter
 from peerdisco.functions import (
     Params,
     Task,
@@ -88,6 +90,15 @@ def test_input_streams_make_entries_of_a_file(bench, streams, expected):
     functions = {"map": entries, "map_input_stream": chain}
     for content in (b"a 1\nb 2\n", gzip.compress(b"a 1\nb 2\n")):
         assert expected == keys(bench, bench.map(functions, bench.text(content), final=True))
+
+
+def test_an_input_stream_that_converts_nothing_leaves_discos_records_as_they_are(bench):
+    file = io.BytesIO()
+    writer = DiscoWriter(file)
+    writer.write(("a", 1))
+    writer.close()
+    functions = {"map": entries, "map_input_stream": (lambda file, size, url: file,)}
+    assert [("a", 1)] == keys(bench, bench.map(functions, bench.text(file.getvalue()), final=True))
 
 
 def test_a_reader_follows_the_input_streams(bench):
