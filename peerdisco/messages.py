@@ -266,11 +266,13 @@ class SideResults(Message, frozen=True, array_like=True):
         url: As of an Output of the last stage.
         size: Bytes on disk.
         keys: In the order of the stream.
+        stage: That of the task; set only in a job's status.
     """
 
     url: str
     size: int
     keys: tuple[str, ...]
+    stage: int = 0
 
 
 class Finished(Message, frozen=True, array_like=True, tag="finished"):

@@ -26,8 +26,8 @@ from peerdisco_webui.job_messages import OutputList, OutputView
 
 ReadSegment = Callable[[str, int], AsyncGenerator[bytes, None]]
 """Gets the URL of a segment and an offset; yields its size in 8 bytes, and what follows."""
-CheckSegment = Callable[[str, str], Awaitable[None]]
-"""Gets the URL of a segment and the digest of its index; raises OSError unless it is intact."""
+CheckSegment = Callable[[str, str, int], Awaitable[None]]
+"""Gets the URL of a segment, its digest and an offset; raises OSError unless it is intact."""
 
 MADE_AGAIN = "the output cannot be read now and is being made again; retry later"
 
@@ -75,16 +75,16 @@ class OutputsApi:
         path = f"/api/v1/segments?url={quote(place, safe='')}" if place else ""
         return json_response(OutputView(path=path))
 
-    async def locate(self, url: str, *, checked: bool = True) -> str | None:
+    async def locate(self, url: str, offset: int = 0) -> str | None:
         """The intact segment that an output's URL stands for; None while it is being made again.
 
-        Raises BadRequest and NotFound.
+        `offset` says where a reader continues. Raises BadRequest and NotFound.
         """
         try:
             place = await self._outputs.locate(url)
-            if place is not None and checked:
+            if place is not None:
                 try:
-                    await self._check(place.urls[0], place.digest)
+                    await self._check(place.urls[0], place.digest, offset)
                 except OSError as error:
                     is_gone = isinstance(error, SegmentMissing)
                     await self._outputs.report(url, place, is_gone=is_gone)

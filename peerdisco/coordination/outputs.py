@@ -108,15 +108,19 @@ class OutputReader:
             raise LookupError(f"job {job} keeps no outputs of this stage") from None
         return decode(answer, KeptOutputs)
 
-    async def side_result(self, job: str, key: str) -> bytes | None:
-        """The side results among which is what a task `put` under a key last: a record stream."""
+    async def side_result(self, assignment: Assignment, key: str) -> bytes | None:
+        """The side results among which is what a task `put` under a key last: a record stream.
+
+        A task that runs again does not see what later stages have put meanwhile.
+        """
+        job = assignment.job
         request = encode(StatusRequest(job))
         try:
             answer = await self._leader_client.ask(job, "job/status", request)
         except (JobOver, NoSuchJob):
             return None
         for kept in reversed(decode(answer, JobStatus).side_results):
-            if key in kept.keys:
+            if key in kept.keys and kept.stage <= assignment.stage:
                 blob = kept.url.removeprefix("blob:")
                 return await self._blobs.read(blob, limit_bytes=STORED_BYTES_MAX)
         return None

@@ -5,7 +5,8 @@ The response to SegmentRead is a stream: the size of the whole segment (8 bytes,
 from the offset on. Small segments are read together in one call.
 
 With `CHECK_METHOD` the segment's node checks it instead of sending it. The response is `CHECKING`
-for each piece, so that a large segment causes no timeout, and then `INTACT` if it is.
+for each piece, so that a large segment causes no timeout, and then `INTACT` if it is. With an
+offset, an earlier check counts, unless the node has restarted since or the size has changed.
 """
 
 from __future__ import annotations

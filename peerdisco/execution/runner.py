@@ -101,15 +101,15 @@ RECORDS_SHARE = 4
 """Of the memory that a job allows each task, such a part is for records: the rest is for Python,
 libraries and the user's functions."""
 
-SideResult = Callable[[str, str], Awaitable[bytes | None]]
-"""Reads the side results of a job that have a key, as they are stored."""
+SideResult = Callable[[Assignment, str], Awaitable[bytes | None]]
+"""Reads the side results that an attempt may see and that have a key, as they are stored."""
 
 
 MoreInputsOf = Callable[[Assignment], Awaitable[MoreInputs]]
 """Waits for inputs that an attempt still lacks."""
 
 
-async def _no_side_result(_job: str, _key: str) -> None:
+async def _no_side_result(_assignment: Assignment, _key: str) -> None:
     return None
 
 
@@ -243,9 +243,9 @@ class Runner:
         """
         return self._stager.segment(url, offset)
 
-    async def check_segment(self, url: str, digest: str) -> None:
-        """Check a segment of any node against its index. Raises SegmentMissing and OSError."""
-        await self._stager.check_segment(url, digest)
+    async def check_segment(self, url: str, digest: str, offset: int) -> None:
+        """Check a segment of any node for a read from an offset on. See SegmentFetcher.check."""
+        await self._stager.check_segment(url, digest, offset)
 
     async def jobs(self) -> list[str]:
         """The jobs that may have files on this node, including those that are over."""
@@ -345,7 +345,7 @@ class Runner:
         if isinstance(response, InputsWanted):
             return encode(await self._bring_more(running, spool))
         try:
-            found = Found(await self.side_result(running.assignment.job, response.key))
+            found = Found(await self.side_result(running.assignment, response.key))
         except Exception as error:  # of coordination or storage
             found = Found(None, f"cannot read the side result {response.key!r}: {error}")
         return encode(found)

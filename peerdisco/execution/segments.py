@@ -8,6 +8,7 @@ function sees any of them. Segments of jobs below wire version 3 have no index. 
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
@@ -41,6 +42,10 @@ DAMAGED = "it is damaged"
 INDEXES_BYTES_MAX = 32 << 20
 """Of the indexes that stay in memory: each is needed once for every task that reads from it."""
 INDEXES_MAX = 50_000
+CHECKED_MAX = 1000
+"""Segments whose check is remembered, for clients that read them range by range."""
+UNREADABLE = (errno.EIO, errno.EBADMSG, errno.EACCES, errno.ENOTDIR, errno.EISDIR)
+"""Errors of a file that another try does not mend, unlike a lack of memory or descriptors."""
 
 
 class SegmentMissing(OSError):
@@ -55,6 +60,8 @@ class LocalSegments:
         self._indexes: OrderedDict[str, bytes] = OrderedDict()
         """By their digests, the least recently used first."""
         self._index_bytes = 0
+        self._checked: dict[str, int] = {}
+        """The sizes of segments that were intact, by their paths."""
 
     def serve(self, rpc: Rpc) -> None:
         """Let peers read segments, and nothing else."""
@@ -107,6 +114,10 @@ class LocalSegments:
             return await self._disk.read(path, start, size)
         except FileNotFoundError:
             raise SegmentMissing(GONE) from None
+        except OSError as error:
+            if error.errno not in UNREADABLE:
+                raise
+            raise SegmentMissing(f"{DAMAGED}: {error.strerror}") from error
 
     async def _size(self, path: str) -> int:
         if (size := await self._disk.size(path)) is None:
@@ -155,9 +166,14 @@ class LocalSegments:
         yield CHECKING
         with suppress(SegmentMissing):
             request = _request(body)
-            async with aclosing(self.check(request.path, request.digest)) as pieces:
-                async for _ in pieces:
-                    yield CHECKING
+            path, size = request.path, await self._size(request.path)
+            if self._checked.pop(path, None) != size or not request.offset:
+                async with aclosing(self.check(path, request.digest)) as pieces:
+                    async for _ in pieces:
+                        yield CHECKING
+            self._checked[path] = size
+            if len(self._checked) > CHECKED_MAX:
+                del self._checked[next(iter(self._checked))]
             yield INTACT
 
 

@@ -89,10 +89,10 @@ class Stager:
         node, path = split_segment_url(url)
         return self._segments.stream(node, SegmentRead(path, offset))
 
-    async def check_segment(self, url: str, digest: str) -> None:
+    async def check_segment(self, url: str, digest: str, offset: int = 0) -> None:
         """See SegmentFetcher.check."""
         node, path = split_segment_url(url)
-        await self._segments.check(node, SegmentRead(path, 0, digest))
+        await self._segments.check(node, SegmentRead(path, offset, digest))
 
     async def inputs(
         self, given: Sequence[Input], spool: Spool, first: int = 0

@@ -52,6 +52,7 @@ _KEPT = re.compile(
     r"(?P<stage>[0-9]{1,9})-(?P<task>[0-9]{1,9})-(?P<digest>\w+)-(?P<file>[0-9]{1,9})"
 )
 """In the path of an output that has a digest, instead of an attempt."""
+_RANGE_START = re.compile(r"bytes=([0-9]{1,18})-")
 _DIRECTORY = re.compile(
     r"dir://[^/]+/disco/[^/]+/[0-9a-f]{2}/(?P<job>[^/]+)/\.disco/(?P<index>[^/]+)"
 )
@@ -130,15 +131,17 @@ class DiscoOutputs:
         return await self._segments.send(request, segment_url(part["node"], path))
 
     async def _locate(self, request: web.Request, kept: re.Match[str]) -> str:
-        """The segment of an output. Disco's clients read in ranges: it is checked for the first."""
+        """The segment of an output. Disco's clients read it range by range."""
         part = request.match_info
         try:
             numbers = int(kept["stage"]), int(kept["task"]), int(part["label"])
         except ValueError:
             raise Refused(404, "File not found") from None
         address = OutputAddress(part["job"], *numbers, kept["digest"], int(kept["file"]))
-        is_first = request.headers.get(hdrs.RANGE, "bytes=0-").startswith("bytes=0-")
-        place = await self._segments.locate(output_url(part["node"], address), checked=is_first)
+        start = _RANGE_START.match(request.headers.get(hdrs.RANGE, ""))
+        place = await self._segments.locate(
+            output_url(part["node"], address), int(start[1]) if start else 0
+        )
         if place is None:
             raise errors.Unavailable(MADE_AGAIN)
         return place
@@ -195,8 +198,10 @@ class DiscoOutputs:
             made, version = _made(status, host), 0
         else:
             made = await self._kept(status, name["stage"], host, was_whole=bool(version))
+        # A URL without a version is from before the job started again on a newer release.
+        has_versions = version or any(one.version for one in made)
         made = [one for one in made if one.source.task == int(name["number"])]
-        if version and {one.version for one in made} != {version}:
+        if has_versions and {one.version for one in made} != {version}:
             raise Refused(404, changed(job))
         return [
             one._replace(source=await self._measured(one)) for one in made if not one.source.by_url

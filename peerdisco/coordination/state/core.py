@@ -245,7 +245,7 @@ class CoordinatorCore:
         gone = tuple(
             number
             for number, task in done.items()
-            if (not task.available and self._draft.wire >= EXACT_WIRE)
+            if (not task.available and self._draft.serves_readers(stage))
             or (lost and any(one.url in lost for one in task.outputs))
         )
         if not gone or self._draft.ended:
@@ -274,7 +274,7 @@ class CoordinatorCore:
         able = dict.fromkeys(node for node in alive if node not in fitness.unfit)
         self._wall, self._able = wall, len(able)
         pulls, known_faulty = self._take_heartbeats(), len(self._faulty)
-        self._remove_dead(alive, now)
+        self._remove_dead(alive, fitness, now)
         for pull in pulls:
             self._reconcile(pull, fitness, now)
         self._check_faults(able, fitness, now)
@@ -344,7 +344,7 @@ class CoordinatorCore:
         self._draft.apply(event)
         self._gathering.events.append(event)
 
-    def _remove_dead(self, alive: Sequence[str], now: float) -> None:
+    def _remove_dead(self, alive: Sequence[str], fitness: Fitness, now: float) -> None:
         """Record the loss of dead nodes that have attempts or segments of the job.
 
         A node that this one has not seen alive yet gets some time: gossip may not have reported it
@@ -358,7 +358,8 @@ class CoordinatorCore:
                 self._peers[node].offered_at = float("-inf")  # it may have restarted
         self._present, self._check_dead_at = present, now + self._config.unseen_grace_s
         self._seen.update(present)
-        if not self._able and self._draft.keeps_results and self._draft.complete:
+        is_stranded = not self._able and self._draft.keeps_results and self._draft.complete
+        if is_stranded and fitness.has_absent:
             return  # no node could make the same results again, and they may return with theirs
         for node in self._draft.holders():
             if self._is_dead(node) or (node not in present and self._overdue(node, now)):

@@ -54,7 +54,7 @@ class KeptOutputs(Message, frozen=True, array_like=True):
     Attributes:
         outputs: Task by task.
         complete: Whether none of the requested ones is missing.
-        ended_by: Why the job has ended and makes nothing again; empty while it does.
+        ended_by: Why the job does not make lost ones again; empty while it does.
         is_unfinished: Whether any task of the stage still has to run.
     """
 

@@ -297,6 +297,14 @@ class Progress(History):
         is_dead = self.phase is JobPhase.DEAD and self.spec is not None and self.spec.keep_s > 0
         return is_dead and any(stage.complete and stage.tasks for stage in self.stages)
 
+    def serves_readers(self, stage: int) -> bool:
+        """Whether lost outputs of a stage are made again for readers outside the job.
+
+        Once temporary results are ready, an earlier stage runs again only for their sake.
+        """
+        is_past = self.keeps_results and stage < len(self.stages) - 1
+        return self.wire >= EXACT_WIRE and not self.ended and not is_past
+
     def kept_outputs(self, stage: int, tasks: Sequence[int]) -> KeptOutputs:
         """The outputs of some tasks of a stage that can be read now.
 
@@ -304,6 +312,8 @@ class Progress(History):
         the job makes again when they are read.
         """
         why = ended_by(self.error) if self.ended else ""
+        if self.keeps_results and stage < len(self.stages) - 1:
+            why = "that could change its results, which are ready"
         if not 0 <= stage < len(self.stages):
             return KeptOutputs((), complete=False, ended_by=why)
         known = self.stages[stage]
@@ -311,7 +321,7 @@ class Progress(History):
             wanted = [number for number in tasks if self._known(stage, number)]
         else:
             wanted = [] if known.is_outdated else list(known.numbers)
-        lists_lost = not tasks and not self.ended and self.wire >= EXACT_WIRE
+        lists_lost = not tasks and self.serves_readers(stage)
         found = [
             number
             for number in wanted

@@ -343,6 +343,8 @@ class JobState(Progress):
         self.idle[attempt.stage].take(attempt.task)
         changes |= {"done": True, "available": True, "finished_version": self.version}
         changes |= {"digest": digest, "side_results": side_results, "is_outdated": False}
+        if side_results != self.task((attempt.stage, attempt.task)).side_results:
+            changes["put_version"] = self.version
         self._compare((attempt.stage, attempt.task), digest, side_results)
         task = self._change(attempt.stage, attempt.task, **changes)
         self._pass_on(attempt.stage, attempt.task)
@@ -544,7 +546,7 @@ class JobState(Progress):
         lost = [(event.stage, number) for number in event.tasks if self._known(event.stage, number)]
         for key in lost:
             self._lose(key)
-        self._reopen(event.at, lost if self.wire >= EXACT_WIRE else ())
+        self._reopen(event.at, lost if self.serves_readers(event.stage) else ())
 
     def _node_lost(self, event: NodeLost) -> None:
         self.add_event(event.at, event.node, "WARNING: node lost")

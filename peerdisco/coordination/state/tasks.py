@@ -111,6 +111,7 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
         is_changed: Whether it has made another version since the next stage was last revised.
         is_outdated: Whether its inputs have changed since it was last done.
         is_void: Whether its inputs are no longer made. It is done then, and has no outputs.
+        put_version: The job's version when it first had these side results.
     """
 
     label: int
@@ -140,6 +141,7 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
     is_changed: bool = False
     is_outdated: bool = False
     is_void: bool = False
+    put_version: int = 0
 
     @property
     def labels(self) -> Iterable[int]:

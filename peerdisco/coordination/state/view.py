@@ -16,6 +16,7 @@ from peerdisco.coordination.state.messages import (
     StageStatus,
 )
 from peerdisco.coordination.state.state import JobState
+from peerdisco.messages import SideResults
 
 RUNNING_SHOWN_MAX = 100
 
@@ -26,8 +27,6 @@ def job_status(
     """The status of a job."""
     stages = _stages(state)
     is_ready = state.keeps_results
-    done = [state.task(key) for key in state.with_side_results]
-    done.sort(key=lambda task: task.finished_version)
     status = JobStatus(
         name=name,
         owner=state.spec.owner if state.spec else "",
@@ -46,7 +45,7 @@ def job_status(
         events_total=state.events_total,
         running=_running(state),
         inputs=len(state.inputs or ()),
-        side_results=tuple(task.side_results for task in done if task.side_results),
+        side_results=_side_results(state),
         pack=state.pack,
         saved=bool(state.spec and state.spec.save_results),
         sources=_sources(state),
@@ -79,6 +78,17 @@ def job_summary(status: JobStatus) -> JobSummary:
         coordinator=status.coordinator,
         tasks_done=done,
         tasks=done + sum(counts),
+    )
+
+
+def _side_results(state: JobState) -> tuple[SideResults, ...]:
+    """In the order of a run without failures: a task that only repeats itself keeps its place."""
+    tasks = [(key[0], state.task(key)) for key in state.with_side_results]
+    tasks.sort(key=lambda one: (one[0], one[1].put_version or one[1].finished_version))
+    return tuple(
+        replace(task.side_results, stage=stage)
+        for stage, task in tasks
+        if task.side_results and not task.is_outdated
     )
 
 

@@ -23,6 +23,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.messages import InputsRequest
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import (
     GAVE_WAY,
     ErrorKind,
@@ -276,6 +277,18 @@ def test_side_results_are_those_of_the_attempt_whose_outputs_were_read(is_same):
     ran = job.run_out()
     assert f"blob:side-{1 if is_same else 5}" == job.state.task((0, 0)).side_results.url
     assert is_same == ((1, 1) not in ran)  # it may have read the first side result
+
+
+def test_a_task_that_repeats_itself_does_not_become_the_last_that_has_put_a_key():
+    job = Job(MAP_REDUCE, lambda attempt, record: record % 2)
+    job.put = lambda attempt: SideResults(f"blob:side-{attempt}", 1, ("key",))
+    for key in (0, 0), (0, 1), (0, 2), (1, 0):
+        job.run(key)
+    before = job_status("j", job.state, coordinator="", term=1, voters=()).side_results
+    job.tell(OutputsLost(0, (0,), 5.0))
+    job.run((0, 0))
+    assert before == job_status("j", job.state, coordinator="", term=1, voters=()).side_results
+    assert [0, 0, 0, 1] == [one.stage for one in before]
 
 
 def test_temporary_results_do_not_shrink_when_an_input_fails_the_second_time():

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -183,6 +185,43 @@ def test_a_reader_goes_on_where_it_was_when_the_node_of_an_output_dies(tmp_path,
         assert list(noise("x", None)) == [first, *reading]
 
 
+def test_many_readers_of_one_damaged_output_all_get_it(three, cluster):
+    job = Job("kept", cluster).run(input=INPUTS[:1], map=spread, partitions=16, temporary=True)
+    urls = job.wait(timeout=WAIT_S)
+    damage(three, job, empty)
+    with ThreadPoolExecutor(len(urls)) as pool:
+        parts = pool.map(lambda url: list(result_iterator(url)), urls)
+        assert NUMBERS[:EACH] == values(record for part in parts for record in part)
+    job.purge()
+
+
+def test_discos_urls_name_one_version_and_are_checked_in_every_range(three, cluster):
+    def get(url, **headers):
+        with cluster.session.stream("GET", urlsplit(url).path, headers=headers) as response:
+            return response.read()
+
+    def indexes(job):
+        query = {"name": job.name, "stage": "map"}
+        return cluster.session.call("GET", "/disco/ctrl/get_stageresults", list, query=query)
+
+    same, other = (
+        Job("kept", cluster).run(input=INPUTS[:1], map=function, temporary=True)
+        for function in (spread, scatter)
+    )
+    for job in same, other:
+        job.wait(timeout=WAIT_S)
+        [[index]] = indexes(job)
+        _, place, _ = get(index).decode().split()
+        whole = get(place)
+        damage(three, job, empty)
+        if job is same:
+            assert whole[20:] == get(place, Range="bytes=20-")
+        for url in (place, index) if job is other else ():
+            with pytest.raises(NotFound, match="have changed"):
+                get(url, Range="bytes=20-")
+        job.purge()
+
+
 def test_readers_of_a_dead_job_fail_when_its_outputs_are_damaged(three, cluster):
     job = Job("dead", cluster).run(input=INPUTS, map=spread, reduce=broken)
     assert job.exception(timeout=WAIT_S)
@@ -196,11 +235,13 @@ def test_readers_of_a_dead_job_fail_when_its_outputs_are_damaged(three, cluster)
     job.purge()
 
 
-def test_an_earlier_stage_of_a_ready_job_is_made_again_for_whoever_reads_it(three, cluster):
+def test_a_reader_of_an_earlier_stage_cannot_change_results_that_are_ready(three, cluster):
     job = Job("kept", cluster).run(input=INPUTS, map=spread, reduce=gather, temporary=True)
     job.wait(timeout=WAIT_S)
     damage(three, job)
-    assert NUMBERS == values(result_iterator(job.stageresults("map")))
+    with pytest.raises(NotFound, match="could change its results"):
+        list(result_iterator(job.stageresults("map")))
+    assert NUMBERS == numbers(job.result())
     job.purge()
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+
 import pytest
 
 from peerdisco.codec import decode, encode
@@ -129,6 +131,18 @@ async def test_a_stream_that_broke_is_checked_as_a_whole(world, server, fetch):
     digest = await indexed(server, DATA)
     world.network.cuts = [12, 2000]
     assert await fetch(digest=digest) == DATA
+
+
+async def test_a_segment_that_the_disk_cannot_read_has_to_be_made_again(server, monkeypatch):
+    async def read(*_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    digest = await indexed(server, DATA)
+    monkeypatch.setattr(server.disk, "read", read)
+    with pytest.raises(SegmentMissing):
+        await SegmentFetcher(server.rpc, ExecutionConfig()).check(
+            "server", SegmentRead(PATH, 0, digest)
+        )
 
 
 INDEX = "segments/job@1/3.0/index"
