@@ -77,7 +77,7 @@ class AcceptorRows:
         self._listeners: list[Callable[[str], None]] = []
 
     def subscribe(self, listener: Callable[[str], None]) -> None:
-        """Be called with the name of each register for which a value was accepted."""
+        """Be called with the name of each register for which a value is being accepted."""
         self._listeners.append(listener)
 
     def value(self, name: str) -> bytes:
@@ -100,7 +100,7 @@ class AcceptorRows:
         """
         changed: dict[bytes, AcceptorRow] = {}
         writes: list[Write] = []
-        held, accepted = [], []
+        held = []
         for ask in asks:
             key = row_key(ask.name)
             try:
@@ -123,15 +123,11 @@ class AcceptorRows:
                     ballot = ask.ballot if ask.ballot.round else ZERO
                     entry = _encoded(NameEntry(ballot, ask.listed, ask.hidden))
                     writes.append((NAMES + ask.name.encode(), entry))
-                    accepted.append(ask.name)
+                    for listener in self._listeners:
+                        listener(ask.name)
         for key, row in changed.items():
             self._remember(key, row)
-        try:
-            await self._commit(writes)
-        finally:  # the commit goes on when its caller is cancelled
-            for name in accepted:
-                for listener in self._listeners:
-                    listener(name)
+        await self._commit(writes)
         return tuple(held)
 
     async def _commit(self, writes: list[Write]) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Generic, TypeVar
 
@@ -31,20 +31,29 @@ class Watch(Generic[T]):
         select: What to keep of a register's content; None for a register of no interest.
 
     Attributes:
-        found: What was selected, by name without the prefix.
         is_complete: Whether the rows from before this node's start have been read.
     """
 
     def __init__(
         self, rows: AcceptorRows, router: Router, prefix: str, select: Callable[[bytes], T | None]
     ) -> None:
-        self.found: dict[str, T] = {}
         self.is_complete = False
         self._rows = rows
         self._router = router
         self._prefix = prefix
         self._select = select
+        self._found: dict[str, T] = {}
+        self._changed: dict[str, None] = {}
+        """Registers that are decoded when someone asks, so that a write does not wait for that."""
         rows.subscribe(self._accepted)
+
+    @property
+    def found(self) -> Mapping[str, T]:
+        """What was selected, by name without the prefix."""
+        changed, self._changed = self._changed, {}
+        for name in changed:
+            self._read(name)
+        return self._found
 
     async def load(self) -> None:
         """Read the rows that are there already, a few at a time."""
@@ -52,7 +61,7 @@ class Watch(Generic[T]):
         while not self.is_complete:
             page = self._rows.names(NamesRequest(self._prefix, after, SCAN_ROWS))
             for name in page.names:
-                self._accepted(name)
+                self._read(name)
             self.is_complete = not (page.more and page.names)
             after = max(page.names, default="")
             await asyncio.sleep(0)
@@ -70,15 +79,18 @@ class Watch(Generic[T]):
 
     def _accepted(self, name: str) -> None:
         if name.startswith(self._prefix):
-            with suppress(BadMessage):  # the other replicas know what a corrupt row held
-                value = decode(self._rows.value(name), RegisterValue)
-                self._note(name.removeprefix(self._prefix), value)
+            self._changed[name] = None
+
+    def _read(self, name: str) -> None:
+        with suppress(BadMessage):  # the other replicas know what a corrupt row held
+            value = decode(self._rows.value(name), RegisterValue)
+            self._note(name.removeprefix(self._prefix), value)
 
     def _note(self, key: str, value: RegisterValue) -> None:
         selected = None
         with suppress(BadMessage):
             selected = None if value.data is None else self._select(value.data)
         if selected is None:
-            self.found.pop(key, None)
+            self._found.pop(key, None)
         else:
-            self.found[key] = selected
+            self._found[key] = selected
