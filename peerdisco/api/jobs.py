@@ -19,6 +19,7 @@ from peerdisco.coordination import (
     NoSuchJob,
     StageStatus,
 )
+from peerdisco.coordination.errors import JobLost
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.history import numbered
 from peerdisco.messages import TaskError
@@ -167,6 +168,10 @@ class JobsApi:
         lines = tuple(map(self._line, found.jobs))
         return JobPage(jobs=lines, next=found.next, incomplete=not found.whole)
 
+    async def active(self) -> Sequence[str]:
+        """The names of all active jobs."""
+        return await self._directory.active()
+
     async def all_jobs(self) -> Sequence[JobLine]:
         """All jobs, newest first, for those who cannot be told of gaps. Raises Unavailable."""
         jobs: list[JobLine] = []
@@ -309,6 +314,8 @@ def translated_jobs() -> Iterator[None]:
         yield
     except NoSuchJob as error:
         raise errors.NotFound(str(error)) from error
+    except JobLost as error:
+        raise errors.Conflict(str(error)) from error
     except JobRefused as error:
         raise errors.BadRequest(str(error)) from error
     except JobUnreachable as error:

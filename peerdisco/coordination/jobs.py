@@ -29,6 +29,7 @@ from peerdisco.coordination.leader_client import LeaderClient, Route
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.giving_up import abandoned
+from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
     ArchivedJob,
     Form,
@@ -332,6 +333,11 @@ class Jobs:
         jobs.sort(key=lambda job: (-job.submitted, job.name))
         whole = whole and all_named and len(read) == len(archived)
         return JobList(jobs, whole, page[-1] if len(page) < len(names) else "")
+
+    async def active(self) -> Sequence[str]:
+        """The names of the active jobs that the responding nodes know, however old they are."""
+        live, _ = await self._live()
+        return [job.name for job in live if job.status is JobPhase.ACTIVE]
 
     async def archived(self, name: str) -> ArchivedJob:
         """The archive entry of a job that has ended."""

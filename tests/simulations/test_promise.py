@@ -107,7 +107,7 @@ def test_a_job_that_lost_all_its_voters_is_shown_until_it_is_purged():
         with pytest.raises(errors.Unavailable, match="paused until a majority is back"):
             done(spread, "n3", jobs.status("j"))
         world.run_for(30.0)
-        with pytest.raises(errors.BadRequest, match="job 'j' is lost: 3 of the 3 nodes"):
+        with pytest.raises(errors.Conflict, match="job 'j' is lost: 3 of the 3 nodes"):
             done(spread, "n3", jobs.status("j"))
         done(spread, "n3", spread.node("n3").coordination.jobs.purge("j"))
         assert not done(spread, "n3", jobs.list(prefix="", after="", limit=9)).jobs

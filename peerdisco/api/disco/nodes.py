@@ -27,7 +27,6 @@ from peerdisco_webui.errors import ApiError
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
-from peerdisco_webui.job_messages import JobState
 from peerdisco_webui.messages import MemberState, MemberView
 from peerdisco_webui.upkeep_messages import LayoutAction, LayoutRequest
 
@@ -221,12 +220,10 @@ class DiscoNodes:
     async def _tasks(self) -> dict[str, list[str]]:
         """The jobs of the tasks that run on each node, by its name."""
         tasks: dict[str, list[str]] = defaultdict(list)
-        page = await self._jobs.list(prefix="", after="", limit=JOBS_MAX)
-        for job in page.jobs:
-            if job.state is JobState.ACTIVE:
-                with suppress(ApiError):  # it may be gone by now, or out of reach
-                    for attempt in (await self._jobs.status(job.name)).attempts:
-                        tasks[attempt.node].append(job.name)
+        for job in (await self._jobs.active())[:JOBS_MAX]:
+            with suppress(ApiError):  # it may be gone by now, or out of reach
+                for attempt in (await self._jobs.status(job)).attempts:
+                    tasks[attempt.node].append(job)
         return tasks
 
 
