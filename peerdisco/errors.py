@@ -49,13 +49,13 @@ class CommError(DataError):
 
 
 class NoCluster(CommError):
-    """No peer answered at any known address."""
+    """No node responded at any known address."""
 
     exit_code = 4
 
 
 class TimedOut(PeerdiscoError):
-    """It did not happen in the time given; it may still happen."""
+    """The timeout expired; the operation may still complete."""
 
     exit_code = 5
 

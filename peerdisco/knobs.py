@@ -1,10 +1,9 @@
-"""Offering a room's settings to the machine, which may answer with other values.
+"""Overrides of a component's settings, which the machine supplies.
 
-Real machines answer with the defaults. The simulator answers with values drawn per seed, so that
-small batches, short caches and impatient timeouts meet the same disasters as the settings that
-people run. Which settings may be turned, and how far, is the simulator's business
-(`peerdisco_sim.run.knobs`); here each number of a configuration gets its name:
-`raft.append_bytes_max`.
+A real machine supplies what `--set` and the configuration files say, else the defaults. The
+simulator draws values per seed, so that small batches, small caches and short timeouts meet the
+same faults as the defaults; `peerdisco_sim.run.knobs` says which may vary, and how far. Here each
+number of a configuration gets its name, such as `raft.append_bytes_max`.
 """
 
 from __future__ import annotations

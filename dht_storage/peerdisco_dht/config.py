@@ -13,7 +13,7 @@ class StorageConfig:
         call_timeout_s: Timeout of one small call.
         transfer_timeout_s: Timeout of a transfer without progress.
         operation_timeout_s: Timeout of one register operation, all retries included.
-        hedge_s: After this long without an answer a second node is asked too.
+        hedge_s: After this long without a response, a second node is asked too.
         transfers_max: Streams that one node receives from others, writes for clients, and sends for
             puts, at a time.
         repair_interval_s: How often a node checks that its blobs have all their copies; one with
@@ -21,20 +21,22 @@ class StorageConfig:
         repair_concurrency: Copies that one node sends at a time for repair.
         repair_bytes_per_s: Limit of what one node sends for repair, and of what it receives, while
             no client puts or reads blobs through it and no task runs there.
-        repair_busy_bytes_per_s: The same limit otherwise. A blob that has only one copy left is
-            sent without it.
+        repair_busy_bytes_per_s: Replaces `repair_bytes_per_s` while the node serves clients or runs
+            tasks. A blob that has only one copy left is exempt.
         retry_s: Pause before repair or handover retries what failed.
         scrub_period_s: Time between the beginnings of two scrubs, which read every copy again.
-        scrub_bytes_per_s: Limit of what one node reads for that.
+        scrub_bytes_per_s: Maximum rate at which one node reads for a scrub.
         low_share: A node with less free space than this share of its file system accepts no new
             copies of blobs, unless it has `low_bytes`.
-        low_bytes: See `low_share`; the smaller of both counts.
-        read_only_share: With less than this, clients cannot put blobs through the node either.
-        read_only_bytes: See `read_only_share`; the smaller of both counts.
+        low_bytes: A node with this much free space accepts new copies, whatever `low_share` is.
+        read_only_share: Clients cannot put blobs through a node with less free space than this
+            share of its file system, unless it has `read_only_bytes`.
+        read_only_bytes: A node with this much free space accepts puts, whatever `read_only_share`
+            is.
         lease_s: How long the garbage collection keeps a blob after it was put or pinned.
         trash_s: How long a blob stays readable after it was marked for deletion; an hour at most on
             a node that is low on space.
-        quarantine_s: How long at least a deleted tag can be restored; 0 for not at all.
+        quarantine_s: Minimum time for which a deleted tag can be restored; 0 turns restoring off.
         collection_interval_s: Time between the beginnings of two garbage collections; an hour at
             most while a node is low on space.
         mark_timeout_s: Timeout of a node that reads the registers of some partitions.

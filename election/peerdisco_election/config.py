@@ -12,33 +12,35 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class RaftConfig:
-    """How patient, how eager and how big.
+    """Timeouts and intervals in seconds, and size limits.
 
     Attributes:
         election_timeout: A leader that is silent for this long is suspected; elections are spread
             over one to two of it (paper, section 5.2).
-        heartbeat_interval: Between the heartbeats of a pair of nodes, and between reminders to a
+        heartbeat_interval: Interval of the heartbeats between two nodes, and of reminders to a
             follower that has not caught up.
         evidence_delay_min: Shortest wait between a failure hint about the leader and an election.
-        evidence_delay_max: Longest such wait; also how long a hint outweighs a late heartbeat.
-        resend_interval: Until a candidate repeats its requests to voters that did not answer; each
-            further wait is twice as long, up to an election timeout.
+        evidence_delay_max: Longest wait between a failure hint and an election; also how long a
+            hint outweighs a late heartbeat.
+        resend_interval: Wait before a candidate repeats its requests to voters that did not
+            respond; it doubles, up to an election timeout.
         first_entry_delay: How long the first leader of a new group waits for a command before it
             writes an empty entry instead; 0 for not at all.
         notice_delay: How long news of a commit waits for entries to travel with; 0 for not at all.
-        append_bytes_max: Of entries in one Append; a single larger entry travels alone.
-        append_entries_max: Entries in one Append.
-        inflight_appends_max: Unacknowledged Appends to one follower.
-        inflight_bytes_max: Bytes in them.
-        command_bytes_max: One command.
+        append_bytes_max: Maximum size of the entries in one Append; a single larger entry is sent
+            alone.
+        append_entries_max: Maximum number of entries in one Append.
+        inflight_appends_max: Maximum number of unacknowledged Appends to one follower.
+        inflight_bytes_max: Maximum size of the unacknowledged Appends to one follower.
+        command_bytes_max: Maximum size of one command.
         uncommitted_bytes_max: A leader refuses proposals beyond this backlog.
-        proposals_max: Proposals of one group that wait for the next turn.
-        reads_max: Reads of one group that wait for a quorum.
-        apply_bytes_max: Entries handed to the state machine in one step.
+        proposals_max: Maximum number of proposals of one group that wait for the next turn.
+        reads_max: Maximum number of reads of one group that wait for a quorum.
+        apply_bytes_max: Maximum size of the entries that the state machine applies in one step.
         snapshot_entries: A snapshot is taken after this many applied entries, once they are also
             as many bytes as the last snapshot.
         trailing_entries: Entries kept before a snapshot, for followers that lag slightly.
-        snapshot_chunk_bytes: One piece of a snapshot on the wire.
+        snapshot_chunk_bytes: Size of one piece of a snapshot on the wire.
         snapshot_bytes_max: A larger snapshot is neither taken nor accepted.
         frame_bytes_max: A frame is closed when it has grown to about this size.
         inbox_frames_max: Frames that wait for the next turn; more are dropped and counted.

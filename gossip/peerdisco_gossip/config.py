@@ -20,14 +20,14 @@ class GossipConfig:
         indirect_probes: How many helpers are asked (SWIM's k).
         nack_share: A helper reports failure after this share of the time that the asker has left.
         suspicion_mult: Shortest suspicion in probe intervals, times log10 of the members (alpha).
-        suspicion_max_mult: Longest suspicion in terms of the shortest (beta).
+        suspicion_max_mult: Longest suspicion, as a multiple of the shortest (beta).
         confirmations: Independent accusers after which the shortest suspicion applies (K).
         hint_timeout_s: How long the ping after a failure hint waits.
         hint_suspicion_s: Length of a suspicion that a failure hint supports.
-        awareness_max: Local health runs from 0 to this less one and stretches probes (S).
+        awareness_max: Number of levels of local health; worse health slows down probes (S).
         stall_tolerance_s: A tick this late means that the node itself stalled.
         gossip_interval_s: How often rumours are sent while there are any.
-        gossip_fanout: To how many members per interval.
+        gossip_fanout: Number of members that get rumours per interval.
         retransmit_mult: A node sends a rumour this often, times ln of the members (lambda).
         metadata_share: Share of the updates in a packet that is reserved for metadata.
         queue_bytes_max: Longest queue of rumours, per class.
@@ -35,10 +35,10 @@ class GossipConfig:
         push_pull_interval_s: How often views are compared with a random member (TCP).
         reconnect_interval_s: How often a dead member is retried.
         remember_s: How long members that died or left are remembered.
-        members_max: No more members are admitted; the one that has been absent longest is
-            forgotten for a new one.
+        members_max: Maximum number of members; the one that has been absent longest is forgotten
+            for a new one.
         leave_timeout_s: How long a leaving node waits until its departure has spread.
-        exchange_timeout_s: Deadline of one push-pull.
+        exchange_timeout_s: Timeout of one push-pull exchange.
     """
 
     probe_interval_s: float = 1.0

@@ -39,8 +39,12 @@ def _function(_context: click.Context, _option: click.Parameter, text: str | Non
 @click.argument("program", metavar="[PROGRAM]", default="-")
 @click.argument("inputs", nargs=-1, metavar="[INPUT]...")
 @click.option("-n", "--name", help="Prefix of the job's name.")
-@click.option("-m", "--map", metavar="MODULE:FUNCTION", callback=_function, help="Its map.")
-@click.option("-r", "--reduce", metavar="MODULE:FUNCTION", callback=_function, help="Its reduce.")
+@click.option(
+    "-m", "--map", metavar="MODULE:FUNCTION", callback=_function, help="The map function."
+)
+@click.option(
+    "-r", "--reduce", metavar="MODULE:FUNCTION", callback=_function, help="The reduce function."
+)
 @click.option("--partitions", type=click.IntRange(0), help="Number of reduce tasks.")
 @click.option("--save", type=bool, help="Keep the results under a tag.")
 @click.option("--profile", type=bool, help="Profile the functions, for `pstats`.")
@@ -113,7 +117,13 @@ def submit(
 
 @job.command("list")
 @click.argument("prefix", default="")
-@click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True)
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 1000),
+    default=100,
+    show_default=True,
+    help="Maximum number of jobs.",
+)
 @click.option("-S", is_flag=True, hidden=True, expose_value=False)  # Disco hid the state without it
 @client_command
 def list_jobs(prefix: str, limit: int, cluster: Cluster, output: Output) -> None:
@@ -176,7 +186,13 @@ def show(name: str, cluster: Cluster, output: Output) -> None:
     help="Only running tasks, tasks with failed attempts, or the slowest first.",
 )
 @click.option("--first", type=click.IntRange(0), default=0, help="Number of tasks to skip.")
-@click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True)
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 1000),
+    default=100,
+    show_default=True,
+    help="Maximum number of tasks.",
+)
 @client_command
 def tasks(
     name: str,
@@ -328,7 +344,7 @@ def pstats(name: str, keys: tuple[str, ...], stage: str, cluster: Cluster, outpu
 @job.command()
 @click.argument("inputs", nargs=-1, metavar="[INPUT]...")
 @click.option("-j", "--job-mode", is_flag=True, help="The inputs are jobs: print their results.")
-@click.option("-r", "--resolve", is_flag=True, help="Print where HTTP has stored files.")
+@click.option("-r", "--resolve", is_flag=True, help="Print the HTTP URLs of stored files.")
 @client_command
 def deref(
     inputs: tuple[str, ...], job_mode: bool, resolve: bool, cluster: Cluster, output: Output

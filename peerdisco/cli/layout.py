@@ -94,7 +94,7 @@ def remove(node: str, dry_run: bool, force: bool, cluster: Cluster, output: Outp
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @client_command
 def give_up(node: str, yes: bool, cluster: Cluster, output: Output) -> None:
-    """Continue without a node that is lost for good."""
+    """Continue without a node that is permanently lost."""
     change = _request("give-up", node)
     if not yes:
         plan = cluster.plan_layout(change)

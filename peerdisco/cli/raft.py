@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @click.group()
 def raft() -> None:
-    """Inspect Raft groups, and recover one that lost its majority for good."""
+    """Inspect Raft groups, and recover one that lost its majority permanently."""
 
 
 @raft.command("list")

@@ -138,7 +138,7 @@ REPLACED = {
     type=click.Choice(["local", "trusted-network"]),
     default="local",
     show_default=True,
-    help="Which programs written for Disco are answered: those of this machine, or all on the "
+    help="Which programs written for Disco are served: those of this machine, or all on the "
     "network, which can then run code on the nodes without a token.",
 )
 @click.option(

@@ -101,7 +101,7 @@ class Cluster:
         renew_in_children(self)
 
     def renew(self) -> None:
-        """Name changes as another client than before, see `forking.py`."""
+        """Take a new client identity for changes, as a forked process must."""
         self._run = secrets.token_hex(8)
         self._sequence = 0
         self._lock = threading.Lock()
@@ -128,7 +128,7 @@ class Cluster:
         return self
 
     def members(self) -> tuple[MemberView, ...]:
-        """All members that the answering node remembers."""
+        """All members that the responding node remembers."""
         return self.session.call("GET", "/api/v1/members", MemberList).members
 
     def pause_node(self, node: str, reason: str = "") -> MemberView:
@@ -153,7 +153,7 @@ class Cluster:
         return self.session.call("POST", "/api/v1/login-links", LoginLink).link
 
     def raft_groups(self) -> tuple[GroupView, ...]:
-        """All Raft groups that an answering node is a member of."""
+        """All Raft groups that a responding node is a member of."""
         return self.session.call("GET", "/api/v1/raft", GroupList).groups
 
     def raft_group(self, name: str) -> GroupDetail:
@@ -418,7 +418,7 @@ class Cluster:
     ) -> TagView:
         """Put URLs in front of a tag, once, however often the request had to be repeated.
 
-        With `brief` the answer has the tag's name and version only, which is quicker. `delayed` has
+        With `brief` the result has the tag's name and version only, which is quicker. `delayed` has
         no effect: appends are always batched. `replicas` is explained at `DDFS.push`.
         """
         del delayed
@@ -444,13 +444,13 @@ class Cluster:
         if_version: int | None = None,
         token: str | None = None,
     ) -> TagView:
-        """Exchange all URLs of a tag."""
+        """Replace all URLs of a tag."""
         change = Replace(urls=tuple(map(tuple, urls)), if_version=if_version)
         headers = self._change(token)
         return self.session.call("PUT", tag_path(name), TagView, value=change, headers=headers)
 
     def delete_tag(self, name: str, *, now: bool = False, token: str | None = None) -> None:
-        """Delete a tag, with `now` for good; a missing one is no error."""
+        """Delete a tag, with `now` permanently; a missing one is no error."""
         query = {"now": int(now)}
         self.session.command("DELETE", tag_path(name), query=query, headers=self._change(token))
 

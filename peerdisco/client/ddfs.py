@@ -68,7 +68,17 @@ class Stored(tuple[TagView, list[list[str]]]):
 
 
 class DDFS(TagMethods):
-    """The file system of one cluster; see TagMethods for the arguments and the errors."""
+    """The file system of one cluster.
+
+    Args:
+        peer: `host:port` of any node, or a client string; see `connect`.
+        token: Token for protected tags. Default: `DDFS_READ_TOKEN` and `DDFS_WRITE_TOKEN`.
+        master: Disco's name for `peer`.
+
+    The `token` of a call, or one in a tag's URL, takes precedence. Methods raise TokenNeeded if no
+    token fits, NotFound for a missing tag and InvalidTag for an invalid name; all may raise
+    NoCluster, Unavailable and Refused.
+    """
 
     def push(
         self,
@@ -98,7 +108,7 @@ class DDFS(TagMethods):
             update: Skip files if the tag has a blob of the same name, whatever its content; the
                 result lists them as `left_out`. Raises BadInput if two of the files have the same
                 name.
-            token: See TagMethods.
+            token: The write token of the tag.
             durability: What is guaranteed when this returns; the other copies follow. `local`: one
                 node has stored the data, enough for what can be recreated. `quorum`: two nodes
                 have, so any one may be lost. `all`: every replica has; fails while one is down.
@@ -161,14 +171,14 @@ class DDFS(TagMethods):
             delayed: See `tag`.
             update: Skip chunks that the tag already has, under any name; the result lists files
                 without new chunks as `left_out`.
-            token: See TagMethods.
+            token: The write token of the tag.
             chunk_size: In bytes before compression; of format `disco` after it, as in Disco.
             max_record_size: A longer record is an error, which says where it is.
             reader: A function that yields records, like a map_reader; or where to split a text:
                 `csv` after table rows, which may contain line ends in quotes, `lines` after any
                 line. Default: `csv` for files named .csv or .tsv, compressed or not. The text is
                 not changed; a job with `map_reader=csv_reader` gets the rows by column name.
-            format: `zstd`, `plain` or `disco`; see `peerdisco.client.storing.chunk_writers`.
+            format: `zstd` (compressed), `plain` (texts only) or `disco` (Disco's stream).
             durability: See `push`.
             encoding: Of the text; None for UTF-8, or as a byte order mark says.
         """

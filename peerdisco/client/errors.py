@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class JobError(PeerdiscoError):
-    """The job died.
+    """The job failed or was killed.
 
     Attributes:
         job: Its name.
@@ -73,7 +73,7 @@ class Refused(CommError):
     """A node understood the request and refused it; repeating it elsewhere will not help.
 
     Attributes:
-        status: Of the HTTP answer.
+        status: Of the HTTP response.
     """
 
     def __init__(self, status: int, message: str) -> None:
@@ -100,11 +100,11 @@ class TokenNeeded(Refused):
 
 
 class Unavailable(CommError):
-    """Nodes answer, but too few of them; whether a change happened is unknown."""
+    """Too few nodes respond; whether a change happened is unknown."""
 
 
 class BadInput(PeerdiscoError):
-    """An input of a job is neither here nor there. Nothing was submitted."""
+    """An input is missing or unusable. Nothing was submitted."""
 
     exit_code = 2
 

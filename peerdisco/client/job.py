@@ -67,7 +67,7 @@ class Job(Future):
 
     Args:
         name: Of an existing job, or the prefix of a new one; the class's name when left out.
-        peer: `host:port` of any node, or a client string; see `peerdisco.client.resolve`.
+        peer: `host:port` of any node, or a client string; see `connect`.
     """
 
     _inline: Cluster | None = None
@@ -131,57 +131,66 @@ class Job(Future):
         """Submit the job under a new unique name; returns when it is safe in the cluster.
 
         A parameter that is not given is taken from the attribute of that name, if there is one.
-        Attributes named `encoding`, `isolated`, `temporary`, `schemes`, `runner` or as one from
-        `retries` on are the program's own, and not read.
+        Attributes are not read for `encoding`, `isolated`, `temporary`, `schemes`, `runner`,
+        `retries` and the parameters after it.
 
         Args:
             input: Files of this machine, tags, URLs, or lists of URLs of replicas.
             map: `map(entry, params)` yields (key, value) pairs.
             reduce: `reduce(iter, params)` yields pairs, or `reduce(iter, out, params)` adds them.
-            partitions: Into how many parts the map output is cut, and so the number of reduces.
-            params: Handed to every function; each task has its own copy.
-            combiner: `combiner(key, value, buffer, done, params)`.
-            partition: `partition(key, partitions, params)` returns the number of a part.
+            partitions: Number of partitions of the map output, and so of reduce tasks.
+            params: Passed to every function; each task has its own copy. Default: an empty
+                `Params`.
+            combiner: `combiner(key, value, buffer, done, params)` combines the output of a map task
+                before it is written.
+            partition: `partition(key, partitions, params)` returns the number of a partition.
             sort: Whether reduce sees its input sorted by key.
             map_reader: `map_reader(file, size, url, params)` yields entries; files stay whole.
             map_init: `map_init(iter, params)`, once before the entries of a task.
-            reduce_reader: Like map_reader, for a job without a map.
-            reduce_init: Like map_init.
+            reduce_reader: Like `map_reader`, for a job without a map.
+            reduce_init: Like `map_init`, for reduce tasks.
             save_results: Keep the results under the tag `disco:results:<job>`.
-            save: The same.
+            save: Another name for `save_results`.
             owner: Displayed owner of the job; `user@host` when left out.
-            encoding: Of the text in the inputs; when left out, UTF-8 or as a byte order mark says.
-                With `bytes`, lines are not decoded.
+            encoding: Encoding of the text in the inputs. Default: UTF-8, or as a byte order mark
+                says. With `bytes`, lines are not decoded.
             isolated: Whether each task, however short, has a process of its own.
             pipeline: The stages of a job that is more than a map and a reduce: a list of
                 (grouping, Stage) pairs.
-            map_input_stream: Functions that turn an input file into what `map_reader` gets, or
-                into entries; see `peerdisco.functions.streams`.
-            map_output_stream: Functions that turn an output file into something with `add`.
-            reduce_input_stream: Like map_input_stream.
-            reduce_output_stream: Like map_output_stream.
-            required_files: Files that each task finds in `lib/`, or contents by their paths in its
-                working directory.
-            required_modules: Own modules that are imported by names which no code mentions.
-            profile: Whether to measure the functions, for `profile_stats`.
+            map_input_stream: Functions `(stream, size, url, params)`, applied in order, that turn
+                an input file into what `map_reader` gets, or into entries.
+            map_output_stream: Functions `(stream, label, url, params)` that turn an output file
+                into an object with `add(key, value)` and `close()`.
+            reduce_input_stream: Like `map_input_stream`, for reduce tasks.
+            reduce_output_stream: Like `map_output_stream`, for reduce tasks.
+            required_files: Files that each task finds in `lib/` of its working directory, or a
+                mapping from paths in that directory to contents.
+            required_modules: Your own modules that are imported by a computed name; all others are
+                found and sent.
+            profile: Whether to profile the functions; `job.profile_stats().print_stats(20)` shows
+                the result.
             status_interval: A task reports its progress after this many entries.
-            temporary: Whether the results stay where they were made, for jobs that read them
-                next. Lost ones are made again until the job is killed or purged.
+            temporary: Whether the results stay on the nodes that made them, for jobs that read them
+                next. Lost ones are recomputed until the job is killed or purged.
             schemes: Functions that open inputs: `{"db": open_row}` for `db://...`, where
                 `open_row(url)` returns a binary file. fsspec opens all others that nodes do not.
             runner: With `inline` all tasks run in this process, one after the other, for a
                 debugger: exceptions come from here. There are at least two maps, if the input can
                 be split, and two reduces; `partitions=None` keeps to one.
-            retries: How often a task is tried again after a failure that may pass.
-            retry_on: Exceptions of the functions that may pass, beside those of the system.
-            timeout: Seconds that a task may take; then it is ended and tried again.
-            memory: What the process of a task may take, in bytes or such as '2G'.
-            max_failed_inputs: The share of the inputs that may fail without ending the job, whose
-                results lack them.
+            retries: How often a task is retried after a transient failure.
+            retry_on: Exceptions of the functions that count as transient, in addition to system
+                errors.
+            timeout: Time limit of a task in seconds, after which it is ended and retried;
+                `math.inf` for none.
+            memory: Memory limit of a task's process, in bytes or such as `'2G'`. On Linux, more
+                raises `MemoryError`.
+            max_failed_inputs: The share of the inputs that may fail permanently without ending the
+                job. The results lack them, and an event names each.
             max_cores: Maximum number of tasks at a time.
-            priority: Jobs of a higher one get free slots first; 0 is usual.
+            priority: Jobs with a higher priority get free slots first. Default: 0.
 
-        The cluster's configuration has defaults for `retries` to `max_failed_inputs`.
+        The defaults of `retries`, `timeout`, `memory` and `max_failed_inputs` are the settings
+        `coordination.job.*` of the node that accepts the job.
 
         Raises:
             BadInput, BadJob, TypeError: Nothing was submitted.
@@ -203,11 +212,11 @@ class Job(Future):
 
         Args:
             program: Speaks Disco's worker protocol.
-            input: As of `run`.
+            input: As in `run`.
             stages: The grouping of each stage by its name.
             files: What the program finds in its directory.
             environment: Variables for the program.
-            save_results: As of `run`.
+            save_results: As in `run`.
 
         Raises what `run` raises.
         """
@@ -251,14 +260,15 @@ class Job(Future):
         """Wait for the end; the URLs of the results, for `result_iterator`.
 
         Args:
-            show: Whether to show progress; see `peerdisco.client.progress.Show`.
-            timeout: Seconds to wait at most; 0 for not at all, None for ever.
-            poll_interval: Seconds that a node may keep one question open.
+            show: Whether to show progress; `nocolor` for plain lines, `json` for JSON. Default: as
+                `PEERDISCO_SHOW` says.
+            timeout: Seconds to wait at most; 0 does not wait, None sets no limit.
+            poll_interval: Seconds that a node may keep one status request open.
 
         Raises:
             JobError: The job died; the error holds the traceback from the node.
             TimedOut: The job still runs.
-            NoCluster, Unavailable: When the time is over, or at the first question about a job that
+            NoCluster, Unavailable: After the timeout, or at the first request about a job that
                 was submitted elsewhere. Otherwise it waits until the cluster is back.
         """
         deadline = math.inf if timeout is None else time.monotonic() + timeout

@@ -38,10 +38,13 @@ _starting = ModuleLock()
 
 
 def connect(peer: Peer = None) -> Cluster:
-    """The cluster that `peer` means.
+    """The cluster of `peer`: `host:port` of any node, or a client string.
+
+    Default: `PEERDISCO`, else `peer` in a configuration file, else `DISCO_MASTER`, else this
+    machine's node, else an embedded node that ends with this process.
 
     Nothing is sent yet, except to find out whether a node runs on this machine. Raises BadPeer,
-    NoCluster when this machine's node asks for a client string or does not answer, and
+    NoCluster when this machine's node asks for a client string or does not respond, and
     PeerdiscoError when an embedded node cannot be started.
     """
     if isinstance(peer, Cluster):

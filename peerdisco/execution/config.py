@@ -10,24 +10,27 @@ class ExecutionConfig:
     """Limits and timeouts of one node.
 
     Attributes:
-        slots: Attempts that run at the same time.
+        slots: Attempts that run at the same time. A node replaces the default by its `--slots`.
         workers_warm: Processes started ahead for each job that is likely to need them.
         worker_idle_s: An idle process is ended after this long.
         worker_tasks_max: How many short tasks of a job may share a process.
         slot_wait_s: How long an attempt waits for a slot before it fails.
         start_timeout_s: How long a worker process may take to start.
         end_timeout_s: How long an ended worker may take to be reaped.
-        memory_bytes_max: What one task may hold in memory before it spills to disk.
-        memory_bytes_shared: What all may hold together, once there are more slots than `slots`.
+        memory_bytes_max: What one task may hold in memory before it spills to disk. A node computes
+            the default from its memory.
+        memory_bytes_shared: What all tasks may hold together, once there are more slots than
+            `slots`. A node computes the default from its memory.
         fetches_max: Inputs of one attempt that are fetched at the same time.
         fetch_timeout_s: How long a source may send nothing.
         fetch_tries: How often a segment is requested when its node drops the connection.
-        fetch_pause_s: The pause before the second attempt; it doubles with each.
-        spool_bytes_max: What the fetched inputs of one attempt may take on disk. The node's own
-            reserve is kept free in any case (`peerdisco.room`).
+        fetch_pause_s: Pause before the second request for a segment; it doubles with each.
+        spool_bytes_max: Maximum disk space for the fetched inputs of one attempt. The node's
+            reserve for metadata is kept free in any case.
         log_lines_max: How many of the last lines that an attempt printed are kept.
-        log_lines_told: How many of them, once a second, become events of the job...
-        log_line_characters_told: ...each cut to this length.
+        log_lines_told: Maximum number of printed lines of an attempt that become events of the job
+            each second.
+        log_line_characters_told: Printed lines are cut to this length in events.
     """
 
     slots: int = 1

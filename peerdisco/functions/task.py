@@ -25,7 +25,7 @@ class TaskFacts:
         taskid: Number of the task within it.
         attempt: Number of the attempt within the job.
         group_label: The label that a grouped task works on, else 0.
-        inputs: What people call each of its inputs.
+        inputs: The display name of each input.
         urls: Where each of them is, for clients.
         side_results: What `put` has kept so far.
     """
@@ -94,7 +94,7 @@ def this_partition() -> int:
 
 
 def this_inputs() -> list[str]:
-    """What this task reads, by the names that people know."""
+    """What this task reads, by display name."""
     return list(Task.inputs)
 
 

@@ -3,7 +3,7 @@
 What a map function gets, as an entry:
 
 - of a text, also of one that is compressed or in a chunk, each line as `str` *with* its newline;
-  `dataflow/decoding.py` tells what encodings, line ends and bytes that do not decode become;
+  `dataflow/texts/decoding.py` describes encodings, line ends and bytes that do not decode;
 - of a job with `encoding="bytes"`, each line as bytes, as it is in the file;
 - of a `raw://` input, its whole text, without a newline;
 - of a result of another job, each record as a (key, value) pair;

@@ -37,7 +37,11 @@ def simulate() -> None:
 
 @simulate.command()
 @click.option(
-    "--scenario", type=click.Choice(list(SCENARIOS)), default="mapreduce", show_default=True
+    "--scenario",
+    type=click.Choice(list(SCENARIOS)),
+    default="mapreduce",
+    show_default=True,
+    help="What to run; `scenarios` describes each.",
 )
 @click.option("--seed", type=int, default=1, show_default=True, help="The first seed.")
 @click.option("--seeds", type=click.IntRange(min=1), default=1, help="Number of seeds.")

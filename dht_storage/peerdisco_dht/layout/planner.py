@@ -51,8 +51,8 @@ class PlannerConfig:
     """Timeouts of the planner, in seconds.
 
     Attributes:
-        join_after_s: How long a node must live before it holds data.
-        dead_after_s: How long it must be silent before its data is rebuilt elsewhere.
+        join_after_s: How long a node must be alive before it stores data.
+        dead_after_s: How long a node must be silent before its data is rebuilt elsewhere.
         voters: Size of the layout's group in a cluster of at least as many nodes, 3 or 5.
     """
 

@@ -67,7 +67,7 @@ class Future(Waitable):
         """Wait for the end; the records of the results.
 
         Args:
-            timeout: Seconds to wait at most; None for ever.
+            timeout: Seconds to wait at most; None sets no limit.
             show: Whether to show progress; see `wait`.
 
         Raises:

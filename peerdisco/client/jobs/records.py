@@ -24,7 +24,7 @@ Parts = Callable[[Reader | None], Iterator[Iterator[Any]]]
 
 
 class Records:
-    """The (key, value) pairs of a job, read from the cluster each time they are iterated over.
+    """What `Job.result` returns: (key, value) pairs, read from the cluster at each iteration.
 
     `async for` works too. They are read without trust; `result_iterator` can do otherwise.
 

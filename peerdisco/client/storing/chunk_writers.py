@@ -1,10 +1,9 @@
 """What chunks look like on a disk; how inputs become them is in `chunking.py`.
 
-| format  | of text                                     | of a reader's records               |
-|---------|---------------------------------------------|-------------------------------------|
-| `zstd`  | compressed text, see `dataflow/lines.py`    | a record stream, `dataflow/format.py` |
-| `plain` | the text as it is                           | not possible                        |
-| `disco` | Disco's own stream, `dataflow/disco_format.py` | the same                         |
+- `zstd`: compressed text (`dataflow/texts/lines.py`), or a reader's records as a record stream
+  (`dataflow/format.py`).
+- `plain`: the text as it is; not possible with a reader's records.
+- `disco`: Disco's own stream, of either (`dataflow/texts/disco_format.py`).
 
 Jobs, `cat` and chunking itself know all of them by how they begin.
 """

@@ -29,7 +29,7 @@ class Stage:
     """One step of a job's pipeline: the functions that each of its tasks runs.
 
     Attributes:
-        name: For people; no two stages of a job have the same.
+        name: Display name, unique within the job.
         init: `init(interface, params)` returns the task's state, which the others get.
         process: `process(interface, state, label, records)`, called for each input. Like all of
             them, it writes with `interface.output(label).add(key, value)`.

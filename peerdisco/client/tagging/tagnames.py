@@ -21,7 +21,7 @@ TagLike = str | Iterable[str]
 
 
 class InvalidTag(PeerdiscoError):
-    """What was given names no tag. Nothing was asked or changed."""
+    """The argument is not the name or URL of a tag. Nothing was sent."""
 
     exit_code = 2
 

@@ -41,18 +41,7 @@ class Tag(TagView, frozen=True, kw_only=True):
 
 
 class TagMethods:
-    """All that concerns tags; `DDFS` adds the ways in and out of blobs.
-
-    Args:
-        peer: `host:port` of any node, or a client string; see `peerdisco.client.resolve`.
-        token: A token of tags for calls that are given none of their own. Without it the
-            environment's DDFS_READ_TOKEN and DDFS_WRITE_TOKEN are.
-        master: What Disco's programs call `peer`.
-
-    A `token` of a call, or one in a tag's URL, goes before these. TokenNeeded is raised where none
-    fits, NotFound for tags that do not exist, InvalidTag for what names none; all methods raise
-    NoCluster, Unavailable and Refused.
-    """
+    """The methods about tags; `DDFS` adds those about blobs, and documents the arguments."""
 
     def __init__(self, peer: Peer = None, *, token: str | None = None, master: Peer = None) -> None:
         self.cluster = connect(peer or master)
@@ -102,7 +91,7 @@ class TagMethods:
         *,
         if_version: int | None = None,
     ) -> TagView:
-        """Exchange all URLs of a tag; with `if_version` only if that is its version (0: none)."""
+        """Replace all URLs of a tag; with `if_version` only if that is its version (0: none)."""
         ref = parse_tag(tag)
         return self.cluster.replace(
             ref.name,
@@ -178,7 +167,7 @@ class TagMethods:
     ) -> Iterator[str]:
         """Names of tags that begin with a prefix, in order; or of those that `undelete` knows.
 
-        Raises Unavailable at the end when a part of the key space did not answer, so that a short
+        Raises Unavailable at the end when a part of the key space did not respond, so that a short
         list never looks complete, unless `partial_ok` accepts that.
         """
         after, missing = "", 0
@@ -217,8 +206,8 @@ class TagMethods:
     def undelete(self, tag: TagLike, *, token: str | None = None) -> TagView:
         """Bring a deleted tag back: entries, attributes, tokens, owner and history.
 
-        Raises NotFound when it was never there or is gone for good, and Refused when there is a
-        tag of its name.
+        Raises NotFound when it never existed or is permanently deleted, and Refused when a tag
+        of its name exists.
         """
         ref = parse_tag(tag)
         return self.cluster.undelete_tag(ref.name, token=self.write_token(ref, token))
@@ -268,11 +257,11 @@ class TagMethods:
             self.cluster.delete_attribute(ref.name, attribute, token=proof)
 
     def read_token(self, ref: TagRef, token: str | None) -> str | None:
-        """What to prove the right to read a tag with."""
+        """The token that a read of this tag sends."""
         return self._proof(ref, token, write=False)
 
     def write_token(self, ref: TagRef, token: str | None) -> str | None:
-        """What to prove the right to change a tag with."""
+        """The token that a change of this tag sends."""
         return self._proof(ref, token, write=True)
 
     def _proof(self, ref: TagRef, token: str | None, *, write: bool) -> str | None:

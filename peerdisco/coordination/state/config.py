@@ -34,10 +34,12 @@ class JobDefaults:
     """Defaults for options that a job does not set; see `RunOptions`. 0 means no limit.
 
     Attributes:
-        retries: How often a failed task is retried.
-        timeout_s: An attempt that takes longer is ended and counts as failed.
-        memory_bytes: The memory limit of a task's process.
-        max_failed_inputs: The share of the inputs whose tasks may fail for good.
+        retries: Default of `retries`: how often a failed task is retried.
+        timeout_s: Default of `timeout`: an attempt that takes longer is ended and counts as failed;
+            0 for no limit.
+        memory_bytes: Default of `memory`: the memory limit of a task's process; 0 for no limit.
+        max_failed_inputs: Default of `max_failed_inputs`: the share of the inputs whose tasks may
+            fail permanently.
     """
 
     retries: int = RETRIES
@@ -61,20 +63,21 @@ class CoordinationConfig:
         policy: Which job gets a free slot of this node.
         job: Defaults for jobs that this node accepts.
         voters: Size of a job's group when the cluster is large enough.
-        call_timeout_s: One call to another node.
-        commit_timeout_s: One proposal, barrier or change of voters.
+        call_timeout_s: Timeout of one call to another node.
+        commit_timeout_s: Timeout of one proposal, barrier or change of voters.
         submissions_max: Jobs that a node accepts at a time; others wait, so that these are quick.
-        submit_timeout_s: A whole submission.
-        ask_timeout_s: Finding and calling a coordinator.
-        status_timeout_s: The same for a status, beside the wait for changes. Clients time out after
-            ten seconds, and need the reason before that.
-        list_timeout_s: Reading archived jobs for a list, which is marked as incomplete if some take
-            longer.
+        submit_timeout_s: Timeout of a whole submission.
+        ask_timeout_s: Timeout of finding and calling a coordinator.
+        status_timeout_s: Timeout of a status request, in addition to its wait for changes. Clients
+            time out after ten seconds, and need the reason before that.
+        list_timeout_s: Timeout of reading archived jobs for a list, which is marked as incomplete
+            if some take longer.
         status_wait_max_s: The longest that a status request may wait for changes.
-        status_pace_s: How long such a request waits for further changes, unless the job has ended.
+        status_pace_s: How long a status request waits for further changes, unless the job has
+            ended.
         gather_s: How long successes that nothing depends on yet wait for a common commit.
         run_ahead_s: How long a job that its first coordinator runs alone may take, so that it is
-            committed together with its end. The answer to its submission waits that long at most.
+            committed together with its end. The response to its submission waits that long at most.
             Keep it below `raft.first_entry_delay`, or an empty entry takes a sync before it.
         slot_work_s: How long several short attempts that share a slot may take together.
         inputs_wait_s: How long an attempt that has read all its inputs waits for more, before it is
@@ -82,36 +85,37 @@ class CoordinationConfig:
         settle_s: How long a call to a voter waits for an election to end, or for a majority to
             confirm the leader.
         pause_min_s: First pause between two rounds of finding a coordinator; doubles.
-        pause_max_s: The longest such pause.
+        pause_max_s: Longest pause between two rounds of finding a coordinator.
         rest_max_s: The longest time for which a node requests no work of a job that fails on it.
         all_failing_s: After how long a job ends if every node that may run it fails its attempts.
-        offer_interval_s: Between offers to a node that does not respond to them.
+        offer_interval_s: Interval of offers to a node that does not respond to them.
         silence_s: After how long without heartbeats a node that runs attempts is asked for one.
-        keepalive_s: Between heartbeats of a node that runs attempts.
-        idle_check_s: Between heartbeats of a node that knows a job but runs none of its attempts.
+        keepalive_s: Interval of the heartbeats of a node that runs attempts.
+        idle_check_s: Interval of the heartbeats of a node that knows a job but runs none of its
+            attempts.
         give_up_s: After how long without a coordinator a node drops a job.
         unseen_grace_s: How long a new coordinator waits for nodes that it has not seen alive yet,
             and any coordinator for a node of the job's release, before the job starts again.
-        upkeep_interval_s: Between checks of a group's voters.
+        upkeep_interval_s: Interval of the checks of a group's voters.
         voter_missing_s: After how long a voter that is not alive is replaced.
         voters_lost_s: After how long without most of its voters a job fails its waiters, and can
             be killed without them.
         abandoned_s: After how long a group that never received its job ends.
-        resolve_timeout_s: Reading the tags among a job's inputs.
+        resolve_timeout_s: Timeout of reading the tags among a job's inputs.
         keep_inputs_after_s: After how long a job's inputs are protected from garbage collection.
-        sweep_interval_s: Between checks of groups that have no leader.
-        garbage_interval_s: Between searches for files of ended jobs on the node.
-        offers_max: Offers sent in one turn.
-        turn_attempts_max: A turn processes heartbeats until they report and request so many
-            attempts, since it must not hold the event loop for long.
-        answer_inputs_max: A response assigns tasks until they have so many inputs, which take 100
-            bytes each and more. The node is then offered the rest.
+        sweep_interval_s: Interval of the checks of groups that have no leader.
+        garbage_interval_s: Interval of the searches for files of ended jobs on the node.
+        offers_max: Maximum number of offers that a coordinator sends in one turn.
+        turn_attempts_max: Maximum number of attempts that the heartbeats of one turn report and
+            request; it keeps a turn from blocking the event loop.
+        answer_inputs_max: A response assigns tasks until they have this many inputs, which take at
+            least 100 bytes each. The node is then offered the rest.
         unreached_max: How often a task may miss inputs that only one node cannot reach, until they
             are recomputed.
-        archive_pause_s: Between attempts to archive a job while DDFS is unavailable.
+        archive_pause_s: Pause between attempts to archive a job while DDFS is unavailable.
         records_cached_max: Archived jobs that a node caches.
         summaries_cached_max: Summaries of archived jobs that a node caches.
-        listen_s: Between collections of the lines that a job's tasks print.
+        listen_s: Interval of collecting the lines that a job's tasks print.
         wire: The highest wire version that this node supports.
     """
 

@@ -57,23 +57,24 @@ class SchedulerConfig:
         retry_elsewhere_s: How long a failed task may wait for a node on which it did not fail; each
             further failure of a node makes it `ELSEWHERE_FACTOR` times as long. Otherwise one node
             with a full disk could end a job while all others are busy.
-        retry_elsewhere_max_s: The longest such wait.
+        retry_elsewhere_max_s: Longest wait of a failed task for another node.
         user_pause_s: Pause before the first retry of a failure of the user's code; triples.
-        user_pause_max_s: The longest such pause.
+        user_pause_max_s: Longest pause before a retry of a failure of the user's code.
         retry_pause_s: Pause before the first retry of a failure that is not the user's, and after
             inputs were unreachable for the second time; doubles.
         retry_pause_max_s: The longest pause after a failure.
         starved_pause_max_s: The longest pause after unreachable inputs. It is short, since inputs
             are reachable only for moments while nodes keep failing.
-        made_again_pause_max_s: The same for inputs that another job recomputes, which may take
-            hours.
-        backup_after_s: The least age at which an attempt gets a backup.
-        backup_factor: The same in medians of its stage, for inputs of median size; more in
-            proportion for larger ones.
-        backup_blind_s: The same while the median is unknown, because no attempt of the stage has
-            succeeded since this leader was elected.
-        hung_factor: Once a task runs on every node, an attempt that takes so many medians, and at
-            least `backup_blind_s`, counts as hung, and the same nodes may try again.
+        made_again_pause_max_s: Longest pause after unreachable inputs that another job recomputes,
+            which may take hours.
+        backup_after_s: Minimum age at which an attempt gets a backup.
+        backup_factor: Minimum age for a backup in median durations of the stage, for inputs of
+            median size; proportionally more for larger ones.
+        backup_blind_s: Minimum age for a backup while the median is unknown, because no attempt of
+            the stage has succeeded since this leader was elected.
+        hung_factor: Once a task runs on every node, an attempt that takes this many median
+            durations, and at least `backup_blind_s`, counts as hung, and the same nodes may try
+            again.
         copies_max: How many attempts of a task may run at a time, including the first one.
         scan_max: How many waiting tasks of a stage are checked for one choice.
     """

@@ -68,9 +68,9 @@ def csv_reader(
         url: What the file is called in errors.
         params: Has no effect.
         header: False for rows that are lists, or the names of the columns of a table that has none.
-        delimiter: What separates the fields; when left out, the one of DELIMITERS that is in the
+        delimiter: What separates the fields; default: the comma, semicolon, tab or bar in the
             first row.
-        skip: So many lines stand above the first row.
+        skip: Number of lines to skip before the first row.
         encoding: Of the text; when left out, UTF-8 or as a byte order mark says.
 
     Raises BadRow, UnreadableKind and CorruptRecords.

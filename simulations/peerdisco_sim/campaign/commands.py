@@ -35,7 +35,13 @@ from peerdisco_sim.world.recorder import TimedEvent
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path, allow_dash=True))
 @click.option("--events", is_flag=True, help="Print everything that was recorded.")
-@click.option("--log-level", type=LEVELS, default="WARNING", show_default=True)
+@click.option(
+    "--log-level",
+    type=LEVELS,
+    default="WARNING",
+    show_default=True,
+    help="Level of the log of the simulated nodes.",
+)
 @click.option("--digest", is_flag=True, help="Print the digest only.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def replay(file: Path, events: bool, log_level: str, digest: bool, as_json: bool) -> None:
@@ -61,7 +67,13 @@ def replay(file: Path, events: bool, log_level: str, digest: bool, as_json: bool
 @click.argument("file", type=click.Path(path_type=Path), required=False)
 @click.option("--seed", type=int, help="Shrink the schedule of this seed instead of a file.")
 @click.option("--jobs", type=click.IntRange(min=1), default=None, help="Number of concurrent runs.")
-@click.option("--runs", type=click.IntRange(min=1), default=RUNS_MAX, show_default=True)
+@click.option(
+    "--runs",
+    type=click.IntRange(min=1),
+    default=RUNS_MAX,
+    show_default=True,
+    help="Maximum number of runs.",
+)
 @click.option("-o", "--output", type=OUTPUT, help="Where to write the result.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def shrink(
@@ -109,7 +121,13 @@ def corpus(directory: Path, jobs: int | None, as_json: bool) -> None:
 
 
 @click.command()
-@click.option("--minutes", type=click.FloatRange(min=0.0), default=30.0, show_default=True)
+@click.option(
+    "--minutes",
+    type=click.FloatRange(min=0.0),
+    default=30.0,
+    show_default=True,
+    help="How long to run.",
+)
 @click.option("--seed", type=int, default=None, help="The first seed [random].")
 @click.option("--jobs", type=click.IntRange(min=1), default=None, help="Number of concurrent runs.")
 @click.option("--keep", type=KEEP, help="Directory for what failed.")

@@ -17,12 +17,38 @@ USUAL = Plan()
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path, exists=True), required=False)
-@click.option("--nodes", type=click.IntRange(min=3), default=USUAL.nodes, show_default=True)
-@click.option("--slots", type=click.IntRange(min=1), default=USUAL.slots, show_default=True)
-@click.option("--tasks", type=click.IntRange(min=1), default=USUAL.tasks, show_default=True)
-@click.option("--task-seconds", type=click.FloatRange(min=0), default=USUAL.task_s)
-@click.option("--killed", type=click.IntRange(min=0), default=USUAL.killed, show_default=True)
-@click.option("--seed", type=int, default=USUAL.seed, show_default=True)
+@click.option(
+    "--nodes",
+    type=click.IntRange(min=3),
+    default=USUAL.nodes,
+    show_default=True,
+    help="Size of the cluster.",
+)
+@click.option(
+    "--slots",
+    type=click.IntRange(min=1),
+    default=USUAL.slots,
+    show_default=True,
+    help="Slots of each node.",
+)
+@click.option(
+    "--tasks",
+    type=click.IntRange(min=1),
+    default=USUAL.tasks,
+    show_default=True,
+    help="Number of tasks.",
+)
+@click.option(
+    "--task-seconds", type=click.FloatRange(min=0), default=USUAL.task_s, help="Duration of a task."
+)
+@click.option(
+    "--killed",
+    type=click.IntRange(min=0),
+    default=USUAL.killed,
+    show_default=True,
+    help="Number of nodes to kill during the job.",
+)
+@click.option("--seed", type=int, default=USUAL.seed, show_default=True, help="Seed of the run.")
 @click.option("-o", "--output", type=OUTPUT, help="Where to write the recording.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def measure(

@@ -19,7 +19,13 @@ CANARY_SEEDS = 3
 
 @click.command()
 @click.option("--only", type=click.Choice(list(BUGS)), multiple=True, help="These bugs only.")
-@click.option("--seeds", type=click.IntRange(min=1), default=SEEDS_MAX, show_default=True)
+@click.option(
+    "--seeds",
+    type=click.IntRange(min=1),
+    default=SEEDS_MAX,
+    show_default=True,
+    help="Maximum number of seeds for each bug.",
+)
 @click.option("--seed", type=int, help="Run this seed once, and show what it finds.")
 @click.option("--swarm", is_flag=True, help="Run the general schedules, not those for the bug.")
 @click.option("--jobs", type=click.IntRange(min=1), default=None, help="Number of concurrent runs.")

@@ -31,8 +31,20 @@ NODES_MAX = 30
 
 @click.command()
 @click.argument("file", required=False, type=click.Path(exists=True, dir_okay=False))
-@click.option("--minutes", type=click.FloatRange(min=0.1), default=2.0, show_default=True)
-@click.option("--nodes", type=click.IntRange(1, NODES_MAX), default=5, show_default=True)
+@click.option(
+    "--minutes",
+    type=click.FloatRange(min=0.1),
+    default=2.0,
+    show_default=True,
+    help="How long to run.",
+)
+@click.option(
+    "--nodes",
+    type=click.IntRange(1, NODES_MAX),
+    default=5,
+    show_default=True,
+    help="Size of the cluster.",
+)
 @click.option("--seed", type=int, default=1, show_default=True, help="The first seed.")
 @click.option("--loopback", is_flag=True, help="No namespaces, no mounts, even as root.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")

@@ -24,7 +24,7 @@ from peerdisco_sim.rules.raft import Fail
 
 COPIES_MAX = SchedulerConfig().copies_max
 ATTEMPTS_MAX = 64 + STARVED_MAX
-"""Of one task: what the budgets of `coordination/state.py` add up to, and a few backups."""
+"""Of one task: what the budgets of `coordination/state/` add up to, and a few backups."""
 
 AFTERLIFE_S = 45.0
 """So late may an assignment that was committed before the end still reach its node."""

@@ -20,9 +20,21 @@ from peerdisco_sim.timeline.watch import MESSAGES_MAX, Watcher
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path), required=False)
 @click.option("--seed", type=int, help="Run this seed's schedule instead of a file.")
-@click.option("-o", "--output", type=OUTPUT, required=True)
-@click.option("--messages", type=click.IntRange(min=0), default=MESSAGES_MAX, show_default=True)
-@click.option("--log-level", type=LEVELS, default="WARNING", show_default=True)
+@click.option("-o", "--output", type=OUTPUT, required=True, help="Where to write the page.")
+@click.option(
+    "--messages",
+    type=click.IntRange(min=0),
+    default=MESSAGES_MAX,
+    show_default=True,
+    help="Maximum number of messages on the page.",
+)
+@click.option(
+    "--log-level",
+    type=LEVELS,
+    default="WARNING",
+    show_default=True,
+    help="Level of the log of the simulated nodes.",
+)
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def timeline(
     file: Path | None, seed: int | None, output: Path, messages: int, log_level: str, as_json: bool

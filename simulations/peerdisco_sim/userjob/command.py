@@ -17,10 +17,20 @@ from peerdisco_sim.userjob.trial import STORM_S, try_job
 @click.command()
 @click.argument("file")
 @click.option("--input", "inputs", multiple=True, help="What to read instead of the job's input.")
-@click.option("--nodes", type=click.IntRange(1, 50), default=5, show_default=True)
-@click.option("--seeds", type=click.IntRange(min=0), default=20, show_default=True)
+@click.option(
+    "--nodes", type=click.IntRange(1, 50), default=5, show_default=True, help="Size of the cluster."
+)
+@click.option(
+    "--seeds", type=click.IntRange(min=0), default=20, show_default=True, help="Number of seeds."
+)
 @click.option("--seed", type=int, default=1, show_default=True, help="The first seed.")
-@click.option("--duration", type=DURATION, default=STORM_S, show_default=True)
+@click.option(
+    "--duration",
+    type=DURATION,
+    default=STORM_S,
+    show_default=True,
+    help="Duration of the fault phase, in seconds.",
+)
 @click.option(
     "--jobs", type=click.IntRange(min=1), default=None, help="Number of concurrent clusters."
 )
