@@ -6,6 +6,7 @@
 #   make simulate SEED=17 one seeded cluster make bench NAME=walking
 #   make storms SEEDS=100 so many clusters under seeded disasters, and every schedule ever kept
 # STORMS=no keeps them out of make test.
+#   make reference        docs/reference/, from help texts and docstrings
 # PYTHON=python3.13 chooses the interpreter, WHEELS=DIR installs without a network.
 
 VENV ?= .venv
@@ -27,7 +28,7 @@ PYTEST = $(BIN)/python -m pytest -q -n $$(($(JOBS) + 1)) --dist worksteal
 # Tests and storms start hundreds of interpreters: without byte code each would compile for seconds.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: demo test test-fast check format simulate swarm storms bench wheel lock clean
+.PHONY: demo test test-fast check format reference simulate swarm storms bench wheel lock clean
 
 demo: $(STAMP)
 	@$(BIN)/peerdisco demo $(ARGS)
@@ -48,6 +49,9 @@ check: $(STAMP)
 format: $(STAMP)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
+
+reference: $(STAMP)
+	$(BIN)/python docs/reference/generate.py
 
 simulate: $(STAMP)
 	$(BIN)/peerdisco simulate run --seed $(SEED) $(ARGS)

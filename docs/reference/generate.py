@@ -1,0 +1,345 @@
+"""Writes the pages of this folder from help texts, signatures and docstrings: `make reference`.
+
+It uses neither click's formatter nor the `repr` of types, so the output does not depend on the
+terminal or on the version of Python. Environment variables have no docstrings; their meanings are
+in `variables.toml`. `tests/test_documents.py` fails when a page is out of date.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import re
+import tomllib
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+import peerdisco
+from peerdisco import functions, util
+from peerdisco.cli.start import peerdisco as root_command
+from peerdisco.client.jobs.records import Records
+from peerdisco.coordination import CoordinationConfig
+from peerdisco.execution import ExecutionConfig
+from peerdisco.functions.task import TaskFacts
+from peerdisco.process.settings import known_settings
+from peerdisco_dht import PlannerConfig, StorageConfig
+from peerdisco_election import RaftConfig
+from peerdisco_gossip import GossipConfig
+
+FOLDER = Path(__file__).parent
+NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
+COMPONENTS = {
+    "storage": StorageConfig(),
+    "layout": PlannerConfig(),
+    "coordination": CoordinationConfig(),
+    "execution": ExecutionConfig(),
+    "gossip": GossipConfig(),
+    "raft": RaftConfig(),
+}
+RETURNED = (Records, peerdisco.Cluster)
+"""Classes whose objects a program gets, but does not construct."""
+COMMON_MIN = 15
+"""An option that at least this many commands share is described once."""
+SECTION = re.compile(r"^(Args|Attributes|Raises):\n((?: {4}.*\n?)+)", re.MULTILINE)
+ENTRY = re.compile(r"^ {4}(\S.*?): (.*(?:\n {8}.*)*)", re.MULTILINE)
+
+Blocks = Iterator[str]
+"""Headings, paragraphs, tables and code of a page."""
+
+
+def pages() -> dict[str, str]:
+    """The text of each page, by file name."""
+    makers = {
+        "commands.md": commands,
+        "python.md": python,
+        "job-options.md": job_options,
+        "settings.md": settings,
+        "environment.md": environment,
+    }
+    return {
+        name: "\n\n".join(filter(None, [NOTICE, *make()])) + "\n" for name, make in makers.items()
+    }
+
+
+def commands() -> Blocks:
+    """Every command with its arguments and options."""
+    found = list(_walk(root_command, "peerdisco"))
+    rows = [_option_row(option) for _, command in found for option in _options(command)]
+    common = [row for row in dict.fromkeys(rows) if rows.count(row) >= COMMON_MIN]
+    yield "# Commands"
+    groups = [path for path, _ in found if path.count(" ") == 1]
+    yield ", ".join(f"[{path.split()[1]}](#{path.replace(' ', '-')})" for path in groups)
+    yield (
+        "Every command takes `-h` or `--help`. Defaults that are not a plain value are in "
+        "brackets. See also the [exit codes](../operations.md#exit-codes)."
+    )
+    yield "## Common options"
+    yield _table(("option", "default", "meaning"), common)
+    for path, command in found:
+        yield f"{'##' if path.count(' ') < 2 else '###'} {path}"
+        pieces = command.collect_usage_pieces(click.Context(command))
+        if isinstance(command, click.Group):  # click's versions differ in these brackets
+            pieces[-1] = "[COMMAND]" if command.invoke_without_command else "COMMAND"
+        yield "    " + " ".join([path, *filter(None, pieces)])
+        text = _described(path, command.help)
+        yield _prose(re.sub(r"\n\n(\x08\n)?(?=peerdisco )", "\n\n    ", text))  # examples
+        own = [_option_row(option) for option in _options(command)]
+        yield _table(("option", "default", "meaning"), [row for row in own if row not in common])
+        if shared := [re.findall(r"--[\w-]+", row[0])[0] for row in own if row in common]:
+            yield f"[Common options](#common-options): `{'`, `'.join(shared)}`."
+
+
+def _walk(command: click.Command, path: str) -> Iterator[tuple[str, click.Command]]:
+    yield path, command
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            below = command.get_command(context, name)
+            assert below is not None
+            yield from _walk(below, f"{path} {name}")
+
+
+def _options(command: click.Command) -> list[click.Option]:
+    return [one for one in command.params if isinstance(one, click.Option) and not one.hidden]
+
+
+def _option_row(option: click.Option) -> tuple[str, str, str]:
+    names = ", ".join([*option.opts, *option.secondary_opts])
+    if not option.is_flag:
+        choices = "|".join(getattr(option.type, "choices", ()))
+        names += f" {option.metavar or choices or option.type.name.split()[0].upper()}"
+    default = option.to_info_dict()["default"]
+    shown = " ".join(default) if isinstance(default, tuple) else default
+    is_plain = not option.is_flag and shown not in (None, "")
+    meaning = _described(names, option.help)
+    if option.required:
+        meaning += " Required."
+    return f"`{names}`", f"`{shown}`" if is_plain else "", meaning
+
+
+def python() -> Blocks:
+    """The public classes and functions."""
+    public = {name: getattr(peerdisco, name) for name in peerdisco.__all__ if name[0] != "_"}
+    errors = {
+        name: value
+        for name, value in public.items()
+        if inspect.isclass(value) and issubclass(value, Exception)
+    }
+    yield "# Python interface"
+    yield "The guides to [jobs](../jobs.md) and [DDFS](../ddfs.md) have examples."
+    yield ", ".join(f"[{name}](#{name.lower()})" for name in public if name not in errors) + (
+        "; [Records](#records), [exceptions](#exceptions), "
+        "[peerdisco.functions](#peerdiscofunctions), [peerdisco.util](#peerdiscoutil)"
+    )
+    for name, value in {**public, "Records": Records}.items():
+        if name not in errors:
+            yield from _definition("##", name, value)
+    yield "## Exceptions"
+    yield _table(
+        ("exception", "is a", "meaning"),
+        (
+            (
+                f"`{name}`",
+                ", ".join(f"`{base.__name__}`" for base in error.__mro__[1:-3]),
+                _doc(error).partition("\n\n")[0],
+            )
+            for name, error in errors.items()
+        ),
+    )
+    yield "## peerdisco.functions"
+    for name in functions.__all__:
+        value = getattr(functions, name)
+        if name == "Task":
+            yield from ("### Task", _markdown(_doc(TaskFacts)))
+        elif isinstance(value, tuple):
+            chain = ", ".join(f"`{one.__name__}`" for one in value)
+            yield from (f"### {name}", f"A chain of input streams: {chain}.")
+        elif name not in public:
+            yield from _definition("###", name, value)
+    yield "## peerdisco.util"
+    yield from _definition("###", "kvgroup", util.kvgroup)
+
+
+def _definition(level: str, name: str, value: Any) -> Blocks:
+    yield f"{level} {name}"
+    if value is peerdisco.Job.run:
+        yield f"{_doc(value).splitlines()[0]} See [job options](job-options.md)."
+        return
+    call = value.__init__ if inspect.isclass(value) else value
+    if inspect.isroutine(call) and hasattr(call, "__code__") and value not in RETURNED:
+        yield f"```python\n{_signature(name.rpartition('.')[2], call)}\n```"
+    yield _markdown(_doc(value))
+    if not inspect.isclass(value):
+        return
+    members = [
+        member
+        for base in value.__mro__
+        if base.__module__.startswith("peerdisco")
+        for member in vars(base)
+        if member[0] != "_"
+    ]
+    found = {member: getattr(value, member) for member in members}
+    fields = getattr(value, "__dataclass_fields__", ())
+    methods = {
+        member: one
+        for member, one in found.items()
+        if (inspect.isfunction(one) or inspect.ismethod(one)) and member not in fields
+    }
+    if value is peerdisco.AsyncDDFS:
+        yield ", ".join(f"[{member}](#ddfs{member})" for member in methods)
+        return
+    for member, method in methods.items():
+        yield from _definition(f"{level}#", f"{name}.{member}", method)
+
+
+def _signature(name: str, function: Callable[..., Any]) -> str:
+    """Without annotations, most of which are aliases that a reader cannot look up here."""
+    parameters = [
+        one.replace(annotation=one.empty, default=_shown(one.default))
+        for one in inspect.signature(function).parameters.values()
+        if one.name != "self"
+    ]
+    parts = str(inspect.Signature(parameters))[1:-1]
+    if len(name) + len(parts) > 96:
+        parts = "\n    " + re.sub(r", (?=[*/]|\w+(=|,|$))", ",\n    ", parts) + ",\n"
+    return f"{name}({parts})"
+
+
+class _Source(str):
+    """A default value as it would be typed."""
+
+    __slots__ = ()
+    __repr__ = str.__str__
+
+
+def _shown(default: object) -> object:
+    if default is inspect.Parameter.empty:
+        return default
+    text = repr(default).replace("'", '"')
+    return _Source("..." if "<" in text else text)
+
+
+def job_options() -> Blocks:
+    """The arguments of `Job.run`."""
+    text = _doc(peerdisco.Job.run)
+    meanings = _entries(text, "Args")
+    before, _, after = text.partition("Args:\n")
+    yield "# Job options"
+    yield "The keyword arguments of `Job.run`; the [guide to jobs](../jobs.md) has examples."
+    yield _markdown(before)
+    yield _table(
+        ("option", "default", "meaning"),
+        (
+            (f"`{name}`", f"`{one.default!r}`", _described(name, meanings.get(name)))
+            for name, one in inspect.signature(peerdisco.Job.run).parameters.items()
+            if name != "self"
+        ),
+    )
+    yield _markdown(after.partition("\n\n")[2])
+
+
+def settings() -> Blocks:
+    """What `--set` accepts."""
+    yield "# Settings"
+    yield (
+        "Change these with `peerdisco --set NAME=VALUE`, or under `[set]` in a "
+        "[configuration file](../operations.md#settings); a node reads them when it starts. Its "
+        "other settings are the [options of `peerdisco`](commands.md#peerdisco)."
+    )
+    yield (
+        "Times are in seconds. Numbers may end in K, M, G or T, which are powers of 1024. The "
+        "defaults are those of a cluster on a network: on loopback, `layout.join_after_s` and "
+        "some times of `gossip` are shorter."
+    )
+    sections: dict[str, list[tuple[str, str, str]]] = {name: [] for name in COMPONENTS}
+    for name, default in known_settings().items():
+        component, *path, field = name.split(".")
+        config: object = COMPONENTS[component]
+        for step in path:
+            config = getattr(config, step)
+        assert dataclasses.is_dataclass(config)
+        meaning = _described(name, _entries(_doc(type(config)), "Attributes").get(field))
+        sections[component].append((f"`{name}`", _number(name, default), meaning))
+    for component, rows in sections.items():
+        yield from (f"## {component}", _table(("setting", "default", "meaning"), rows))
+
+
+def _number(name: str, value: float) -> str:
+    for unit, size in (("T", 1 << 40), ("G", 1 << 30), ("M", 1 << 20), ("K", 1 << 10)):
+        if "bytes" in name and value and value % size == 0:
+            return f"{int(value) // size}{unit}"
+    return str(value).removesuffix(".0")
+
+
+def environment() -> Blocks:
+    """The variables of `variables.toml`, and those that stand for a node's options."""
+    sections = tomllib.loads((FOLDER / "variables.toml").read_text(encoding="utf-8"))
+    yield "# Environment variables"
+    for title, variables in sections.items():
+        rows = [(f"`{'`, `'.join(names.split())}`", text) for names, text in variables.items()]
+        yield from (f"## {title}", _table(("variable", "meaning"), rows))
+    yield "## Options of a node"
+    yield (
+        "Each stands for an [option of `peerdisco`](commands.md#peerdisco). It overrides the "
+        "[configuration files](../operations.md#settings), and the command line overrides it. "
+        "Flags take `1` or `0`; `PEERDISCO_SET` takes several settings with spaces between them."
+    )
+    yield _table(
+        ("variable", "option"),
+        ((f"`{one.envvar}`", f"`{one.opts[0]}`") for one in _options(root_command) if one.envvar),
+    )
+
+
+def _doc(value: Any) -> str:
+    return _described(value.__qualname__, value.__doc__)
+
+
+def _described(name: str, text: str | None) -> str:
+    if not text:
+        raise ValueError(f"{name} has no description: add one to its docstring or help text")
+    return inspect.cleandoc(text)
+
+
+def _entries(docstring: str, title: str) -> dict[str, str]:
+    """The entries of a section such as `Args:`."""
+    sections = dict(SECTION.findall(docstring))
+    return {name: " ".join(text.split()) for name, text in ENTRY.findall(sections.get(title, ""))}
+
+
+def _markdown(docstring: str) -> str:
+    def listed(section: re.Match[str]) -> str:
+        title = "" if section[1] == "Args" else f"{section[1]}:\n\n"
+        entries = _entries(section[0], section[1]).items()
+        return title + "".join(
+            f"- `{name.replace(', ', '`, `')}`: {text}\n" for name, text in entries
+        )
+
+    return _prose(SECTION.sub(listed, docstring)).strip()
+
+
+def _prose(text: str) -> str:
+    """Indent examples as code blocks, and escape what Markdown would take for markup."""
+    return "\n\n".join(
+        re.sub(r"^ {1,3}(?=\S)", "    ", part, flags=re.MULTILINE)
+        if part.startswith(" ")
+        else _escaped(part)
+        for part in text.split("\n\n")
+    )
+
+
+def _escaped(text: str) -> str:
+    return re.sub(r"(`[^`]*`)|[<*$]", lambda found: found[1] or f"\\{found[0]}", text)
+
+
+def _table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    cells = [[_escaped(" ".join(cell.split())).replace("|", r"\|") for cell in row] for row in rows]
+    lines = [f"| {' | '.join(row)} |" for row in (heads, *cells)]
+    return "\n".join([lines[0], "|---" * len(heads) + "|", *lines[1:]]) if cells else ""
+
+
+if __name__ == "__main__":
+    for file_name, page in pages().items():
+        (FOLDER / file_name).write_text(page, encoding="utf-8")
