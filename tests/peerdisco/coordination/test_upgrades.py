@@ -179,3 +179,15 @@ async def test_temporary_results_that_lose_a_part_after_an_upgrade_are_all_made_
     assert {f"word of {WIRE}": TASKS} == await temporary_results(world)
     with pytest.raises(LookupError, match="started again after an upgrade"):
         await outputs.locate(earlier)
+
+
+async def test_temporary_results_are_made_anew_when_their_node_stays_away(world, pack):
+    await upgrade_with_temporary_results(world, pack)
+    holder = (await world.nodes["n0"].room.outputs.outputs("job@1", 1)).outputs[0].node
+    reader = next(node for node in NODES if node != holder)
+    await world.crash(holder)
+    await asyncio.sleep(10 * world.config.unseen_grace_s)
+    assert RESTARTED not in messages(await world.ended(reader, "job@1"))  # it may return with them
+    world.are_strangers = True  # it is not expected back any more
+    await asyncio.sleep(10 * world.config.unseen_grace_s)
+    assert RESTARTED in messages(await world.ended(reader, "job@1"))
