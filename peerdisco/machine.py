@@ -95,7 +95,7 @@ class Disk(Protocol):
         """How full the file system is.
 
         Commits and small files still work when it is full, as long as the metadata's reserve
-        lasts (`peerdisco/room.py`).
+        lasts (`peerdisco/disk_space.py`).
         """
 
 
@@ -230,7 +230,7 @@ class Machine:
             private key (both raw 32 bytes).
         from_own_user: Whether a connection within this machine is one of the user that runs the
             node, or of root; given the addresses of its client and of its server.
-        knob: Turns settings; see `peerdisco.knobs`.
+        knob: Turns settings; see `peerdisco.overrides`.
         own_host: Where the machine is reached now, given where it was; asked again and again.
     """
 

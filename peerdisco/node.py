@@ -41,10 +41,10 @@ from peerdisco.joining.entrance import ClusterMembers, Entrance, keep_roster
 from peerdisco.joining.identity import Identity, load_identity
 from peerdisco.joining.joining import GRANT_LIFE_S, join_routes, join_token
 from peerdisco.joining.reachability import Reachability
-from peerdisco.knobs import C, tuned
 from peerdisco.layout_group import GROUP as LAYOUT_GROUP
 from peerdisco.layout_group import LayoutGroup
 from peerdisco.machine import Machine, Store
+from peerdisco.overrides import C, tuned
 from peerdisco.peers import Peers
 from peerdisco.status.facts import FACTS_KEY, NodeFacts, name_of
 from peerdisco.status.load import Loads, Weakest

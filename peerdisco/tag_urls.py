@@ -1,7 +1,7 @@
 """Tokens in the URLs of tags: `tag://USER:TOKEN@HOST/NAME`, as in Disco. Pure.
 
 Every user of a cluster can read every job, so no such URL may enter one. Whoever makes a job's pack
-reads the tag with the token: `client/inputs.py`, and `api/submissions.py` for jobs in JSON.
+reads the tag with the token: `client/jobs/inputs.py`, and `api/submissions.py` for jobs in JSON.
 """
 
 from __future__ import annotations

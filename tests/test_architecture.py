@@ -85,8 +85,8 @@ IMPURE_IMPORTS = (
 OUTSIDE_THE_SIMULATOR = (
     "peerdisco/__init__.py",
     "peerdisco/__main__.py",
-    "peerdisco/process/daemon.py",
-    "peerdisco/process/startup.py",
+    "peerdisco/daemon/daemon.py",
+    "peerdisco/daemon/startup.py",
     "peerdisco/cli/**/*.py",
     "peerdisco/client/**/*.py",
     "peerdisco/demo/**/*.py",
@@ -95,6 +95,7 @@ OUTSIDE_THE_SIMULATOR = (
     "peerdisco/native/build.py",
     "peerdisco/worker/__main__.py",
     "peerdisco/worker/process/*.py",
+    "peerdisco/worker/foreign/*.py",
 )
 """What talks to the real machine or lives in other processes than the node: what people call, the
 daemon before and around `run_node`, the host, the worker's own processes. Nothing that runs in the
@@ -567,7 +568,7 @@ async def wait(tasks):
         (banned_names, "import sqlite3"),
         (banned_names, "from asyncio import create_task\ncreate_task(x)"),
         (reaching_outside, "from peerdisco.host.disk import HostDisk"),
-        (reaching_outside, "from peerdisco.process import daemon"),
+        (reaching_outside, "from peerdisco.daemon import daemon"),
         (reaching_outside, "import peerdisco.client.job"),
         (records_decoded_in_the_daemon, "from peerdisco.dataflow import read_records"),
         (shared_state, "seen: dict[str, int] = {}"),

@@ -8,16 +8,16 @@ import pytest
 
 from docs.reference import generate
 from peerdisco.client import resolve
+from peerdisco.daemon.settings import known_settings
 from peerdisco.disco.settings import DEFAULTS
-from peerdisco.host.processes import MATHS_THREADS
-from peerdisco.process.settings import known_settings
-from peerdisco.worker.process.programs import INHERITED
+from peerdisco.host.task_processes import MATHS_THREADS
+from peerdisco.worker.process.subprocesses import INHERITED
 from tests.test_architecture import PACKAGES, ROOT
 
 COMPUTED = {
     "peerdisco.cli.configuration": [resolve.VARIABLE],
     "peerdisco.disco.settings": DEFAULTS,
-    "peerdisco.worker.process.programs": INHERITED,
+    "peerdisco.worker.process.subprocesses": INHERITED,
 }
 """The variables that a module reads by a name that is not one of its own constants."""
 OWN_VARIABLE = re.compile(r"(PEERDISCO|DISCO|DDFS)_[A-Z_]+")

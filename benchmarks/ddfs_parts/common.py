@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable
 
 from peerdisco.client import Cluster
-from peerdisco.client.session import Session
 from peerdisco.client.target import parse_target
+from peerdisco.client.transport.session import Session
 
 SETTLE_S = 120.0
 

@@ -22,9 +22,9 @@ from peerdisco import functions, util
 from peerdisco.cli.start import peerdisco as root_command
 from peerdisco.client.jobs.records import Records
 from peerdisco.coordination import CoordinationConfig
+from peerdisco.daemon.settings import known_settings
 from peerdisco.execution import ExecutionConfig
 from peerdisco.functions.task import TaskFacts
-from peerdisco.process.settings import known_settings
 from peerdisco_dht import PlannerConfig, StorageConfig
 from peerdisco_election import RaftConfig
 from peerdisco_gossip import GossipConfig

@@ -72,7 +72,7 @@ def chosen_numbers(ctx: click.Context, given: tuple[str, ...]) -> tuple[str, ...
 
     Raises ConfigurationError for an invalid one in a file, and names the file.
     """
-    from peerdisco.process.settings import known_settings, parse_setting
+    from peerdisco.daemon.settings import known_settings, parse_setting
 
     entries: Mapping[str, Entry] = ctx.meta[ENTRIES]
     in_files = []
@@ -128,7 +128,7 @@ def _peer(node: click.Context) -> Setting:
 
 
 def _numbers(node: click.Context, *, every: bool) -> Iterator[Setting]:
-    from peerdisco.process.settings import known_settings, parse_settings
+    from peerdisco.daemon.settings import known_settings, parse_settings
 
     chosen = parse_settings(chosen_numbers(node, node.params["settings"]))
     in_variable = parse_settings(node.params["settings"])

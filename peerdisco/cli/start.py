@@ -164,10 +164,10 @@ def peerdisco(ctx: click.Context, /, **options: Any) -> None:
     if ctx.invoked_subcommand is not None:
         _refuse_node_options(ctx)
         return
-    from peerdisco.process.platforms import require_node_platform
+    from peerdisco.daemon.platforms import require_node_platform
 
     require_node_platform("a node")
-    from peerdisco.process.daemon import Options, run
+    from peerdisco.daemon.daemon import Options, run
 
     if file := options.pop("join_file"):
         if options["join"] is not None:

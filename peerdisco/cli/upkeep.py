@@ -136,8 +136,8 @@ def show_quotas(cluster: Cluster, output: Output) -> None:
 def _bytes(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
     if text is None:
         return None
+    from peerdisco.daemon.settings import number
     from peerdisco.errors import ConfigurationError
-    from peerdisco.process.settings import number
 
     try:
         return int(number("number of bytes", text, int))

@@ -66,7 +66,7 @@ def check(
 
     It gets tasks with readable, unreadable and missing inputs. No node is needed.
     """
-    from peerdisco.worker.process.conformance import CASES, CONCURRENT, TEXT, check
+    from peerdisco.worker.foreign.conformance import CASES, CONCURRENT, TEXT, check
 
     if not os.access(program, os.X_OK):
         raise click.UsageError(f"{program} cannot be run: chmod +x {shlex.quote(str(program))}")

@@ -12,7 +12,6 @@ from urllib.parse import quote
 
 from peerdisco.client.errors import BadInput, NotFound, Unavailable
 from peerdisco.client.names import owner, unique_job_name
-from peerdisco.client.session import Session
 from peerdisco.client.storing.chunks import size_for
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.transport.connection import Body
@@ -27,6 +26,7 @@ from peerdisco.client.transport.paths import (
     tag_path,
 )
 from peerdisco.client.transport.remote_file import RemoteFile
+from peerdisco.client.transport.session import Session
 from peerdisco_webui.job_messages import (
     EventList,
     EventView,

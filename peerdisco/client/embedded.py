@@ -13,14 +13,14 @@ import threading
 from collections.abc import Callable
 
 from peerdisco.addresses import Address, format_address
-from peerdisco.process.platforms import require_node_platform
+from peerdisco.daemon.platforms import require_node_platform
 
 
 def start() -> Address:
     """Start the node; where it answers. Raises PeerdiscoError when it does not start."""
     require_node_platform("an embedded node")
     # Importing the daemon loads the whole product; programs that use a cluster never do.
-    from peerdisco.process.daemon import start_embedded
+    from peerdisco.daemon.daemon import start_embedded
 
     node = start_embedded()
     _at_exit(node.close)

@@ -26,12 +26,12 @@ from peerdisco.client.errors import (
     StillRunning,
     Unavailable,
 )
-from peerdisco.client.inputs import Input
 from peerdisco.client.jobs.arguments import or_attributes
 from peerdisco.client.jobs.future import VERSION_NEVER, Future
+from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.jobs.progress import Show, display
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.names import input_tag, unique_job_name
-from peerdisco.client.progress import Show, display
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import Replicas, ResultUrls, result_iterator
 from peerdisco.client.submitting.packing import packed

@@ -16,10 +16,10 @@ import msgspec
 from peerdisco.addresses import Address, format_address
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NoCluster
-from peerdisco.client.session import Session
 from peerdisco.client.target import LOCAL, Target, parse_target
 from peerdisco.client.transport.connection import NETWORK_ERRORS, Connection, unchecked_context
 from peerdisco.client.transport.forking import ModuleLock
+from peerdisco.client.transport.session import Session
 from peerdisco.host.configuration import PEER, read_configuration
 from peerdisco.host.streams import open_standard_streams
 

@@ -10,7 +10,7 @@ from typing import Any, cast
 from yarl import URL
 
 from peerdisco.connection_errors import reason_of
-from peerdisco.web_urls import by_way_of, parsed, proxy_for
+from peerdisco.proxies import by_way_of, parsed, proxy_for
 
 
 def open_web(url: str, timeout_s: float) -> HTTPResponse:

@@ -3,8 +3,8 @@
 It passes incoming calls to its `CoordinatorCore`, commits what the core decides, and responds once
 what the response promises is committed. What arrives during a commit goes into the next one. It
 also resolves the job's inputs, sends offers and maintains the group's voters (`voters.py`). It ends
-when it has archived the ended job (`ending.py`), or when another node leads: its successor starts
-from the log.
+when it has archived the ended job (`finalizer.py`), or when another node leads: its successor
+starts from the log.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 import msgspec
 
 from peerdisco.coordination.background import Bell, Spawn, background
-from peerdisco.coordination.ending import Ending
+from peerdisco.coordination.finalizer import Ending
 from peerdisco.coordination.inputs.lister import InputLister
 from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.inputs.resolving import locator, named_inputs, names_tag
@@ -138,7 +138,7 @@ class Coordinator:
     async def _offer_own(self, core: CoordinatorCore) -> None:
         """Offer a new job to this node first: its assignments are committed together with the job.
 
-        So a small job needs no other node, and can run ahead of its log (`state/gathering.py`).
+        So a small job needs no other node, and can run ahead of its log (`state/batching.py`).
         """
         me = self._ports.me
         await self._notices.offer(me, self._group.voters, core)

@@ -7,7 +7,7 @@ a tuple. An encoding only says where a key goes, so keys that differ may share o
 normal forms differs. What does not even equal itself (nan, NaT) meets in one partition.
 
 A key is made simpler by the rule of its class until it consists of text, bytes, numbers and tuples.
-Jobs of wire version 1 have the partitioning of `first_keys.py`.
+Jobs of wire version 1 have the partitioning of `keys_v1.py`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from weakref import WeakKeyDictionary
 from zlib import crc32
 
 from peerdisco import native
-from peerdisco.dataflow import first_keys
+from peerdisco.dataflow import keys_v1
 from peerdisco.dataflow.errors import BadRecord, shown
 
 PartitionFunction = Callable[[Any, int, Any], int]
@@ -44,7 +44,7 @@ def default_partition(key: Any, partitions: int, params: Any = None) -> int:  # 
 
     A job's own partition function may call it: all nodes of the job get the same answer.
     """
-    encode = key_bytes if _wire.get() >= WIRE else first_keys.key_bytes
+    encode = key_bytes if _wire.get() >= WIRE else keys_v1.key_bytes
     return crc32(encode(key)) % partitions
 
 
@@ -70,7 +70,7 @@ def labels_of(keys: Sequence[Any], partitions: int, wire: int = WIRE) -> list[in
             pass  # A lone surrogate among them: the general way encodes it.
     if kinds == {int}:
         return [crc32(b"\x00n%d" % number) % partitions for number in map(hash, keys)]
-    encode = _Encoder().encode if wire >= WIRE else first_keys.key_bytes
+    encode = _Encoder().encode if wire >= WIRE else keys_v1.key_bytes
     return [crc32(encode(key)) % partitions for key in keys]
 
 

@@ -6,7 +6,7 @@ import json
 import sys
 from typing import TYPE_CHECKING, Any
 
-from peerdisco.client.progress import Lines
+from peerdisco.client.jobs.progress import Lines
 from peerdisco.terminal import tame_line
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from peerdisco.client.errors import NotFound, TimedOut
 from peerdisco.client.jobs.future import VERSION_NEVER
 from peerdisco.client.resolve import Peer
 from peerdisco.client.submitting.packing import FUNCTIONS_OF_STAGES
-from peerdisco.client.telling import warn
+from peerdisco.client.warnings import warn
 from peerdisco.disco import JOBPACK_VERSION1, JOBPACK_VERSION2, worker
 from peerdisco.disco.comm import ask
 from peerdisco.disco.error import CommError

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.inputs import find_inputs
+from peerdisco.client.jobs.inputs import find_inputs
 from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.client.submitting.packing import CLASSIC
 from peerdisco.client.submitting.settings import STREAMS

@@ -9,7 +9,7 @@ from peerdisco.addresses import format_address
 from peerdisco.connection_errors import reason_of
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.spool import PIECE_BYTES, SpoolFile
-from peerdisco.web_urls import by_way_of, parsed, proxy_for
+from peerdisco.proxies import by_way_of, parsed, proxy_for
 
 PASSING = (407, 408, 425, 429)
 """Refusals that may be temporary, or caused by this node's proxy."""

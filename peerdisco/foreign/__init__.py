@@ -1,7 +1,7 @@
 """Workers in any language: Disco's worker protocol 1.1, and the job packs that bring them.
 
 `packs.py` reads a pack, `frames.py` and `protocol.py` are the conversation with a worker. All three
-are pure. The task process that holds it is in `peerdisco/worker/process/foreign_task.py`, and
+are pure. The task process that holds it is in `peerdisco/worker/foreign/task.py`, and
 `docs/worker-protocol.md` is for those who write workers.
 """
 

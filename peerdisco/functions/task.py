@@ -56,7 +56,7 @@ class RunningTask:
         self.ask: Callable[[str], bytes | None] = lambda _: None
         """Gets a side result of another task."""
         self.pipe: Pipe = _no_programs
-        """Runs a shell command; see `peerdisco/worker/process/programs.py`."""
+        """Runs a shell command; see `peerdisco/worker/process/subprocesses.py`."""
 
     def enter(self, facts: TaskFacts) -> None:
         """From now on, this task runs."""

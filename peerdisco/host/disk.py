@@ -20,10 +20,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path, PurePosixPath
 from typing import TypeVar
 
+from peerdisco.disk_space import NO_ROOM, check_room
 from peerdisco.host.reserve import Reserve
 from peerdisco.machine import Space
-from peerdisco.private import make_private
-from peerdisco.room import NO_ROOM, check_room
+from peerdisco.private_dirs import make_private
 
 T = TypeVar("T")
 

@@ -11,16 +11,16 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
+from peerdisco.disk_space import reserve_of
 from peerdisco.host.disk import HostDisk, sync_directory
-from peerdisco.host.neighbours import Neighbours
-from peerdisco.host.processes import HostProcesses
 from peerdisco.host.reserve import Reserve
+from peerdisco.host.socket_owner import Neighbours
 from peerdisco.host.store import SqliteStore
+from peerdisco.host.task_processes import HostProcesses
 from peerdisco.host.tls import MutualTls
 from peerdisco.machine import Knob, Machine, as_shipped
-from peerdisco.private import MODE, make_private
-from peerdisco.room import reserve_of
-from peerdisco.worker.process.foreign_user import WorkerUser
+from peerdisco.private_dirs import MODE, make_private
+from peerdisco.worker.foreign.user import WorkerUser
 
 
 @contextlib.contextmanager

@@ -1,8 +1,8 @@
 """The reserve: disk space that is kept free for this node's metadata.
 
 It is a file. When a write of metadata finds the disk full, the file is shortened by a step and the
-write is retried; once there is space, the file grows again. `peerdisco/room.py` has the reason for
-the reserve and its size.
+write is retried; once there is space, the file grows again. `peerdisco/disk_space.py` has the
+reason for the reserve and its size.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import sys
 import threading
 from pathlib import Path
 
-from peerdisco.room import margin_of
+from peerdisco.disk_space import margin_of
 
 logger = logging.getLogger(__name__)
 

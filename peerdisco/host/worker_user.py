@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 from peerdisco.errors import ConfigurationError
-from peerdisco.worker.process.foreign_user import ENTERED, WorkerUser
+from peerdisco.worker.foreign.user import ENTERED, WorkerUser
 
 CAPABILITIES = "CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_KILL, CAP_SETGID and CAP_SETUID"
 

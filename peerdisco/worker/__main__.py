@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 
 from peerdisco.worker.definitions import Definitions
-from peerdisco.worker.functions import FunctionCache
+from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.process.children import die_with_parent
 from peerdisco.worker.process.parent import TASK_ROLE, Parent

@@ -19,7 +19,7 @@ from typing import Any
 import cloudpickle
 
 MAIN = "__main__"
-PROGRAM = "peerdisco.worker.process.program"
+PROGRAM = "peerdisco.worker.process.main_shim"
 """The module that `multiprocessing` imports in place of the program's main module."""
 
 

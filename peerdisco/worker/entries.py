@@ -50,9 +50,9 @@ from peerdisco.dataflow.texts.disco_format import is_disco_stream, read_disco
 from peerdisco.dataflow.texts.lines import decoded
 from peerdisco.dataflow.texts.streams import READ_BYTES, joined
 from peerdisco.dataflow.texts.texts import HEAD_BYTES
+from peerdisco.disk_space import NO_ROOM
 from peerdisco.functions.readers import arrow_reader
 from peerdisco.jobpack import BYTES
-from peerdisco.room import NO_ROOM
 from peerdisco.util import call_reader
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.remote_inputs import RemoteInputs

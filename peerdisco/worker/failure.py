@@ -16,7 +16,7 @@ from peerdisco.limits import OverLimit
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.worker.entries import InputError
 from peerdisco.worker.exceptions import as_data
-from peerdisco.worker.functions import BadFunctions, MissingHere, WorkerFailed
+from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
 from peerdisco.worker.messages import spelt_out
 
 MESSAGE_CHARACTERS_MAX = 500

@@ -6,8 +6,8 @@ import io
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from peerdisco.private import make_private
-from peerdisco.room import check_room
+from peerdisco.disk_space import check_room
+from peerdisco.private_dirs import make_private
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer

@@ -14,8 +14,9 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment
 from peerdisco.messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco.output_index import INDEX, Checksum, Contents, digest_of, encode_index
+from peerdisco.worker.context import Surroundings
 from peerdisco.worker.failure import explain
-from peerdisco.worker.functions import FunctionCache, Functions
+from peerdisco.worker.loading import FunctionCache, Functions
 from peerdisco.worker.messages import (
     BadMessage,
     Completed,
@@ -28,7 +29,6 @@ from peerdisco.worker.messages import (
     encode,
 )
 from peerdisco.worker.stages import TaskKind, no_foreign_task, task_for
-from peerdisco.worker.surroundings import Surroundings
 from peerdisco.worker.tasks import Task
 
 PROGRESS_SECONDS = 0.5

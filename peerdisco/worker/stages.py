@@ -27,7 +27,7 @@ from peerdisco.dataflow.labelled import LabelledRecords
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import settled
 from peerdisco.jobpack import STAGES
-from peerdisco.worker.functions import BadFunctions, Functions
+from peerdisco.worker.loading import BadFunctions, Functions
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.tasks import Task
 

@@ -24,7 +24,7 @@ from peerdisco.dataflow.texts.texts import HEAD_BYTES
 from peerdisco.functions.streams import task_input_stream, task_output_stream
 from peerdisco.jobpack import BYTES, STAGES
 from peerdisco.util import argument_count, call_reader
-from peerdisco.worker.functions import BadFunctions, Functions
+from peerdisco.worker.loading import BadFunctions, Functions
 from peerdisco.worker.messages import InputKind, LocalInput
 
 if TYPE_CHECKING:

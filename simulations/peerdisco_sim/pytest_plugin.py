@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from peerdisco.client.inputs import Input
+    from peerdisco.client.jobs.inputs import Input
     from peerdisco_sim.userjob.load import Source
     from peerdisco_sim.userjob.trial import Trial
 

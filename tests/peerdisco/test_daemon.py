@@ -10,13 +10,13 @@ import pytest
 from peerdisco.codec import encode
 from peerdisco.codec import encode as encode_gossip
 from peerdisco.config import LOOPBACK, NodeConfig
+from peerdisco.daemon.daemon import Options, _network
 from peerdisco.errors import ConfigurationError
 from peerdisco.host import own_address
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
 from peerdisco.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.node import run_node
-from peerdisco.process.daemon import Options, _network
 from peerdisco_gossip.messages import Roster, Row
 
 ELSEWHERE, HERE = ("10.0.0.1", 8990), ("127.0.0.1", 8990)
@@ -79,7 +79,7 @@ def test_a_stop_has_a_time_limit_and_exits_with_0():
     """Service managers treat any other status as a failure."""
     program = """
 import asyncio, os, signal
-from peerdisco.process import daemon
+from peerdisco.daemon import daemon
 daemon.set_up_logging("info")
 daemon.STOP_TIMEOUT_S = 0.1
 
@@ -94,4 +94,4 @@ asyncio.run(hang())
         [sys.executable, "-c", program], capture_output=True, timeout=30, check=False
     )
     assert 0 == done.returncode
-    assert b"ERROR   peerdisco.process.daemon stop_cut_short" in done.stderr
+    assert b"ERROR   peerdisco.daemon.daemon stop_cut_short" in done.stderr

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
+from peerdisco.daemon import startup
+from peerdisco.daemon.formats import FORMAT, OLDEST, STEPS
+from peerdisco.daemon.startup import claimed
 from peerdisco.errors import ConfigurationError
-from peerdisco.process import startup
-from peerdisco.process.formats import FORMAT, OLDEST, STEPS
-from peerdisco.process.startup import claimed
 
 RECORDED = Path(__file__).parents[1] / "released"
 

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
+from peerdisco.daemon.platforms import require_node_platform
 from peerdisco.errors import ConfigurationError
-from peerdisco.process.platforms import require_node_platform
 
 
 @pytest.mark.parametrize("platform", ["linux", "darwin"])

@@ -3,9 +3,9 @@
 import pytest
 
 from peerdisco.client.submitting.options import run_options
+from peerdisco.daemon.settings import knob_of, known_settings, parse_settings
 from peerdisco.errors import ConfigurationError
-from peerdisco.knobs import tuned
-from peerdisco.process.settings import knob_of, known_settings, parse_settings
+from peerdisco.overrides import tuned
 from peerdisco_dht import StorageConfig
 
 

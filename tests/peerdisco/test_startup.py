@@ -12,12 +12,9 @@ from pathlib import Path
 import pytest
 from aiohttp.http_exceptions import BadHttpMessage
 
-from peerdisco.errors import ConfigurationError
-from peerdisco.host.free_ports import free_ports
-from peerdisco.host.tls import MutualTls
-from peerdisco.process import startup
-from peerdisco.process.daemon import Options, _configure
-from peerdisco.process.startup import (
+from peerdisco.daemon import startup
+from peerdisco.daemon.daemon import Options, _configure
+from peerdisco.daemon.startup import (
     _is_not_a_second_close,
     _is_worth_logging,
     busy_port,
@@ -28,6 +25,9 @@ from peerdisco.process.startup import (
     node_name,
     task_slots,
 )
+from peerdisco.errors import ConfigurationError
+from peerdisco.host.free_ports import free_ports
+from peerdisco.host.tls import MutualTls
 
 
 def test_a_new_directory_is_made_and_claimed_once(tmp_path):
@@ -159,7 +159,7 @@ async def test_a_connection_that_closes_twice_logs_no_traceback(caplog):
 @pytest.mark.parametrize("is_journal", [True, False])
 def test_only_the_journal_gets_lines_without_a_timestamp(tmp_path, *, is_journal):
     program = (
-        "from peerdisco.process import startup; "
+        "from peerdisco.daemon import startup; "
         "startup.set_up_logging('info'); startup.logger.info('hello')"
     )
     with (tmp_path / "log").open("w+") as log:
@@ -173,7 +173,7 @@ def test_only_the_journal_gets_lines_without_a_timestamp(tmp_path, *, is_journal
         )
         log.seek(0)
         line = log.read()
-    assert "INFO    peerdisco.process.startup hello" in line
+    assert "INFO    peerdisco.daemon.startup hello" in line
     assert is_journal is (re.match(r"\d\d:\d\d:\d\d", line) is None)
 
 

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from peerdisco.client.errors import JobError
-from peerdisco.process.startup import SELDOM_S, LineFormatter, Seldom
+from peerdisco.daemon.startup import SELDOM_S, LineFormatter, Seldom
 from peerdisco.terminal import Screen, own_terminal, tame, tame_line
 
 TITLE = "\x1b]0;TITLE\x07"

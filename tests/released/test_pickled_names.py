@@ -10,7 +10,7 @@ PLACES = {
     "peerdisco.client.async_ddfs": ["AsyncDDFS"],
     "peerdisco.client.cluster": ["Cluster"],
     "peerdisco.client.ddfs": ["DDFS"],
-    "peerdisco.client.errors": ["JobError", "NotFound", "PeerdiscoError"],
+    "peerdisco.client.errors": ["JobError", "NotFound"],
     "peerdisco.client.filesystem": ["DDFSFileSystem"],
     "peerdisco.client.job": ["Job"],
     "peerdisco.client.jobs.future": ["as_completed"],

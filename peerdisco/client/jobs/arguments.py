@@ -9,7 +9,7 @@ from typing import Any, ParamSpec, TypeVar
 from peerdisco.client.submitting.options import PARAMETERS
 from peerdisco.client.submitting.packing import CLASSIC
 from peerdisco.client.submitting.settings import STREAMS
-from peerdisco.client.telling import did_you_mean
+from peerdisco.client.warnings import did_you_mean
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -10,7 +10,7 @@ from peerdisco.client.jobs.inline import InlineCluster
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.packing import planned
 from peerdisco.jobpack import Pack, parse, payload
-from peerdisco.worker.functions import PlainLoader
+from peerdisco.worker.loading import PlainLoader
 
 
 def run_again(

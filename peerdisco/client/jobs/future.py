@@ -20,9 +20,9 @@ from typing import Any, Self, TypeVar
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import JobError, NoCluster, PeerdiscoError, StillRunning, Unavailable
 from peerdisco.client.jobs.failure import original
+from peerdisco.client.jobs.progress import Show
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.jobs.waiting import Waitable
-from peerdisco.client.progress import Show
 from peerdisco.client.results import Reader, ResultUrls, result_iterator
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco_webui.job_messages import JobState, JobView

@@ -19,17 +19,17 @@ from peerdisco import functions as ready
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.names import is_foreign
 from peerdisco.client.results import open_any
-from peerdisco.client.telling import warn
+from peerdisco.client.warnings import warn
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment
 from peerdisco.jobpack import Payload
 from peerdisco.messages import WIRE, Assignment, Input, JobSpec
-from peerdisco.worker.functions import Functions
+from peerdisco.worker.context import Surroundings
+from peerdisco.worker.loading import Functions
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask
-from peerdisco.worker.process.programs import pipe
+from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.stages import no_foreign_task, task_for
-from peerdisco.worker.surroundings import Surroundings
 
 MEMORY_BYTES_MAX = 256 << 20
 """What the records held by a task may take; the rest goes to files."""

@@ -27,7 +27,7 @@ from peerdisco.client.storing.chunk_flaws import Flaws
 from peerdisco.client.storing.chunk_writers import Format
 from peerdisco.client.storing.chunks import Piece, Stopped, cut, whole
 from peerdisco.client.storing.sources import COPY_BYTES, Source
-from peerdisco.client.telling import warn
+from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, NoText
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco.dataflow.texts.lines import LinesStream, is_lines

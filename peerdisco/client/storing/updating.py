@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.storing.sources import Source
 from peerdisco.client.tagging.tagnames import TagRef
-from peerdisco.client.telling import warn
+from peerdisco.client.warnings import warn
 from peerdisco_webui.file_names import disco_name, file_name, spelt_out
 from peerdisco_webui.messages import TagView
 

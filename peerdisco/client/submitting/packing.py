@@ -17,14 +17,14 @@ import msgspec
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
-from peerdisco.client.inputs import count_inputs, find_inputs, push_inputs
+from peerdisco.client.jobs.inputs import count_inputs, find_inputs, push_inputs
 from peerdisco.client.names import JOB_SCHEME, input_tag, is_foreign, owner
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.options import retried, run_options
 from peerdisco.client.submitting.settings import STREAMS, checked_settings, idle_settings
 from peerdisco.client.submitting.stages import described_stages, takes
-from peerdisco.client.telling import warn
 from peerdisco.client.transport.forking import ModuleLock
+from peerdisco.client.warnings import warn
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec, RunOptions, Stage
 from peerdisco.util import argument_count

@@ -18,7 +18,7 @@ from typing import BinaryIO
 
 from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.client.errors import WrongCluster
-from peerdisco.client.transport.silence import Check, WatchedSocket, WatchedTlsSocket
+from peerdisco.client.transport.liveness import Check, WatchedSocket, WatchedTlsSocket
 from peerdisco.host.local_tokens import token_for
 
 CONNECT_TIMEOUT_S = 3.0

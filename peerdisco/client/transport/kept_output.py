@@ -14,7 +14,7 @@ from peerdisco.client.transport.remote_file import RemoteFile
 from peerdisco_webui.job_messages import OutputView
 
 if TYPE_CHECKING:
-    from peerdisco.client.session import Session
+    from peerdisco.client.transport.session import Session
 
 MADE_AGAIN_S_MAX = 3600.0
 """How long a reader waits for a job to make a lost output again."""

@@ -18,7 +18,7 @@ from peerdisco.client.transport.connection import NETWORK_ERRORS
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-    from peerdisco.client.session import Session
+    from peerdisco.client.transport.session import Session
 
 BUFFER_BYTES = 256 * 1024
 RESUMES_WITHOUT_PROGRESS_MAX = 8

@@ -21,11 +21,11 @@ from typing import TYPE_CHECKING, BinaryIO
 import msgspec
 
 from peerdisco.client.transport.connection import NETWORK_ERRORS, Connection, length_of
-from peerdisco.client.transport.silence import SILENT_S, Vanished
+from peerdisco.client.transport.liveness import SILENT_S, Vanished
 from peerdisco_webui.messages import UPLOAD_HEADER, UploadView
 
 if TYPE_CHECKING:
-    from peerdisco.client.session import Request
+    from peerdisco.client.transport.session import Request
 
 RESUMABLE_BYTES_MIN = 4 << 20
 """Shorter bodies are simply sent again."""

@@ -6,7 +6,7 @@ replicated state with the events that are not committed yet. So one commit can h
 stage that it completes, and that stage's first assignments. When a commit fails, the draft is
 invalid and with it the core: the driver creates a new one.
 
-Next: `coordinator.py`, the driver; `scheduler.py` for who gets what; `gathering.py` for the events
+Next: `coordinator.py`, the driver; `scheduler.py` for who gets what; `batching.py` for the events
 that need not be committed at once.
 """
 
@@ -18,9 +18,9 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from peerdisco.codec import encode
+from peerdisco.coordination.state.batching import Gathering
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.fitness import ALL_FIT, Fitness
-from peerdisco.coordination.state.gathering import Gathering
 from peerdisco.coordination.state.giving_up import NodeFaults, is_fault_of_node
 from peerdisco.coordination.state.history import PRINTED_MAX
 from peerdisco.coordination.state.log_events import (

@@ -389,7 +389,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
     """The coordinator's response to a heartbeat.
 
     Attributes:
-        assignments: New attempts; committed, unless they run ahead (`gathering.py`).
+        assignments: New attempts; committed, unless they run ahead (`batching.py`).
         unwanted: Attempts of the node that can stop: their tasks are done.
         over: The job has ended, and the node can delete it.
         keep: Reports and lines are not committed yet, and the next heartbeat must repeat them.

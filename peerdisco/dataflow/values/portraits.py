@@ -1,7 +1,7 @@
 """What stands for objects that a pickle describes and that are not built here.
 
 Commands print records whose classes only the job's program has: a portrait shows what an object
-holds. Next: `careful.py`, which draws them.
+holds. Next: `unpickler.py`, which draws them.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ those of other libraries in modules of their own, and `program_values.py` makes 
 program's classes. A recipe must be harmless whatever it is given: it may fail or waste memory, but
 it neither runs code of the data's choice nor leaves anything behind.
 
-Next: `careful.py`, which follows recipes.
+Next: `unpickler.py`, which follows recipes.
 """
 
 from __future__ import annotations

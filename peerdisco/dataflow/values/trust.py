@@ -8,7 +8,7 @@ Two machines do that. Python's own one, in C, is handed a few classes of the sta
 Those written in Python it gets as their constructor only: a pickle may call it, but has no object
 whose attributes it could change. Classes that are handed out as such are immutable (tested), so
 nothing a stream does can outlive the value it builds. It can still waste memory. Whatever names
-more is rebuilt by the machine in `careful.py`.
+more is rebuilt by the machine in `unpickler.py`.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def unpickler(
         start = file.tell()
         try:
             if (value := _tried(loader)) is _MORE_IS_NEEDED:
-                from peerdisco.dataflow.values.careful import CarefulUnpickler
+                from peerdisco.dataflow.values.unpickler import CarefulUnpickler
 
                 file.seek(start)
                 value = CarefulUnpickler(file, portray=portray, **options).load()

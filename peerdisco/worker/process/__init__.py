@@ -8,6 +8,6 @@ The parent has loaded only peerdisco. A template is forked from it and loads a j
 their imports; each task is forked from that, warm and alone: whatever it does to its process, from
 the time zone to threads, ends with it. Start reading in `parent.py`.
 
-A task may start programs: shell commands (`programs.py`), and workers in other languages, for which
-it plays the node (`foreign_task.py`).
+A task may start programs: shell commands (`subprocesses.py`), and workers in other languages, for
+which it plays the node (`../foreign/task.py`).
 """

@@ -28,8 +28,9 @@ import msgspec
 from peerdisco import functions as ready
 from peerdisco.codec import decode
 from peerdisco.dataflow import read_records
-from peerdisco.private import make_private
-from peerdisco.worker.functions import FunctionCache
+from peerdisco.private_dirs import make_private
+from peerdisco.worker.foreign.task import ForeignTask
+from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
     Completed,
@@ -43,9 +44,8 @@ from peerdisco.worker.messages import (
     encode,
 )
 from peerdisco.worker.process.children import adopt_orphans
-from peerdisco.worker.process.foreign_task import ForeignTask
-from peerdisco.worker.process.program import PACK_VARIABLE
-from peerdisco.worker.process.programs import pipe
+from peerdisco.worker.process.main_shim import PACK_VARIABLE
+from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.service import Service
 
 FRAME_BYTES_MAX = 64 << 20

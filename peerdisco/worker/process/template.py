@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from peerdisco.worker.definitions import Definitions
-from peerdisco.worker.functions import FunctionCache
+from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.handover import Descriptors, Request, receive, tell

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from peerdisco.coordination.coordinator import Coordinator
-from peerdisco.coordination.ending import Ending
+from peerdisco.coordination.finalizer import Ending
 from peerdisco.coordination.state.core import Turn
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState

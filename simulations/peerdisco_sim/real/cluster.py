@@ -21,8 +21,8 @@ from typing import TypeVar
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from peerdisco.client.cluster import Cluster as Rest
-from peerdisco.client.session import Session
 from peerdisco.client.target import Target
+from peerdisco.client.transport.session import Session
 from peerdisco.client_access import PURPOSE
 from peerdisco.errors import PeerdiscoError, TimedOut
 from peerdisco.joining.joining import join_token

@@ -25,11 +25,11 @@ import msgspec
 
 from peerdisco.addresses import Address, format_address
 from peerdisco.client.transport.connection import NETWORK_ERRORS, Connection
+from peerdisco.daemon.daemon import STOP_CUT_SHORT
+from peerdisco.daemon.startup import claimed
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
 from peerdisco.joining.identity import save_secret
-from peerdisco.process.daemon import STOP_CUT_SHORT
-from peerdisco.process.startup import claimed
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
 from peerdisco_sim.real.descendants import Descendant, descendants

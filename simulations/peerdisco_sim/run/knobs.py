@@ -1,9 +1,10 @@
 """Buggify: which of the product's settings are turned, and how far it is safe to turn them.
 
-Every number of a room's configuration passes through `Machine.knob` (`peerdisco.knobs`). The table
-here selects those whose value must never matter for safety, with the range in which the cluster
-must still make progress. A seed turns some of them, to their ends more often than to the middle:
-they reach rare branches. All nodes of a cluster get the same values, as from one settings file.
+Every number of a room's configuration passes through `Machine.knob` (`peerdisco.overrides`). The
+table here selects those whose value must never matter for safety, with the range in which the
+cluster must still make progress. A seed turns some of them, to their ends more often than to the
+middle: they reach rare branches. All nodes of a cluster get the same values, as from one settings
+file.
 """
 
 from __future__ import annotations
@@ -124,7 +125,7 @@ def knobs_of(values: Mapping[str, Value]) -> Knob:
     def knob(name: str, default: T) -> T:
         value = values.get(name, default)
         # Ends of ranges come through JSON: 4 for 4.0.
-        return type(default)(value) if value is not default else default  # type: ignore[call-arg]  # a number, see peerdisco.knobs
+        return type(default)(value) if value is not default else default  # type: ignore[call-arg]  # a number, see peerdisco.overrides
 
     return knob
 

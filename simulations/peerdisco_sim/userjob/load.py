@@ -16,12 +16,12 @@ from typing import Any
 from peerdisco.cli.program import load
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
-from peerdisco.client.inputs import Input
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.arguments import arguments_of
-from peerdisco.client.session import Session
+from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.submitting.packing import planned
 from peerdisco.client.target import LOCAL, Target
+from peerdisco.client.transport.session import Session
 from peerdisco.messages import RunOptions, Stage
 
 INPUT_BYTES_MAX = 64 << 20

@@ -16,8 +16,8 @@ from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from peerdisco.disk_space import reserve_of
 from peerdisco.machine import Space
-from peerdisco.room import reserve_of
 from peerdisco_sim.world.filesystem import FileSystem, Inode, check_path
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 It counts words. The first stage gets texts, and writes the counts of each to labels; all others add
 up what they get, label by label. Between stages the counts are plain text. The real task is in
-`peerdisco/worker/process/foreign_task.py`.
+`peerdisco/worker/foreign/task.py`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from peerdisco.foreign.protocol import (
 )
 from peerdisco.messages import Grouping, Stage
 from peerdisco.worker.entries import open_input
-from peerdisco.worker.functions import Functions
+from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.tasks import Task
 

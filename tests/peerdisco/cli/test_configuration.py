@@ -7,10 +7,10 @@ import json
 import pytest
 from click.testing import CliRunner
 
-import peerdisco.process.daemon
+import peerdisco.daemon.daemon
 from peerdisco.cli.start import peerdisco as command
+from peerdisco.daemon.settings import parse_settings
 from peerdisco.host import configuration
-from peerdisco.process.settings import parse_settings
 
 
 class Files:
@@ -44,13 +44,13 @@ def shown():
 @pytest.fixture
 def started(monkeypatch):
     """The options with which nodes would have started."""
-    seen: list[peerdisco.process.daemon.Options] = []
+    seen: list[peerdisco.daemon.daemon.Options] = []
 
     def note(options):
         seen.append(options)
         return 0
 
-    monkeypatch.setattr(peerdisco.process.daemon, "run", note)
+    monkeypatch.setattr(peerdisco.daemon.daemon, "run", note)
     return seen
 
 

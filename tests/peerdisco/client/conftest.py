@@ -7,8 +7,8 @@ import pytest
 
 from peerdisco.client import DDFS, Cluster
 from peerdisco.client.filesystem import DDFSFileSystem
-from peerdisco.client.session import Session
 from peerdisco.client.target import parse_target
+from peerdisco.client.transport.session import Session
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.dataflow.format import Batch, RecordWriter
 from peerdisco.jobpack import parse

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco.client.progress import display
+from peerdisco.client.jobs.progress import display
 from peerdisco_webui.job_messages import JobState, JobView, StageView
 
 

@@ -15,8 +15,8 @@ from peerdisco.api.tags import TagsApi
 from peerdisco.client import Cluster, NoCluster, NotFound, Refused, Unavailable
 from peerdisco.client.errors import WrongCluster
 from peerdisco.client.resolve import connect
-from peerdisco.client.session import PEERS_MAX, Session
 from peerdisco.client.target import parse_target
+from peerdisco.client.transport.session import PEERS_MAX, Session
 from peerdisco_webui.messages import OPERATION_HEADER, MemberList
 from tests.whole_node import Listeners
 

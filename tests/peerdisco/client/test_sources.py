@@ -18,7 +18,7 @@ import pytest
 
 from peerdisco.api.tags import TagsApi
 from peerdisco.client import DDFS, BadInput, result_iterator
-from peerdisco.client.inputs import find_inputs, push_inputs
+from peerdisco.client.jobs.inputs import find_inputs, push_inputs
 from peerdisco.client.storing.chunks import whole
 from peerdisco.client.storing.sources import source_of
 from peerdisco_webui.messages import TagView

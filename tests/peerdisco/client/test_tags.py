@@ -23,7 +23,7 @@ from peerdisco.client import (
     result_iterator,
 )
 from peerdisco.client.async_ddfs import _iterated
-from peerdisco.client.inputs import find_inputs, push_inputs
+from peerdisco.client.jobs.inputs import find_inputs, push_inputs
 from peerdisco.client.tagging import tags
 from peerdisco.client.tagging.tagnames import (
     TagRef,

@@ -10,9 +10,9 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from peerdisco.client import Cluster, Refused
 from peerdisco.client.errors import NoCluster, WrongCluster
 from peerdisco.client.resolve import is_node
-from peerdisco.client.session import Session
 from peerdisco.client.target import Target, parse_target
 from peerdisco.client.transport.connection import Connection, unchecked_context
+from peerdisco.client.transport.session import Session
 from peerdisco.security.certificates import authority_certificate, fingerprint
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.messages import UPLOAD_HEADER, BlobView, UploadView

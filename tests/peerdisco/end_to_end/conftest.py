@@ -11,8 +11,8 @@ import time
 import pytest
 
 from peerdisco.client import Cluster
-from peerdisco.client.session import Session
 from peerdisco.client.target import parse_target
+from peerdisco.client.transport.session import Session
 from peerdisco.demo.nodes import DaemonProcess, daemons
 
 WAIT_S = 60.0

@@ -13,8 +13,8 @@ import pytest
 from peerdisco import DDFS, Job, NoCluster, Refused, result_iterator
 from peerdisco.client import Cluster
 from peerdisco.client.errors import WrongCluster
-from peerdisco.client.session import Session
 from peerdisco.client.target import parse_target
+from peerdisco.client.transport.session import Session
 from peerdisco.demo.nodes import DaemonProcess
 from peerdisco.host.free_ports import free_ports
 

@@ -14,8 +14,8 @@ import pytest
 
 from peerdisco import DDFS, Job, PeerdiscoError
 from peerdisco.client import Cluster
-from peerdisco.client.session import Session
 from peerdisco.client.target import parse_target
+from peerdisco.client.transport.session import Session
 from peerdisco.demo.nodes import DaemonProcess
 
 pytestmark = pytest.mark.slow

@@ -18,11 +18,11 @@ from peerdisco.addresses import Address
 from peerdisco.client import Cluster
 from peerdisco.client.errors import Refused
 from peerdisco.client.resolve import is_node
-from peerdisco.client.session import Session
 from peerdisco.client.target import parse_target
+from peerdisco.client.transport.session import Session
+from peerdisco.daemon.daemon import start_embedded
 from peerdisco.demo.nodes import DaemonProcess, daemons, join_token_of
 from peerdisco.errors import PeerdiscoError
-from peerdisco.process.daemon import start_embedded
 from tests.peerdisco.users import NOBODY, connecting_as, needs_root
 from tests.released.nodes import RELEASE, NoHistory, environment, take_out, unpack
 

@@ -8,8 +8,8 @@ import pytest
 
 from peerdisco import DDFS, Job, Unavailable, result_iterator
 from peerdisco.client import Cluster
-from peerdisco.client.session import Session
 from peerdisco.client.target import parse_target
+from peerdisco.client.transport.session import Session
 from peerdisco.demo.nodes import DaemonProcess, daemons
 
 pytestmark = pytest.mark.slow

@@ -159,7 +159,7 @@ def test_under_nohup_a_node_survives_its_terminal(node):
 
 
 def test_requests_between_nodes_and_clients_bypass_proxies(nodes, monkeypatch, tmp_path):
-    """The proxy is unreachable. Inputs from the web use it, see `test_web_urls.py`."""
+    """The proxy is unreachable. Inputs from the web use it, see `test_proxies.py`."""
     for name in ("http_proxy", "https_proxy", "all_proxy"):
         monkeypatch.setenv(name, "http://127.0.0.1:1")
     monkeypatch.delenv("no_proxy", raising=False)

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from peerdisco.daemon.startup import claimed
 from peerdisco.host.disk import HostDisk, sync_directory
-from peerdisco.process.startup import claimed
 
 
 @pytest.fixture

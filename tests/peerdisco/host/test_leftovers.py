@@ -11,7 +11,7 @@ import pytest
 
 from peerdisco.host.leftovers import end_leftovers, mark_of
 from peerdisco.worker.process.handover import OWNER_VARIABLE
-from peerdisco.worker.process.programs import environment
+from peerdisco.worker.process.subprocesses import environment
 from tests.peerdisco.worker.processes import is_gone, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere such programs escape")

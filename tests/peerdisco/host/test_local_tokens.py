@@ -6,11 +6,11 @@ import pytest
 
 from peerdisco.client import Cluster
 from peerdisco.client.errors import Refused
-from peerdisco.client.session import Session
 from peerdisco.client.target import Target
+from peerdisco.client.transport.session import Session
+from peerdisco.daemon.daemon import start_embedded
 from peerdisco.host.local_tokens import kept, token_for
-from peerdisco.host.neighbours import Neighbours
-from peerdisco.process.daemon import start_embedded
+from peerdisco.host.socket_owner import Neighbours
 
 NODE = ("127.0.0.1", 8989)
 

@@ -155,7 +155,7 @@ async def test_the_log_stays_short_although_there_is_always_somebody_who_writes(
 
 @pytest.mark.usefixtures("checkpoints")
 async def test_the_log_stays_short_although_values_are_long(tmp_path):
-    """A full disk has room for two logs, see `peerdisco/room.py`."""
+    """A full disk has room for two logs, see `peerdisco/disk_space.py`."""
     path = tmp_path / "a.sqlite"
     store = SqliteStore(path)
     lengths = []

@@ -10,7 +10,7 @@ from peerdisco.functions.commands import BLOCK_BYTES
 from peerdisco.functions.task import Task
 from peerdisco.messages import ErrorKind
 from peerdisco.worker.messages import InputKind, LocalInput
-from peerdisco.worker.process.programs import pipe
+from peerdisco.worker.process.subprocesses import pipe
 
 WORDS = Command('grep -o "[a-z]*"', ok_exit=(0, 1))
 TEXT = "the cat and\nthe dog\n"

@@ -5,7 +5,7 @@ import select
 
 import pytest
 
-from peerdisco.worker.process.conformance import CASES, CONCURRENT, check
+from peerdisco.worker.foreign.conformance import CASES, CONCURRENT, check
 
 HELLO = """read_reply() { read -r reply; }
 say() { printf '%s %d %s\\n' "$1" "${#2}" "$2"; }

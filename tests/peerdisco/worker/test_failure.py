@@ -8,7 +8,7 @@ import tarfile
 
 import pytest
 
-from peerdisco import room
+from peerdisco import disk_space
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.functions import csv_reader, json_reader
 from peerdisco.messages import ErrorKind
@@ -135,7 +135,7 @@ def test_an_input_that_is_gone_is_an_input_error(bench):
 
 
 def test_a_full_disk_is_the_nodes_fault_also_while_it_copies_an_input(bench, monkeypatch):
-    monkeypatch.setattr(room, "margin_of", lambda total: 2 * total)
+    monkeypatch.setattr(disk_space, "margin_of", lambda total: 2 * total)
     functions = {"map": entries, "schemes": {"db": lambda url: io.BytesIO(b"a")}}
     error = bench.fail("map", functions, LocalInput("db://row", InputKind.LINES)).error
     assert (ErrorKind.NODE, True) == (error.kind, "No space left" in error.message)

@@ -14,15 +14,16 @@ from zipfile import ZIP_DEFLATED, ZipFile
 import msgspec
 import pytest
 
-from peerdisco import room
+from peerdisco import disk_space
 from peerdisco.functions.task import Task
 from peerdisco.messages import ErrorKind, Finished, Input
-from peerdisco.worker.functions import BadFunctions
+from peerdisco.worker.foreign import program as foreign_worker
+from peerdisco.worker.foreign import task as foreign_task
+from peerdisco.worker.foreign.task import ForeignTask
+from peerdisco.worker.loading import BadFunctions
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import InputKind, InputsBrought, LocalInput
-from peerdisco.worker.process import foreign_task, foreign_worker
-from peerdisco.worker.process.foreign_task import ForeignTask
-from peerdisco.worker.process.programs import pipe
+from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.service import Service
 from tests.peerdisco.foreign.packs import PIPELINE, disco_pack, home
 
@@ -311,7 +312,9 @@ def test_copies_for_a_worker_leave_the_nodes_part_of_the_disk_free(
 ):
     """The job's files, its pack or an input: a node whose metadata finds no space ends."""
     looks = count()
-    monkeypatch.setattr(room, "margin_of", lambda total: 0 if next(looks) < fitting else 2 * total)
+    monkeypatch.setattr(
+        disk_space, "margin_of", lambda total: 0 if next(looks) < fitting else 2 * total
+    )
     error = workers.run(f'{SPEAKER}ask("WORKER", hello)\nsay("DONE")', bench.text("a")).error
     assert (error.kind, "No space left" in error.message) == (ErrorKind.NODE, True)
 

@@ -7,7 +7,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from peerdisco.worker.process.input_server import serving
+from peerdisco.worker.foreign.input_server import serving
 from tests.peerdisco.users import NOBODY, connecting_as, needs_root
 
 SIZE = 64 << 20

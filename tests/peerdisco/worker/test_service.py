@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from peerdisco.messages import ErrorKind, Failed
-from peerdisco.worker.functions import PACKS_MAX
+from peerdisco.worker.loading import PACKS_MAX
 from peerdisco.worker.messages import Completed, InputKind, LocalInput, decode_response
 
 

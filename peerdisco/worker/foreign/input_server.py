@@ -19,7 +19,7 @@ from threading import Thread
 from typing import Any
 from urllib.parse import quote, unquote, urlsplit
 
-from peerdisco.worker.process.programs import READ_BYTES
+from peerdisco.worker.process.subprocesses import READ_BYTES
 
 _RANGE = re.compile(r"bytes=([0-9]+)-([0-9]*)")
 
@@ -44,7 +44,7 @@ class InputServer(ThreadingHTTPServer):
     daemon_threads = True
 
     def __init__(self, directory: Path, *friends: int) -> None:
-        from peerdisco.host.neighbours import Neighbours, kernel_tells  # few tasks need them
+        from peerdisco.host.socket_owner import Neighbours, kernel_tells  # few tasks need them
 
         super().__init__(("127.0.0.1", 0), _Handler)
         self._neighbours = Neighbours(*friends)

@@ -147,7 +147,7 @@ async def test_all_processes_end_with_a_node_that_is_killed(tasks):
 
 
 async def test_a_parent_that_cannot_start_says_why(tasks, monkeypatch):
-    monkeypatch.setattr("peerdisco.host.processes.WORKER", "peerdisco.no_such_module")
+    monkeypatch.setattr("peerdisco.host.task_processes.WORKER", "peerdisco.no_such_module")
     await tasks.processes.prepare()
     assert tasks.processes._parent is not None
     await tasks.processes._parent.process.wait()

@@ -22,7 +22,7 @@ from peerdisco.client.storing.upload import upload
 from peerdisco.client.tagging.blobnames import entry_of
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.client.tagging.walking import expand
-from peerdisco.client.telling import did_you_mean
+from peerdisco.client.warnings import did_you_mean
 from peerdisco_webui.disco_urls import blob_of
 from peerdisco_webui.file_names import Part, file_name, readable, spelt_out
 from peerdisco_webui.messages import BlobView

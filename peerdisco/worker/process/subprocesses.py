@@ -17,8 +17,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from peerdisco.functions.task import Task
-from peerdisco.worker.functions import BadFunctions
-from peerdisco.worker.process.foreign_user import WorkerUser
+from peerdisco.worker.foreign.user import WorkerUser
+from peerdisco.worker.loading import BadFunctions
 from peerdisco.worker.process.handover import OWNER_VARIABLE
 
 READ_BYTES = 1 << 16

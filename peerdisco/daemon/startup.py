@@ -24,10 +24,10 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from peerdisco.addresses import Address, format_address
 from peerdisco.config import LOOPBACK, TASK_MEMORY_BYTES
+from peerdisco.daemon.formats import FORMAT, OLDEST, STEPS
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.allowance import allowed_cores, allowed_memory
 from peerdisco.host.disk import sync_descriptor, sync_directory
-from peerdisco.process.formats import FORMAT, OLDEST, STEPS
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
 from peerdisco.terminal import tame, tame_line
 

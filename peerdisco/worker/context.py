@@ -18,7 +18,7 @@ from peerdisco.dataflow.segments import Segment
 from peerdisco.functions import task as current
 from peerdisco.functions.task import TaskFacts
 from peerdisco.messages import SideResults
-from peerdisco.worker.functions import Functions
+from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.tasks import Task
 

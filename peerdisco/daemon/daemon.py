@@ -28,29 +28,8 @@ from peerdisco import __version__
 from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.client_access import local_users
 from peerdisco.config import LOOPBACK, DiscoClients, LocalUsers, NodeConfig, UdpLibrary
-from peerdisco.errors import ConfigurationError, PeerdiscoError
-from peerdisco.host.free_ports import free_ports
-from peerdisco.host.local_tokens import kept
-from peerdisco.host.machine import host_machine
-from peerdisco.host.memory import collect_seldom, keep_freed_memory
-from peerdisco.host.neighbours import kernel_tells
-from peerdisco.host.own_address import (
-    ALL_INTERFACES,
-    advertised_address,
-    check_global,
-    own_host,
-    way_out,
-)
-from peerdisco.host.worker_user import worker_user
-from peerdisco.joining.adoption import adopt, finish_adoption
-from peerdisco.joining.entrance import UDP_TIMEOUT_S, known_addresses, no_datagrams
-from peerdisco.joining.identity import KEY_BYTES, load_secret
-from peerdisco.joining.joining import is_for, redeem_token
-from peerdisco.joining.reachability import Reachability
-from peerdisco.machine import Machine
-from peerdisco.node import UDP_PORTS, Node, run_node
-from peerdisco.process.settings import knob_of, parse_settings
-from peerdisco.process.startup import (
+from peerdisco.daemon.settings import knob_of, parse_settings
+from peerdisco.daemon.startup import (
     check_names,
     choose_ports,
     claimed,
@@ -60,6 +39,27 @@ from peerdisco.process.startup import (
     set_up_logging,
     task_slots,
 )
+from peerdisco.errors import ConfigurationError, PeerdiscoError
+from peerdisco.host.free_ports import free_ports
+from peerdisco.host.local_tokens import kept
+from peerdisco.host.machine import host_machine
+from peerdisco.host.memory import collect_seldom, keep_freed_memory
+from peerdisco.host.own_address import (
+    ALL_INTERFACES,
+    advertised_address,
+    check_global,
+    own_host,
+    way_out,
+)
+from peerdisco.host.socket_owner import kernel_tells
+from peerdisco.host.worker_user import worker_user
+from peerdisco.joining.adoption import adopt, finish_adoption
+from peerdisco.joining.entrance import UDP_TIMEOUT_S, known_addresses, no_datagrams
+from peerdisco.joining.identity import KEY_BYTES, load_secret
+from peerdisco.joining.joining import is_for, redeem_token
+from peerdisco.joining.reachability import Reachability
+from peerdisco.machine import Machine
+from peerdisco.node import UDP_PORTS, Node, run_node
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private
 from peerdisco.security.tokens import (
     DEFAULT_HTTP_PORT,
@@ -102,7 +102,7 @@ class Options:
         policy: Which job gets free slots.
         stores: Whether the node offers its disk to DDFS.
         zone: What fails together with this node.
-        settings: `NAME=VALUE` each; see `peerdisco.process.settings`.
+        settings: `NAME=VALUE` each; see `peerdisco.daemon.settings`.
         udp: Which library serves the UDP port.
         trust_local_users: Whether all users of this machine may do what the node's own may.
         disco_clients: See DiscoClients.

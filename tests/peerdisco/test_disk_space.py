@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from peerdisco.disk_space import check_room
 from peerdisco.host.store import LOG_BYTES_MAX
-from peerdisco.room import check_room
 from peerdisco.worker.local_files import LocalFiles
 
 

@@ -15,7 +15,7 @@ from typing import Any
 from urllib.parse import unquote, unquote_to_bytes, urlsplit
 from urllib.request import urlopen
 
-from peerdisco.worker.process.foreign_user import WorkerUser
+from peerdisco.worker.foreign.user import WorkerUser
 
 FETCH_S = 60.0
 """So long the host of an output elsewhere may be silent."""

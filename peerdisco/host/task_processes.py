@@ -21,7 +21,7 @@ from typing import IO
 from peerdisco.host.leftovers import end_leftovers, mark_of
 from peerdisco.host.oom import OomKills
 from peerdisco.machine import Output
-from peerdisco.worker.process.foreign_user import WorkerUser
+from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.process.handover import Descriptors, Request, send
 
 FRAME_BYTES_MAX = 64 * 1024 * 1024

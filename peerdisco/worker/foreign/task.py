@@ -4,7 +4,7 @@
     HOST/HH/JOB/                the worker's working directory, with the job's files and `jobfile`
 
 So the worker sees the tree of files that Disco promised, and nothing of the node's data. It may run
-as a user of its own: see `foreign_user.py`.
+as a user of its own: see `user.py`.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from peerdisco.dataflow.format import is_record_stream
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.texts.lines import is_lines
 from peerdisco.dataflow.texts.texts import HEAD_BYTES, text_in
+from peerdisco.disk_space import check_room
 from peerdisco.foreign.packs import parse_disco
 from peerdisco.foreign.protocol import (
     Conversation,
@@ -36,16 +37,15 @@ from peerdisco.foreign.protocol import (
     WorkerFatal,
 )
 from peerdisco.messages import Grouping
-from peerdisco.room import check_room
 from peerdisco.worker.entries import open_input
-from peerdisco.worker.functions import BadFunctions, Functions, WorkerFailed
+from peerdisco.worker.foreign.input_server import InputServer, file_url, serving
+from peerdisco.worker.foreign.outputs import Places
+from peerdisco.worker.foreign.program import ForeignWorker
+from peerdisco.worker.foreign.user import chosen_user
+from peerdisco.worker.loading import BadFunctions, Functions, WorkerFailed
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask
 from peerdisco.worker.process.children import withhold_privileges
-from peerdisco.worker.process.foreign_outputs import Places
-from peerdisco.worker.process.foreign_user import chosen_user
-from peerdisco.worker.process.foreign_worker import ForeignWorker
-from peerdisco.worker.process.input_server import InputServer, file_url, serving
-from peerdisco.worker.process.programs import environment
+from peerdisco.worker.process.subprocesses import environment
 from peerdisco.worker.tasks import Task
 
 HOME_BYTES_MAX = 8 << 30

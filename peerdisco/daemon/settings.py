@@ -1,7 +1,7 @@
 """`--set NAME=VALUE`: any numeric setting of a component, such as `storage.repair_bytes_per_s`.
 
-The configuration class of each component documents its settings (see `peerdisco.knobs`). Numbers
-may have the suffix K, M, G or T, powers of 1024.
+The configuration class of each component documents its settings (see `peerdisco.overrides`).
+Numbers may have the suffix K, M, G or T, powers of 1024.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import TypeVar
 from peerdisco.coordination import CoordinationConfig
 from peerdisco.errors import ConfigurationError
 from peerdisco.execution import ExecutionConfig
-from peerdisco.knobs import tuned
 from peerdisco.machine import Knob
+from peerdisco.overrides import tuned
 from peerdisco.sizes import UNITS, parse_size
 from peerdisco_dht import PlannerConfig, StorageConfig
 from peerdisco_election import RaftConfig

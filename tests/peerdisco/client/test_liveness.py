@@ -10,9 +10,10 @@ from contextlib import suppress
 
 import pytest
 
-from peerdisco.client import Cluster, Job, session
-from peerdisco.client.session import Session
+from peerdisco.client import Cluster, Job
 from peerdisco.client.target import parse_target
+from peerdisco.client.transport import session
+from peerdisco.client.transport.session import Session
 from peerdisco_webui.messages import BlobView, ClusterView, MemberList
 
 DATA = random.Random(4).randbytes(12 << 20)

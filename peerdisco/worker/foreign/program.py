@@ -17,8 +17,8 @@ from contextlib import suppress
 
 from peerdisco.foreign.frames import BadFrame, FrameReader
 from peerdisco.foreign.protocol import Conversation, WorkerError
-from peerdisco.worker.process.foreign_user import WorkerUser
-from peerdisco.worker.process.programs import LAST_WORDS_BYTES, READ_BYTES, started
+from peerdisco.worker.foreign.user import WorkerUser
+from peerdisco.worker.process.subprocesses import LAST_WORDS_BYTES, READ_BYTES, started
 
 START_S = 30.0
 """So long a worker may take to introduce itself."""

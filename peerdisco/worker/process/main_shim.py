@@ -15,7 +15,7 @@ PACK_VARIABLE = "PEERDISCO_JOB_PACK"
 
 if __name__ == "__mp_main__":
     from peerdisco.worker.definitions import MAIN, Definitions
-    from peerdisco.worker.functions import FunctionCache
+    from peerdisco.worker.loading import FunctionCache
     from peerdisco.worker.local_files import LocalFiles
 
     FunctionCache(LocalFiles(Path("/")), Definitions).load("", os.environ[PACK_VARIABLE])

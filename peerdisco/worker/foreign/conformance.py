@@ -24,11 +24,11 @@ from peerdisco.foreign.protocol import (
     WorkerError,
     WorkerFatal,
 )
-from peerdisco.worker.process.foreign_outputs import Places
-from peerdisco.worker.process.foreign_task import surroundings
-from peerdisco.worker.process.foreign_worker import ForeignWorker
-from peerdisco.worker.process.input_server import file_url, serving
-from peerdisco.worker.process.programs import basic_environment
+from peerdisco.worker.foreign.input_server import file_url, serving
+from peerdisco.worker.foreign.outputs import Places
+from peerdisco.worker.foreign.program import ForeignWorker
+from peerdisco.worker.foreign.task import surroundings
+from peerdisco.worker.process.subprocesses import basic_environment
 
 TEXT = b"the cat and the dog\n"
 HOST = "localhost"

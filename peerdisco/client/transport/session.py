@@ -3,7 +3,7 @@
 The session starts with the given addresses and learns the others from the cluster. Every request
 can be repeated at another node, since all are idempotent: reads, blobs named by their content, and
 changes with an operation id. Nodes of another cluster, which may have taken over a port, are
-skipped, and a node that disappeared from the network is abandoned within seconds (`silence.py`).
+skipped, and a node that disappeared from the network is abandoned within seconds (`liveness.py`).
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from peerdisco.client.transport.connection import (
     pinned_context,
 )
 from peerdisco.client.transport.forking import renew_in_children
-from peerdisco.client.transport.silence import HealthCheck, Vanished
+from peerdisco.client.transport.liveness import HealthCheck, Vanished
 from peerdisco_webui.messages import PROTECTED_TAG, MemberList, MemberState, Problem
 
 if TYPE_CHECKING:

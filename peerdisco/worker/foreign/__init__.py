@@ -1,0 +1,1 @@
+"""Tasks of workers in other languages. Their protocol and packs are in `peerdisco/foreign/`."""
