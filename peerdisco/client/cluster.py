@@ -16,16 +16,7 @@ from peerdisco.client.storing.chunks import size_for
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
-from peerdisco.client.transport.kept_output import open_kept
-from peerdisco.client.transport.paths import (
-    attribute_path,
-    blob_path,
-    job_path,
-    node_path,
-    raft_path,
-    tag_path,
-)
-from peerdisco.client.transport.remote_file import RemoteFile
+from peerdisco.client.transport.remote_file import RemoteFile, open_kept
 from peerdisco.client.transport.session import Session
 from peerdisco_webui.job_messages import (
     EventList,
@@ -513,3 +504,33 @@ def _user() -> dict[str, str]:
 
 def _proof(token: str | None) -> dict[str, str]:
     return {} if token is None else {PROOF_HEADER: quote(token, safe="", errors="surrogatepass")}
+
+
+def node_path(name: str) -> str:
+    """Of a node."""
+    return f"/api/v1/nodes/{quote(name, safe='')}"
+
+
+def job_path(name: str) -> str:
+    """Of a job."""
+    return f"/api/v1/jobs/{quote(name, safe='')}"
+
+
+def blob_path(blob: str) -> str:
+    """Of a blob."""
+    return f"/api/v1/blobs/{quote(blob, safe='')}"
+
+
+def raft_path(name: str) -> str:
+    """Of a Raft group."""
+    return f"/api/v1/raft/{quote(name, safe='')}"
+
+
+def tag_path(name: str) -> str:
+    """Of a tag."""
+    return f"/api/v1/tags/{quote(name, safe='')}"
+
+
+def attribute_path(name: str, key: str) -> str:
+    """Of an attribute of a tag."""
+    return f"{tag_path(name)}/attributes/{quote(key, safe='')}"

@@ -23,7 +23,9 @@ import sys
 import tempfile
 import warnings
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
+from errno import EACCES, EEXIST, ENOENT
 from http import HTTPStatus
 from pathlib import Path
 from typing import IO, Any
@@ -35,8 +37,7 @@ from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
 from peerdisco.addresses import format_address
 from peerdisco.client.ddfs import DDFS
-from peerdisco.client.errors import BadInput, NotFound, TokenNeeded
-from peerdisco.client.file_errors import FileThere, NoFile, words_of_files
+from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.resolve import configured_peer, connect
 from peerdisco.client.storing.chunks import whole
 from peerdisco.client.tagging.blobnames import entry_of
@@ -442,3 +443,36 @@ def _file(path: str, size: int | None, tag: TagView) -> dict[str, Any]:
 
 def _directory(path: str) -> dict[str, Any]:
     return {"name": path, "size": 0, "type": "directory"}
+
+
+class NoFile(NotFound, FileNotFoundError):
+    """There is no such tag."""
+
+    errno = ENOENT
+
+
+class FileProtected(TokenNeeded, PermissionError):
+    """The tag has a token."""
+
+    errno = EACCES
+
+
+class FileThere(Refused, FileExistsError):
+    """There is a tag already."""
+
+    errno = EEXIST
+
+
+@contextmanager
+def words_of_files() -> Iterator[None]:
+    """Raise what is refused as one of these; it stays what it was, too."""
+    try:
+        yield
+    except NotFound as error:
+        raise NoFile(error.status, error.message) from error
+    except TokenNeeded as error:
+        raise FileProtected(error.status, error.message) from error
+    except Refused as error:
+        if error.status != HTTPStatus.CONFLICT:
+            raise
+        raise FileThere(error.status, error.message) from error

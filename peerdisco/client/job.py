@@ -390,7 +390,7 @@ class Job(Future):
 
         Raises BadJob for what is no task, and NotFound when its input is gone.
         """
-        from peerdisco.client.jobs.debugging import run_again  # loads what runs tasks
+        from peerdisco.client.jobs.inline import run_again  # loads what runs tasks
 
         if not task:
             self.exception()

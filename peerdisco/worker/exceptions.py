@@ -1,6 +1,6 @@
 """An exception as data: its class by name, its arguments and its attributes.
 
-`peerdisco/client/jobs/failure.py` rebuilds it, without running any code of a node's.
+`peerdisco/client/jobs/future.py` rebuilds it, without running any code of a node's.
 """
 
 from __future__ import annotations

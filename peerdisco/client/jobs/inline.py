@@ -30,8 +30,9 @@ from peerdisco.coordination.state.grouping import Part, group
 from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.format import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
-from peerdisco.jobpack import parse
+from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import Input, JobSpec
+from peerdisco.worker.loading import PlainLoader
 from peerdisco_webui.file_names import file_name, readable
 from peerdisco_webui.job_messages import EventView, JobState, JobView, StageView
 from peerdisco_webui.messages import BlobView, TagView
@@ -213,3 +214,39 @@ class _LocalBlob(BlobView, frozen=True, kw_only=True):
 def _as_input(segment: Segment, producer: int) -> Input:
     url = Path(segment.path).as_uri()
     return Input((url,), segment.label, segment.size, producer, segment.records)
+
+
+def run_again(
+    cluster: Cluster, job: str, task: str, arguments: dict[str, Any] | None, *, trusted: bool
+) -> ResultUrls:
+    """Run a task with the functions in `arguments`, or else with those that the cluster has."""
+    view = cluster.job(job)
+    if not task and view.error is not None and view.error.stage:
+        task = f"{view.error.stage}:{view.error.task}"
+    stage, _, number = task.rpartition(":")
+    names = [one.name for one in view.stages]
+    if stage not in names or not number.isdecimal():
+        fault = f"has no task {task!r}" if task else "has no failed task"
+        first = names[0] if names else "map"
+        raise BadJob(f"job {job} {fault}: name one, as in debug('{first}:0')")
+    if arguments is None and not trusted:
+        raise BadJob(
+            f"this program has not submitted {job}: pass trusted=True to load and run the "
+            "functions that the cluster has of it"
+        )
+    try:
+        data = cluster.job_pack(job)
+    except NotFound as error:
+        raise BadJob(
+            f"cannot read the functions of {job}, perhaps from a node of an older version: {error}"
+        ) from error
+    pack = parse(data)
+    functions = _loaded(data, pack) if arguments is None else planned(arguments).functions
+    return InlineCluster(cluster).run_one(pack.spec, functions, names.index(stage), int(number))
+
+
+def _loaded(data: bytes, pack: Pack) -> dict[str, Any]:
+    """The functions in a job pack, which the caller trusts."""
+    pickled, loader = payload(data, pack), PlainLoader()
+    functions: dict[str, Any] = loader.load(pickled.functions, pickled.modules)
+    return functions | {"params": loader.load(pickled.params, pickled.modules)}

@@ -9,14 +9,15 @@ from __future__ import annotations
 import io
 import pickle
 import re
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
+from pathlib import Path
 from typing import Any, BinaryIO
 
 from peerdisco.client.decompression import is_compressed
 from peerdisco.client.errors import BadInput, PeerdiscoError
-from peerdisco.client.storing.chunk_flaws import Flaws
 from peerdisco.client.storing.chunk_writers import (
     DiscoChunk,
     Format,
@@ -48,6 +49,7 @@ TEXT_READERS = {"csv": True, "lines": False}
 """Names that say whether a text has rows."""
 
 _TABLE = re.compile(r"\.(csv|tsv)(\.[a-z0-9]{1,4})?$", re.IGNORECASE)
+COUNT_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -254,3 +256,72 @@ def _size(record: object) -> int:
         return len(pickle.dumps(record, 5))
     except Exception:  # the writer has a fallback, and reports the error if that fails too
         return 0
+
+
+class Flaws:
+    """Collects warnings about texts from all threads, to issue them once everything is stored."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._sentences: dict[str, None] = {}
+        self._first: dict[str, tuple[int, int, Path | None]] = {}
+
+    def tell(self, sentence: str) -> None:
+        """Of anything; the same is said once."""
+        self._sentences[sentence] = None
+
+    def without_zeros(self, blocks: Iterator[bytes], name: str) -> Iterator[bytes]:
+        """The same blocks; where the first has zero bytes, the text may be in UTF-16."""
+        for number, block in enumerate(blocks):
+            if not number and b"\0" in block:
+                self.tell(
+                    f"{name} contains zero bytes. If it is UTF-16 text without a byte "
+                    "order mark, specify the encoding (`--encoding utf-16-le`, "
+                    "encoding='utf-16-le')"
+                )
+            yield block
+
+    def checked(
+        self, blocks: Iterator[bytes], name: str, start: int = 0, path: Path | None = None
+    ) -> Iterator[bytes]:
+        """The same blocks of an input; warns about the first line that is not valid UTF-8.
+
+        Lines are counted from where the blocks start, and before that in the file.
+        """
+        ends = 0
+        for block in blocks:
+            try:
+                if not block.isascii():
+                    block.decode()
+            except UnicodeDecodeError as error:
+                line = ends + block.count(b"\n", 0, error.start) + 1
+                with self._lock:
+                    found = (start, line, path)
+                    self._first[name] = min(self._first.get(name, found), found)
+                yield block
+                yield from blocks
+                return
+            ends += block.count(b"\n")
+            yield block
+
+    def sentences(self) -> list[str]:
+        """All that is to be said."""
+        not_utf8 = [
+            f"{name}: line {_lines_before(path, start) + line} is not valid UTF-8. Its "
+            "bytes are stored unchanged, and jobs read invalid ones as \\xNN. If the "
+            "text has another encoding, specify it (`--encoding latin-1`, "
+            "encoding='latin-1')"
+            for name, (start, line, path) in sorted(self._first.items())
+        ]
+        return [*self._sentences, *not_utf8]
+
+
+def _lines_before(path: Path | None, stop: int) -> int:
+    if path is None:
+        return 0
+    ends = 0
+    with path.open("rb") as file:
+        while stop and (block := file.read(min(stop, COUNT_BYTES))):
+            ends += block.count(b"\n")
+            stop -= len(block)
+    return ends

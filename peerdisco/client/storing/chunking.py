@@ -22,8 +22,7 @@ from typing import Any, BinaryIO, cast
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.decompression import decompressed, is_compressed, is_plain_text
 from peerdisco.client.errors import BadInput
-from peerdisco.client.storing.chunk_contents import Chunking, MakeWriter, contents, lines
-from peerdisco.client.storing.chunk_flaws import Flaws
+from peerdisco.client.storing.chunk_contents import Chunking, Flaws, MakeWriter, contents, lines
 from peerdisco.client.storing.chunk_writers import Format
 from peerdisco.client.storing.chunks import Piece, Stopped, cut, whole
 from peerdisco.client.storing.sources import COPY_BYTES, Source

@@ -1,12 +1,14 @@
-"""A blob as a binary file: streamed, and resumed at another node where it broke off.
+"""A blob or kept output as a binary file: streamed, and resumed at another node where it broke off.
 
 A blob is named by its content, so any copy continues where another ended, to the byte; readers of
-records above notice nothing.
+records above notice nothing. So does an output that its job has made again, since its URL names one
+version; if the job has made another, reading fails with that cause.
 """
 
 from __future__ import annotations
 
 import io
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from http.client import HTTPResponse
@@ -14,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from peerdisco.client.errors import NoCluster, Unavailable
 from peerdisco.client.transport.connection import NETWORK_ERRORS
+from peerdisco_webui.job_messages import OutputView
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -22,6 +25,11 @@ if TYPE_CHECKING:
 
 BUFFER_BYTES = 256 * 1024
 RESUMES_WITHOUT_PROGRESS_MAX = 8
+MADE_AGAIN_S_MAX = 3600.0
+"""How long a reader waits for a job to make a lost output again."""
+CHECK_TIMEOUT_S = 600.0
+"""For a node to find an output, and to read all of it for its checksum."""
+PAUSE_S = 0.25
 
 
 class RemoteFile(io.BufferedReader):
@@ -152,3 +160,26 @@ class _Stream(io.RawIOBase):
     def _end(self) -> None:
         self._response = None
         self._answer.close()
+
+
+def open_kept(session: Session, url: str) -> RemoteFile:
+    """Open a `job://` URL. Raises NotFound when its bytes cannot be had again, and Unavailable."""
+    has_version = "@" in url.partition("://")[2].partition("/")[0]
+    find_again = (lambda: _find(session, url)) if has_version else None
+    return RemoteFile(session, _find(session, url), url, find_again=find_again)
+
+
+def _find(session: Session, url: str) -> str:
+    """The path of an output's bytes, once it can be read."""
+    query, deadline = {"url": url, "pending": 1}, time.monotonic() + MADE_AGAIN_S_MAX
+    while time.monotonic() < deadline:
+        found = session.call(
+            "GET", "/api/v1/outputs", OutputView, query=query, timeout_s=CHECK_TIMEOUT_S
+        )
+        if found.path:
+            return found.path
+        time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
+    raise Unavailable(
+        f"{url} is lost, and its job has not made it again within {MADE_AGAIN_S_MAX:.0f} s: see "
+        "the job's events, and read it again later"
+    )

@@ -11,7 +11,7 @@ from queue import SimpleQueue
 import pytest
 
 from peerdisco import BadJob, Job, JobError, NoCluster, NotFound, Stage, TimedOut, as_completed
-from peerdisco.client.jobs.failure import original
+from peerdisco.client.jobs.future import original
 from peerdisco.worker.exceptions import as_data
 from peerdisco_webui.job_messages import ErrorView
 
