@@ -104,7 +104,9 @@ class OutputReader:
         except JobOver:
             why = await self._why_deleted(job)
             raise LookupError(f"job {job} no longer keeps its outputs, since {why}") from None
-        except (NoSuchJob, JobRefused):
+        except NoSuchJob:
+            raise LookupError(f"job {job} does not exist: it may have been purged") from None
+        except JobRefused:
             raise LookupError(f"job {job} keeps no outputs of this stage") from None
         return decode(answer, KeptOutputs)
 
@@ -197,7 +199,10 @@ class OutputReader:
 
     async def _why_deleted(self, job: str) -> str:
         with suppress(LookupError, *self._storage_failures):
-            return ended_by((await self._archive.read(job)).status.error)
+            archived = await self._archive.read(job)
+            if archived.status.error is None and archived.spec and archived.spec.temporary:
+                return "it was killed"
+            return ended_by(archived.status.error)
         return ended_by(None)
 
 
@@ -205,8 +210,8 @@ def changed(job: str) -> str:
     """Why the URL of an output is of no use any more."""
     return (
         f"the outputs of job {job} have changed: some were lost, and its functions wrote other "
-        "records when they ran again. Start again with the URLs that the job returns now, or store "
-        "its results instead of keeping them as temporary ones"
+        "records when they ran again. Ask the job for its results again, and read them from the "
+        "beginning. Results that are stored, not temporary, never change"
     )
 
 

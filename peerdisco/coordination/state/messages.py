@@ -88,7 +88,7 @@ class TaskAttempt(Message, frozen=True, array_like=True, gc=False):
         since: Wall time of the assignment.
         until: Wall time of its end; 0 while it runs.
         state: DONE for the one whose outputs count. LOST: its node or its inputs went away.
-            STOPPED: another attempt was first, or the job ended.
+            STOPPED: another attempt was first, its inputs have changed, or the job ended.
         reason: Of a failure or loss, in a line.
         backup: Whether it was a second copy of a slow attempt.
     """

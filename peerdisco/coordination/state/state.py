@@ -37,7 +37,7 @@ from peerdisco.coordination.state.log_events import (
     ResultsWithheld,
     StageOpened,
 )
-from peerdisco.coordination.state.messages import AttemptState
+from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.coordination.state.progress import Progress
 from peerdisco.coordination.state.recovery import reopen
 from peerdisco.coordination.state.revision import revise
@@ -78,6 +78,7 @@ VOID = {
     "records_in": 0,
     "records_out": 0,
 }
+INPUTS_CHANGED = "its inputs have changed"
 ALL_PAUSED = "WARNING: all nodes that can run this job are paused; it waits until one is resumed"
 RESTARTED = (
     "WARNING: no node of the job's release is left to run it; all tasks run again on the newer "
@@ -408,9 +409,10 @@ class JobState(Progress):
     def _undo(self, key: TaskKey, at: float) -> None:
         """Discard all that a task has done. It keeps its digest, to compare the next one with."""
         for attempt in self.task(key).running:
-            self._retire(attempt, at, AttemptState.STOPPED, "its inputs have changed")
+            self._retire(attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)
         if self.task(key).done:
-            self._change(*key, done=False, available=False, outputs=(), holder="")
+            past = tuple(map(_discarded, self.task(key).past))
+            self._change(*key, done=False, available=False, outputs=(), holder="", past=past)
             self.stages[key[0]].done -= 1
             self.idle[key[0]].put_back(key[1])
 
@@ -562,7 +564,8 @@ class JobState(Progress):
         self._reopen(event.at)
 
     def _job_ended(self, event: JobEnded) -> None:
-        was_ready = self.keeps_results
+        # A job that cannot make its temporary results again has failed; one that is killed has not.
+        was_ready = self.keeps_results and (event.error is None or self.wire < EXACT_WIRE)
         self.phase = JobPhase.DEAD if event.phase is JobPhase.ACTIVE else event.phase
         self.error, self.ended_at = event.error, event.at
         for number in list(self.attempts):
@@ -648,3 +651,10 @@ class JobState(Progress):
             name = self._name(attempt.stage, attempt.task)
             message = f"{name} was lost {times} times, the last time because {why}"
             self._give_up(attempt, TaskError(ErrorKind.NODE, message, node=attempt.node), at)
+
+
+def _discarded(attempt: TaskAttempt) -> TaskAttempt:
+    """An ended attempt, as users see it once its outputs no longer count."""
+    if attempt.state is not AttemptState.DONE:
+        return attempt
+    return msgspec.structs.replace(attempt, state=AttemptState.STOPPED, reason=INPUTS_CHANGED)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 
 from peerdisco.codec import decode
@@ -281,6 +282,8 @@ class JobChecker:
             # One with temporary results is ready before its last entry, by which it is killed.
             was_ready = job.temporary and any(each.result == READY for each in operations)
             phase = READY if was_ready else job.ended
+            if was_ready and job.ended == DEAD:  # it could not make them again
+                operations = [_as_ready(each, job.ended_at) for each in operations]
             if phase in (READY, DEAD):
                 stored_at = self._stored_at.get(name.removeprefix("job "), 0.0)
                 ended_at = max(job.ended_at, stored_at) if phase == READY else job.ended_at
@@ -332,3 +335,9 @@ class JobChecker:
             found = (job_of(each) for each in disk.files.list(root))
             rests += [f"{root} of {job}" for job in found if job in over]
         return rests
+
+
+def _as_ready(operation: Operation, died_at: float) -> Operation:
+    """The model knows one end. A job that was ready may be seen dead, but only once it is."""
+    is_true = operation.result == DEAD and operation.end >= died_at
+    return replace(operation, result=READY) if is_true else operation

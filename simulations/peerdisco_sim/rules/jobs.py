@@ -263,7 +263,8 @@ class JobRules:
         if version < before.version:
             detail = f"{name}: version {version} after {before.version} was known"
             self._fail("J4 time went back", detail, node)
-        if before.ended and phase != before.ended:
+        has_lost_results = job.temporary and phase == job.ended == "dead"
+        if before.ended and phase != before.ended and not has_lost_results:
             self._fail("J4 end not final", f"{name}: {before.ended}, then {phase}", node)
         if is_final and job.ended and phase != job.ended and not job.temporary:
             self._fail("J4 wrong end", f"{name} is {job.ended}, not {phase}", node)

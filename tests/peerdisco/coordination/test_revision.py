@@ -247,6 +247,7 @@ def test_a_task_that_writes_something_else_makes_its_readers_run_again_and_an_ev
     [warning] = warnings(job)
     assert "the outputs of map:0 were made again and differ" in warning
     assert "1 task of reduce" in warning
+    assert ["stopped", "done"] == [attempt.state for attempt in job.state.task((1, 0)).past]
 
 
 def test_tasks_that_have_not_read_a_changed_output_stay_done():

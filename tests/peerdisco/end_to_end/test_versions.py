@@ -167,6 +167,24 @@ def test_temporary_results_that_cannot_be_made_again_say_why(three, cluster, tmp
     damage(three, job)
     with pytest.raises(NotFound, match="it has failed: FileNotFoundError"):
         list(result_iterator(urls))
+    assert isinstance(job.exception(timeout=WAIT_S), FileNotFoundError)
+    assert ("dead", []) == job.results()
+
+
+def test_readers_learn_that_temporary_results_were_killed_or_purged(cluster, until):
+    job = Job("kept", cluster).run(input=INPUTS, map=spread, temporary=True)
+    urls = job.wait(timeout=WAIT_S)
+
+    def reason():
+        try:
+            return str(len(list(result_iterator(urls))))
+        except NotFound as error:
+            return str(error)
+
+    job.kill()
+    until(lambda: "since it was killed" in reason(), "the job is archived")
+    job.purge()
+    assert "it may have been purged" in reason()
 
 
 def test_a_reader_goes_on_where_it_was_when_the_node_of_an_output_dies(tmp_path, connect_to):
