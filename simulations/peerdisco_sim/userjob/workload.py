@@ -14,7 +14,6 @@ from typing import Any
 from urllib.parse import quote
 
 from peerdisco import jobpack
-from peerdisco.coordination.outputs import changed
 from peerdisco.dataflow import read_records
 from peerdisco.messages import Assignment, Finished, JobSpec, Outcome
 from peerdisco.node import Node
@@ -24,7 +23,7 @@ from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.userjob.load import Piece, Program
 from peerdisco_sim.userjob.reference import Records, count_records
-from peerdisco_sim.workloads.excuses import is_excused
+from peerdisco_sim.workloads.excuses import is_excused, says_changed
 from peerdisco_sim.workloads.jobs import GIVEN_UP
 from peerdisco_sim.world.loop import NodeLoop
 from peerdisco_webui.job_messages import JobState, JobView, OutputView, Submitted
@@ -236,7 +235,7 @@ class _JobClient:
                 place = await self._client.call("GET", path, OutputView)
                 return (await self._client.request("GET", place.path)).body
             except ClientError as error:
-                if changed(job) in str(error):  # if only in the order of its records
+                if says_changed(job, str(error)):  # if only in the order of its records
                     await self.purge(job)
                     return None
                 view = await self._wait(job)

@@ -73,3 +73,8 @@ def hides_data(events: Iterable[TimedEvent], since: float) -> bool:
 def destroys_data(events: Iterable[TimedEvent]) -> bool:
     """Whether there was a fault that can take a copy of a blob."""
     return any(event.kind == "fault" and event.data["kind"] in EXCUSES["input"] for event in events)
+
+
+def says_changed(job: str, message: str) -> bool:
+    """Whether a message, which clients may have cut, says that a job's outputs have changed."""
+    return f"the outputs of job {job} have changed" in message

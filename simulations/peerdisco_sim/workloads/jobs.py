@@ -15,7 +15,6 @@ from io import BytesIO
 from typing import Any
 from urllib.parse import quote
 
-from peerdisco.coordination.outputs import changed
 from peerdisco.coordination.state.kept_outputs import SCHEME
 from peerdisco.dataflow import read_records
 from peerdisco.jobpack import PYTHON, build
@@ -24,7 +23,7 @@ from peerdisco_sim.rules.histories import JobHistory
 from peerdisco_sim.rules.job_model import ACTIVE, UNKNOWN, Kill, Look, Purge, Submit
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.stored import has_intact
-from peerdisco_sim.workloads.excuses import destroys_data, hides_data, is_excused
+from peerdisco_sim.workloads.excuses import destroys_data, hides_data, is_excused, says_changed
 from peerdisco_sim.workloads.programs import Program, raw
 from peerdisco_sim.workloads.work import API, Work
 from peerdisco_webui.job_messages import JobState, JobView, OutputView, Submitted
@@ -258,7 +257,7 @@ class JobRunner:
     def _has_changed(self, message: str) -> bool:
         """Whether a message says that a job's outputs have changed, and its log confirms that."""
         return any(
-            changed(str(event.data["job"])) in message
+            says_changed(str(event.data["job"]), message)
             for event in self._work.arena.recorder.events
             if event.kind == "job" and event.data["what"] == "changed"
         )
