@@ -281,6 +281,11 @@ class Coordinator:
         me, group, state = self._ports.me, self._group, self._replica.state
         return job_status(self._job, state, coordinator=me, term=group.term, voters=group.voters)
 
+    @property
+    def has_begun(self) -> bool:
+        """Whether the group has accepted this node as the coordinator."""
+        return self._core is not None
+
     def may_concern(self, node: str) -> bool:
         """Whether a node may know of the job. Only the first leader can rule that out."""
         return not self._is_new or self._core is None or self._core.knows(node)
