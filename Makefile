@@ -14,7 +14,6 @@ PYTHON ?= $(shell .ci/find-python)
 BIN = $(VENV)/bin
 STAMP = $(VENV)/.complete
 DATA_STAMP = $(VENV)/.data-libraries
-PACKAGES = peerdisco gossip dht_storage election webui simulations
 SEED ?= 17
 # These seeds have been seen clean, on CPython 3.11; a change of the code makes other plays of them.
 SEEDS ?= 200

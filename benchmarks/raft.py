@@ -36,7 +36,7 @@ from raft_parts.children import Answer, Child, ask_all
 
 HERE = Path(__file__).parent
 ROOT = HERE.parent
-ROOMS = (".", "gossip", "election")
+ROOMS = (".", "common", "gossip", "election")
 NODES = 3
 GROUPS = 100
 IDLE_GROUPS = 1000

@@ -15,9 +15,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from peerdisco.addresses import format_address
-from peerdisco.codec import BadMessage, Message, decode, encode
 from peerdisco.peers import Peers
 from peerdisco.status.facts import FACTS_KEY, LAYOUT_KEY, facts_of
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import (
     AddNodes,
     Layout,

@@ -10,7 +10,7 @@ from __future__ import annotations
 import enum
 from typing import TypeVar
 
-from peerdisco.codec import Message
+from peerdisco_common.codec import Message
 
 T = TypeVar("T")
 

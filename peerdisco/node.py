@@ -28,7 +28,6 @@ from peerdisco.api.storage import StorageApi
 from peerdisco.api.submissions import Submissions
 from peerdisco.api.tasks import TasksApi
 from peerdisco.client_access import ClientAccess, is_left_open
-from peerdisco.codec import encode
 from peerdisco.config import DiscoClients, NodeConfig, UdpLibrary
 from peerdisco.coordination import Coordination, CoordinationConfig, Failures, Policy, Ports
 from peerdisco.coordination.job_records import owner_of
@@ -51,6 +50,7 @@ from peerdisco.status.load import Loads, Weakest
 from peerdisco.status.pauses import Pauses
 from peerdisco.status.single_copies import announce_single_copies
 from peerdisco.status.slots import Slots
+from peerdisco_common.codec import encode
 from peerdisco_dht import PlannerConfig, Site, Storage, StorageConfig, StorageError, StorageNode
 from peerdisco_election import (
     CorruptLog,

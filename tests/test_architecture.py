@@ -18,19 +18,20 @@ ROOT = Path(__file__).parents[1]
 
 PACKAGES = {
     "peerdisco": "peerdisco",
+    "peerdisco_common": "common/peerdisco_common",
     "peerdisco_gossip": "gossip/peerdisco_gossip",
     "peerdisco_election": "election/peerdisco_election",
     "peerdisco_dht": "dht_storage/peerdisco_dht",
     "peerdisco_webui": "webui/peerdisco_webui",
     "peerdisco_sim": "simulations/peerdisco_sim",
 }
-SHARED = "peerdisco.codec"
-"""The one module of another package that leaves import."""
+COMMON = "peerdisco_common"
 LEAVES = ("peerdisco_gossip", "peerdisco_election", "peerdisco_dht", "peerdisco_webui")
 
 MAY_IMPORT = {
-    **{leaf: (leaf,) for leaf in LEAVES},
-    "peerdisco": ("peerdisco", *LEAVES),
+    COMMON: (COMMON,),
+    **{leaf: (leaf, COMMON) for leaf in LEAVES},
+    "peerdisco": ("peerdisco", COMMON, *LEAVES),
     "peerdisco_sim": tuple(PACKAGES),
 }
 
@@ -41,6 +42,7 @@ PURE = (
     "**/facts.py",
     "**/messages.py",
     "**/quorum.py",
+    "webui/peerdisco_webui/rest/*.py",
     "peerdisco/limits.py",
     "peerdisco/tag_urls.py",
     "peerdisco/dataflow/*.py",
@@ -226,12 +228,12 @@ def _imported(module):
 
 
 def wrong_imports(module):
-    """Leaves know themselves and the codec, peerdisco the leaves, nobody the simulator."""
+    """Leaves know themselves and what is common, peerdisco the leaves, nobody the simulator."""
     for line, name in _imported(module):
         top = name.split(".")[0]
         if name == ".":
             yield line, "relative import: say where it comes from"
-        elif top in PACKAGES and top not in MAY_IMPORT[module.package] and name != SHARED:
+        elif top in PACKAGES and top not in MAY_IMPORT[module.package]:
             yield line, f"{module.package} may not import {top}"
 
 

@@ -25,7 +25,7 @@ from peerdisco_sim.real.daemons import Daemon
 from peerdisco_sim.real.namespaces import run_inside
 from peerdisco_sim.rules.linearizability import NEVER
 from peerdisco_sim.rules.list_append import Append, Read, judge
-from peerdisco_webui.upkeep_messages import LayoutAction, LayoutRequest
+from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 
 NODES = 5
 CLIENTS = 32

@@ -18,11 +18,11 @@ from dataclasses import replace
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent.parent
-sys.path[:0] = [str(ROOT), str(ROOT / "gossip")]
+sys.path[:0] = [str(ROOT), str(ROOT / "common"), str(ROOT / "gossip")]
 
-from peerdisco.codec import encode  # noqa: E402 - needs the path above
 from peerdisco.status.facts import LOAD_KEY, NodeLoad  # noqa: E402
 from peerdisco.status.load import INTERVAL_S, news_in  # noqa: E402
+from peerdisco_common.codec import encode  # noqa: E402 - needs the path above
 from peerdisco_gossip.config import GossipConfig  # noqa: E402
 from peerdisco_gossip.limits import HEADER_BYTES, TAG_BYTES  # noqa: E402
 from peerdisco_gossip.members import MemberState  # noqa: E402

@@ -21,10 +21,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from peerdisco.codec import encode
 from peerdisco.host.disk import HostDisk
 from peerdisco.host.memory import collect_seldom
 from peerdisco.host.store import SqliteStore
+from peerdisco_common.codec import encode
 from peerdisco_dht import (
     AddNodes,
     FinishHandover,

@@ -6,7 +6,7 @@ from collections.abc import Sequence, Sized
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from peerdisco.codec import BadMessage, Message, decode, encode
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 Q = TypeVar("Q")
 A = TypeVar("A")

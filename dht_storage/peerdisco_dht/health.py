@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 
-from peerdisco.codec import Message
+from peerdisco_common.codec import Message
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.calls import NOTHING, Method, Nothing

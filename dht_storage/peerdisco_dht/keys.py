@@ -10,7 +10,7 @@ import binascii
 import hashlib
 from functools import lru_cache
 
-from peerdisco.codec import BadMessage
+from peerdisco_common.codec import BadMessage
 
 KEY_BYTES = 20
 PARTITION_BITS = 12

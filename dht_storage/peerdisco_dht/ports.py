@@ -36,7 +36,7 @@ class Rpc(Protocol):
     ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """One request, a stream of pieces as the answer; a short stream raises."""
 
-    async def push(  # noqa: D102 - see the class
+    async def push(
         self,
         peer: NodeId,
         method: str,

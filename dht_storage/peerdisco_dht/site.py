@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import count
 
-from peerdisco.codec import BadMessage
+from peerdisco_common.codec import BadMessage
 from peerdisco_dht.background import Background
 from peerdisco_dht.calls import A, Method, Q, pack, unpack
 from peerdisco_dht.config import StorageConfig

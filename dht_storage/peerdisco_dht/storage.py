@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain
 
-from peerdisco.codec import BadMessage, decode
+from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.blobs.acknowledgement import Durability
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.blobs import Blobs

@@ -14,7 +14,7 @@ from typing import Annotated, TypeVar
 
 import msgspec
 
-from peerdisco.codec import Message
+from peerdisco_common.codec import Message
 
 T = TypeVar("T")
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field
 
-from peerdisco.codec import encode
+from peerdisco_common.codec import encode
 from peerdisco_gossip.limits import UPDATE_OVERHEAD_BYTES
 from peerdisco_gossip.messages import Metadata, Update
 

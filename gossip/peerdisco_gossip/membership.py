@@ -17,7 +17,7 @@ from typing import Final, Protocol, assert_never
 
 from msgspec.structs import replace
 
-from peerdisco.codec import BadMessage, encode
+from peerdisco_common.codec import BadMessage, encode
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.core import Core, Received
 from peerdisco_gossip.datagrams import CHANNEL_GOSSIP

@@ -17,7 +17,7 @@ from typing import Annotated, ClassVar, TypeVar
 
 import msgspec
 
-from peerdisco.codec import BadMessage, Message, decode
+from peerdisco_common.codec import BadMessage, Message, decode
 from peerdisco_gossip.limits import (
     ACCEPTED_BYTES_MAX,
     COUNT_MAX,

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from peerdisco.codec import encode
+from peerdisco_common.codec import encode
 from peerdisco_gossip.broadcast import BroadcastQueue
 from peerdisco_gossip.limits import BODY_BYTES_MAX, PAYLOAD_BYTES_MAX, UPDATE_OVERHEAD_BYTES
 from peerdisco_gossip.members import Address, MemberChanged, Members

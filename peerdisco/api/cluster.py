@@ -30,7 +30,7 @@ from peerdisco_webui.errors import NotFound, Unavailable
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
-from peerdisco_webui.messages import (
+from peerdisco_webui.rest.messages import (
     ClientString,
     ClusterFacts,
     JoinCommand,

@@ -35,7 +35,7 @@ from peerdisco_webui.http.wire import (
     query_seconds,
     read_body,
 )
-from peerdisco_webui.job_messages import (
+from peerdisco_webui.rest.jobs import (
     AttemptView,
     ErrorView,
     EventList,
@@ -47,7 +47,7 @@ from peerdisco_webui.job_messages import (
     StageView,
     Submitted,
 )
-from peerdisco_webui.job_messages import JobSummary as JobLine
+from peerdisco_webui.rest.jobs import JobSummary as JobLine
 
 LIST_MAX = 1000
 PAGE_TRIES = 3

@@ -12,7 +12,7 @@ from peerdisco_webui.errors import BadRequest, NotFound, Unavailable
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
-from peerdisco_webui.messages import MemberState, MemberView, PauseRequest
+from peerdisco_webui.rest.messages import MemberState, MemberView, PauseRequest
 
 BY_HAND = "paused by an operator"
 

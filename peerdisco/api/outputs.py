@@ -22,7 +22,7 @@ from peerdisco_webui.http.conditions import byte_range
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, slices
-from peerdisco_webui.job_messages import OutputList, OutputView
+from peerdisco_webui.rest.jobs import OutputList, OutputView
 
 ReadSegment = Callable[[str, int], AsyncGenerator[bytes, None]]
 """Gets the URL of a segment and an offset; yields its size in 8 bytes, and what follows."""

@@ -12,7 +12,7 @@ from peerdisco_webui.errors import BadRequest, Conflict, NotFound
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
-from peerdisco_webui.raft_messages import (
+from peerdisco_webui.rest.raft import (
     ElectionView,
     GroupDetail,
     GroupList,

@@ -27,7 +27,7 @@ from peerdisco_webui import errors
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import caller_of, json_response
-from peerdisco_webui.job_messages import Submitted
+from peerdisco_webui.rest.jobs import Submitted
 
 
 class RerunApi:

@@ -43,7 +43,7 @@ from peerdisco_webui.http.wire import (
     stream_text,
     tag_name,
 )
-from peerdisco_webui.messages import (
+from peerdisco_webui.rest.messages import (
     Append,
     Attributes,
     AttributeValue,

@@ -21,7 +21,7 @@ from peerdisco_webui import errors
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int
-from peerdisco_webui.tasks.messages import (
+from peerdisco_webui.rest.tasks import (
     AttemptRecord,
     AttemptState,
     CoordinatorChange,

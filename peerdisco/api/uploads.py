@@ -19,7 +19,7 @@ from aiohttp import web
 
 from peerdisco_webui.errors import BadRequest, Conflict, NotFound, TooSlow, Unavailable
 from peerdisco_webui.http.wire import stream_body
-from peerdisco_webui.messages import UPLOAD_HEADER, BlobView
+from peerdisco_webui.rest.messages import UPLOAD_HEADER, BlobView
 
 KEPT_S = 180.0
 """How long an upload waits for its client after its connection broke."""

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
     from peerdisco.client.ddfs import DDFS
-    from peerdisco_webui.messages import TagView
-    from peerdisco_webui.upkeep_messages import CollectionView
+    from peerdisco_webui.rest.messages import TagView
+    from peerdisco_webui.rest.upkeep import CollectionView
 
 GC_POLL_S = 0.2
 VERDICTS = {
@@ -422,7 +422,7 @@ def chtok(
 @client_command
 def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Output) -> None:
     """Delete blobs that no tag refers to, a day after they were found."""
-    from peerdisco_webui.upkeep_messages import CollectionAction
+    from peerdisco_webui.rest.upkeep import CollectionAction
 
     if action == "status":
         _print_collection(cluster.collection(), output)

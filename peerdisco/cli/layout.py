@@ -11,7 +11,7 @@ from peerdisco.cli.output import client_command
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
-    from peerdisco_webui.upkeep_messages import LayoutPlan, LayoutRequest
+    from peerdisco_webui.rest.upkeep import LayoutPlan, LayoutRequest
 
 ACTIONS = ("drain", "remove", "add")
 
@@ -149,7 +149,7 @@ def find(key: str, cluster: Cluster, output: Output) -> None:
 
 
 def _request(action: str, what: str, *, force: bool = False) -> LayoutRequest:
-    from peerdisco_webui.upkeep_messages import LayoutAction, LayoutRequest
+    from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 
     if action != "replicas":
         return LayoutRequest(action=LayoutAction(action), node=what, force=force)

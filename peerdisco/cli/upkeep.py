@@ -13,7 +13,7 @@ _KIND = click.argument("kind", type=click.Choice(["owner", "prefix"]))
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
-    from peerdisco_webui.upkeep_messages import NodeStorage, PassView, RepairView
+    from peerdisco_webui.rest.upkeep import NodeStorage, PassView, RepairView
 
 
 @click.command()
@@ -166,7 +166,7 @@ def set_quota(
     output: Output,
 ) -> None:
     """Limit the tags of an owner, or those that begin with a prefix."""
-    from peerdisco_webui.upkeep_messages import QuotaKind, QuotaView
+    from peerdisco_webui.rest.upkeep import QuotaKind, QuotaView
 
     if bytes_max is None and tags_max is None:
         raise click.UsageError("specify --bytes, --tags, or both")

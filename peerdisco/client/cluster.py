@@ -18,7 +18,7 @@ from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.remote_file import RemoteFile, open_kept
 from peerdisco.client.transport.session import Session
-from peerdisco_webui.job_messages import (
+from peerdisco_webui.rest.jobs import (
     EventList,
     EventView,
     JobPage,
@@ -27,7 +27,7 @@ from peerdisco_webui.job_messages import (
     OutputList,
     Submitted,
 )
-from peerdisco_webui.messages import (
+from peerdisco_webui.rest.messages import (
     OPERATION_HEADER,
     PROOF_HEADER,
     USER_HEADER,
@@ -51,9 +51,9 @@ from peerdisco_webui.messages import (
     TagView,
     TokenValue,
 )
-from peerdisco_webui.raft_messages import GroupDetail, GroupList, GroupView, Recover, Recovery
-from peerdisco_webui.tasks.messages import JobTimeline, TaskList
-from peerdisco_webui.upkeep_messages import (
+from peerdisco_webui.rest.raft import GroupDetail, GroupList, GroupView, Recover, Recovery
+from peerdisco_webui.rest.tasks import JobTimeline, TaskList
+from peerdisco_webui.rest.upkeep import (
     CollectionAction,
     CollectionRequest,
     CollectionView,

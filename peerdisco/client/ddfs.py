@@ -35,7 +35,7 @@ from peerdisco.client.tagging.tagnames import TagLike, istag, parse_tag
 from peerdisco.client.tagging.tags import TagMethods
 from peerdisco.client.transport.remote_file import RemoteFile
 from peerdisco_webui.file_names import file_name, safe_name, spelt_out
-from peerdisco_webui.messages import BlobView, TagView
+from peerdisco_webui.rest.messages import BlobView, TagView
 
 if TYPE_CHECKING:
     from peerdisco.client.storing.chunk_contents import Reader

@@ -11,7 +11,7 @@ from peerdisco.errors import CommError, NoCluster, PeerdiscoError, TimedOut
 from peerdisco.terminal import tame
 
 if TYPE_CHECKING:
-    from peerdisco_webui.job_messages import ErrorView
+    from peerdisco_webui.rest.jobs import ErrorView
 
 
 class JobError(PeerdiscoError):

@@ -44,7 +44,7 @@ from peerdisco.client.tagging.blobnames import entry_of
 from peerdisco.client.tagging.parts import Parts, Whole
 from peerdisco.client.tagging.tag_paths import path_of, tag_of
 from peerdisco.client.tagging.tags import Urls
-from peerdisco_webui.messages import BlobView, TagView
+from peerdisco_webui.rest.messages import BlobView, TagView
 
 PROTOCOL = "ddfs"
 EXCLUSIVE, WRITE, READ = "xb", "wb", "rb"

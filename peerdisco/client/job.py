@@ -37,7 +37,7 @@ from peerdisco.client.results import Replicas, ResultUrls, result_iterator
 from peerdisco.client.submitting.packing import packed
 from peerdisco.client.submitting.stages import Pipeline
 from peerdisco.foreign import DISCO_PACK
-from peerdisco_webui.job_messages import JobState, JobView
+from peerdisco_webui.rest.jobs import JobState, JobView
 
 if TYPE_CHECKING:
     import pstats

@@ -17,10 +17,10 @@ from contextlib import suppress
 
 import msgspec
 
-from peerdisco.codec import BadMessage, Message, decode, encode
 from peerdisco.coordination.ports import Registers
 from peerdisco.coordination.state.messages import JobRecord, RecordState
 from peerdisco.messages import WIRE
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 PREFIX = "job/"
 """Of register keys and of group names."""

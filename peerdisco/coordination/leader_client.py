@@ -13,12 +13,12 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from peerdisco.codec import BadMessage, decode
 from peerdisco.coordination.errors import JobLost, JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.job_records import PREFIX, JobRecords
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import RecordState, Reply, ReplyCode
+from peerdisco_common.codec import BadMessage, decode
 
 logger = logging.getLogger(__name__)
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
-from peerdisco.codec import Message, encode
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.core import CoordinatorCore
 from peerdisco.coordination.state.messages import Offer
 from peerdisco.status.pauses import FAULT_METHOD, Fault
+from peerdisco_common.codec import Message, encode
 
 logger = logging.getLogger(__name__)
 

@@ -14,7 +14,6 @@ from contextlib import suppress
 
 import msgspec
 
-from peerdisco.codec import decode, encode
 from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.leader_client import LeaderClient
@@ -42,6 +41,7 @@ from peerdisco.messages import (
     Outcome,
     TaskError,
 )
+from peerdisco_common.codec import decode, encode
 
 STORED_BYTES_MAX = 3 * SIDE_BYTES_MAX // 2
 """Of a task's side results with their keys; a worker process accepts frames of that size."""

@@ -11,7 +11,6 @@ import asyncio
 import logging
 from contextlib import suppress
 
-from peerdisco.codec import encode
 from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.background import each
 from peerdisco.coordination.inputs.pins import InputPins
@@ -29,6 +28,7 @@ from peerdisco.coordination.state.messages import (
     JobSummary,
     RecordState,
 )
+from peerdisco_common.codec import encode
 
 logger = logging.getLogger(__name__)
 

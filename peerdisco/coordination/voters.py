@@ -18,12 +18,12 @@ import random
 from collections.abc import Mapping, Sequence
 from itertools import count
 
-from peerdisco.codec import BadMessage, decode, encode
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.ports import Group, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import Form, Reply, ReplyCode
 from peerdisco.coordination.state.wire_versions import form_method, supporting_nodes
+from peerdisco_common.codec import BadMessage, decode, encode
 
 logger = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from peerdisco.demo.nodes import DaemonProcess, daemons
 from peerdisco.demo.text import write_text
 from peerdisco.errors import PeerdiscoError, TimedOut
 from peerdisco.util import kvgroup
-from peerdisco_webui.job_messages import JobView
+from peerdisco_webui.rest.jobs import JobView
 
 NODES = 3
 MAP_TASKS_MIN = 16

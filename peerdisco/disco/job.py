@@ -28,7 +28,7 @@ from peerdisco.disco.worker import simple
 from peerdisco.disco.worker.arguments import ELSEWHERE, WITHOUT_EFFECT, adapted, up_to_stage
 from peerdisco.disco.worker.classic import worker as classic
 from peerdisco.disco.worker.stages import as_pipeline, chosen, overridden
-from peerdisco_webui.job_messages import JobState, JobView
+from peerdisco_webui.rest.jobs import JobState, JobView
 
 PARAMETERS = frozenset(signature(client.Job.run).parameters) - {"self"}
 """Of `run` that have an effect."""

@@ -18,7 +18,7 @@ from peerdisco.client.submitting.settings import STREAMS
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tagging.walking import expand
-from peerdisco_webui.job_messages import JobView
+from peerdisco_webui.rest.jobs import JobView
 
 STAGE = "inputs-as-results"
 

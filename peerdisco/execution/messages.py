@@ -11,7 +11,7 @@ offset, an earlier check counts, unless the node has restarted since or the size
 
 from __future__ import annotations
 
-from peerdisco.codec import Message
+from peerdisco_common.codec import Message
 
 METHOD = "segments/read"
 SMALL_METHOD = "segments/small"

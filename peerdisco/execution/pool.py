@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from peerdisco.codec import BadMessage
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.machine import Output, Process, Processes
 from peerdisco.worker.messages import (
@@ -25,6 +24,7 @@ from peerdisco.worker.messages import (
     decode_response,
     encode,
 )
+from peerdisco_common.codec import BadMessage
 
 SHARE_S = 0.02
 """How long the first tasks of a job wait for its only process before they start another one."""

@@ -16,7 +16,6 @@ from itertools import chain, repeat
 
 from msgspec.structs import replace
 
-from peerdisco.codec import BadMessage, decode, encode
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.messages import (
     CHECK_METHOD,
@@ -36,6 +35,7 @@ from peerdisco.execution.ports import NodeId, Rpc
 from peerdisco.execution.spool import PIECE_BYTES, Spool, read_file
 from peerdisco.machine import Disk
 from peerdisco.output_index import CHECKSUM_BYTES, INDEX, Checksum, Contents, digest_of, find_in
+from peerdisco_common.codec import BadMessage, decode, encode
 
 GONE = "its node no longer has it"
 DAMAGED = "it is damaged"

@@ -9,12 +9,12 @@ start can complete a change that a power failure interrupted. How a secret is ob
 from __future__ import annotations
 
 from peerdisco.addresses import Address
-from peerdisco.codec import BadMessage, Message, decode, encode
 from peerdisco.errors import ConfigurationError, JoinRefused
 from peerdisco.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.joining.identity import GENERATION_PATH, KEY_PATH, load_secret, save_secret
 from peerdisco.machine import Machine, Store
 from peerdisco.security.secrets import ClusterSecret
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 INTENT_PATH = "identity/adopting"
 STORES = ("log", "index")

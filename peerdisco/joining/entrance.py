@@ -13,13 +13,13 @@ import logging
 from collections.abc import Callable
 
 from peerdisco.addresses import Address, format_address
-from peerdisco.codec import BadMessage, Message, decode, encode
 from peerdisco.errors import JoinFailed
 from peerdisco.joining.joining import JOIN_TIMEOUT_S
 from peerdisco.joining.reachability import Reachability
 from peerdisco.machine import Disk
 from peerdisco.status.facts import FACTS_KEY, facts_of, name_of
 from peerdisco.status.pauses import pause_of
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberChanged, Membership, MemberState, addresses_in
 

@@ -18,12 +18,12 @@ from aiohttp import web
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from peerdisco.addresses import Address, format_address
-from peerdisco.codec import BadMessage, Message, decode, encode
 from peerdisco.connection_errors import reason_of
 from peerdisco.errors import JoinFailed, JoinRefused
 from peerdisco.security.certificates import ANY_NODE, authority_certificate, fingerprint
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import JOIN_PREFIX, Token, check_grant, make_grant
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 JOIN_PURPOSE = "join"
 JOIN_TIMEOUT_S = 15.0

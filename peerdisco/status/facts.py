@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 
-from peerdisco.codec import BadMessage, Message, decode
+from peerdisco_common.codec import BadMessage, Message, decode
 from peerdisco_gossip import Member
 
 FACTS_KEY = "node"

@@ -16,8 +16,8 @@ from typing import NamedTuple, Protocol
 from msgspec.structs import asdict, replace
 
 from peerdisco.addresses import Address
-from peerdisco.codec import BadMessage, decode, encode
 from peerdisco.status.facts import LOAD_KEY, NodeLoad, NodeUse, load_of
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht import Condition, Layout, Storage
 from peerdisco_gossip import Member, Membership, MemberState
 

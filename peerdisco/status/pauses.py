@@ -16,10 +16,10 @@ import functools
 import logging
 from collections.abc import Callable, Sequence
 
-from peerdisco.codec import BadMessage, Message, decode, encode
 from peerdisco.machine import Disk
 from peerdisco.peers import Peers
 from peerdisco.status.facts import name_of
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_gossip import Member, Membership, MemberState
 from peerdisco_webui.present import few
 

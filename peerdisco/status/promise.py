@@ -13,8 +13,8 @@ from peerdisco.layout_group import GROUP as LAYOUT_GROUP
 from peerdisco.status.facts import LOAD_KEY, NodeLoad, load_of, name_of
 from peerdisco_dht import Layout
 from peerdisco_gossip import Member
-from peerdisco_webui.messages import Lack
 from peerdisco_webui.present import few
+from peerdisco_webui.rest.messages import Lack
 
 SETTLE_S = 4.0
 """So long after a node came or went, some may not have told yet what follows from that."""

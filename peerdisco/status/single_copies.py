@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from heapq import nsmallest
 from itertools import count
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht import Storage
 from peerdisco_gossip import Member, Membership
 

@@ -10,11 +10,11 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from peerdisco.codec import BadMessage, Message, decode, encode
 from peerdisco.machine import Disk
 from peerdisco.peers import Peers
 from peerdisco.status.facts import FACTS_KEY, facts_of
 from peerdisco.status.pauses import CALL_TIMEOUT_S, gossiped
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_gossip import Membership
 
 logger = logging.getLogger(__name__)

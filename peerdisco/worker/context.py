@@ -11,7 +11,6 @@ from collections.abc import Generator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from peerdisco.codec import encode
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.format import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
@@ -21,6 +20,7 @@ from peerdisco.messages import SideResults
 from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.tasks import Task
+from peerdisco_common.codec import encode
 
 PROFILE_KEY = "profile-{stage}-{task}"
 """The key of a task's profile among the side results, if the job asks for profiles."""

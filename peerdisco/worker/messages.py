@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco.codec import BadMessage, Message, decode, encode
 from peerdisco.messages import Assignment, Failed, Finished
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 
 class InputKind(enum.StrEnum):

@@ -9,7 +9,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Generator
 
-from peerdisco.codec import decode
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment
 from peerdisco.messages import ErrorKind, Failed, Finished, Output, TaskError
@@ -30,6 +29,7 @@ from peerdisco.worker.messages import (
 )
 from peerdisco.worker.stages import TaskKind, no_foreign_task, task_for
 from peerdisco.worker.tasks import Task
+from peerdisco_common.codec import decode
 
 PROGRESS_SECONDS = 0.5
 """A frame of progress is due after this long..."""

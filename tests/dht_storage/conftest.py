@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 
 import pytest
 
-from peerdisco.codec import encode
+from peerdisco_common.codec import encode
 from peerdisco_dht import (
     AddNodes,
     FinishHandover,

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from peerdisco.codec import BadMessage
+from peerdisco_common.codec import BadMessage
 from peerdisco_dht import Unavailable
 from peerdisco_dht.background import Background
 from peerdisco_dht.layout.epochs import StaleEpoch

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.codec import encode
+from peerdisco_common.codec import encode
 from peerdisco_dht import Conflict, Durability, NoSuchBlob, Unavailable
 from peerdisco_dht.blobs.blob_store import CHUNKS, INLINE, ROWS, file_path
 from peerdisco_dht.blobs.bloom_filter import BloomFilter

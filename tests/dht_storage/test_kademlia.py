@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from peerdisco.codec import decode, encode
+from peerdisco_common.codec import decode, encode
 from peerdisco_dht import AddNodes, Found, Kademlia, StorageNode, Unavailable
 from peerdisco_dht.kademlia.crawl import GIVE_UP_S, HEDGE_S, Crawl
 from peerdisco_dht.kademlia.messages import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from peerdisco.codec import decode, encode
+from peerdisco_common.codec import decode, encode
 from peerdisco_dht import (
     AddNodes,
     FinishHandover,

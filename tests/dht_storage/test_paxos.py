@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.codec import BadMessage, encode
+from peerdisco_common.codec import BadMessage, encode
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.acceptor import accept, prepare
 from peerdisco_dht.registers.messages import (

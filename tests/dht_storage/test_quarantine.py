@@ -6,7 +6,7 @@ from dataclasses import replace
 import cbor2
 import pytest
 
-from peerdisco.codec import encode
+from peerdisco_common.codec import encode
 from peerdisco_dht import Caller, Conflict, Denied, NoSuchTag
 from peerdisco_dht.capacity.usage import Question
 from peerdisco_dht.registers.value import Change, Keep, Opened, Refuse, close_value, open_value

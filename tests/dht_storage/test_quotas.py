@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from peerdisco.codec import encode
+from peerdisco_common.codec import encode
 from peerdisco_dht import BadName, Caller, Limit, OverQuota, Quota, QuotaKind
 from peerdisco_dht.capacity import quotas, usage
 from peerdisco_dht.capacity.quotas import COUNT_AGE_S, REGISTER, TABLE_AGE_S, Table

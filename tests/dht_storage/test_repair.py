@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import structs
 
-from peerdisco.codec import encode
+from peerdisco_common.codec import encode
 from peerdisco_dht import Durability, RemoveNodes, SetVoters
 from peerdisco_dht.blobs.messages import Offer
 from peerdisco_dht.blobs.pins import Pins

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht import BadName, Durability, Layout, StorageNode
 from peerdisco_dht.blobs.acknowledgement import choose_targets
 from peerdisco_dht.blobs.identity import (

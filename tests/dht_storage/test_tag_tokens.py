@@ -3,7 +3,7 @@
 import cbor2
 import pytest
 
-from peerdisco.codec import decode, encode
+from peerdisco_common.codec import decode, encode
 from peerdisco_dht import Caller, Conflict, Denied, Limit, NoSuchTag, TokenKind
 from peerdisco_dht.registers.value import Change
 from peerdisco_dht.tags.head import (

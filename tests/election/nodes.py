@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable
 from contextlib import asynccontextmanager
 
-from peerdisco.codec import decode, encode
+from peerdisco_common.codec import decode, encode
 from peerdisco_election import Group, Groups, Network, RaftConfig
 from peerdisco_election.driver.ports import Address
 from tests.election.world import FakeStore

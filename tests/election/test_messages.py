@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_election.messages import (
     Append,
     AppendReply,

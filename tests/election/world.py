@@ -12,7 +12,7 @@ import random
 from collections import deque
 from collections.abc import Callable
 
-from peerdisco.codec import decode, encode
+from peerdisco_common.codec import decode, encode
 from peerdisco_election.config import RaftConfig
 from peerdisco_election.core import Core
 from peerdisco_election.driver import storage

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from peerdisco import codec
+from peerdisco_common import codec
 from peerdisco_gossip import messages as m
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.core import Core

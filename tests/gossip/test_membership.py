@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from peerdisco.codec import BadMessage, encode
+from peerdisco_common.codec import BadMessage, encode
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.datagrams import Datagrams
 from peerdisco_gossip.keys import KeyRing, id_from_bytes

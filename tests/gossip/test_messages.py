@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco import codec
+from peerdisco_common import codec
 from peerdisco_gossip import messages as m
 from peerdisco_gossip.limits import ACCEPTED_BYTES_MAX, BODY_BYTES_MAX, COUNT_MAX
 

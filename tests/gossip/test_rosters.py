@@ -8,7 +8,7 @@ from collections.abc import Callable
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco import codec
+from peerdisco_common import codec
 from peerdisco_gossip import messages as m
 from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.core import Core

@@ -12,7 +12,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from peerdisco.codec import encode
+from peerdisco_common.codec import encode
 from peerdisco_gossip.core import Core, Received
 from peerdisco_gossip.keys import id_from_bytes
 from peerdisco_gossip.limits import PAYLOAD_BYTES_MAX

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from peerdisco.codec import decode, encode
 from peerdisco.errors import ConfigurationError, JoinRefused
 from peerdisco.host.machine import host_machine
 from peerdisco.joining.adoption import (
@@ -18,6 +17,7 @@ from peerdisco.joining.adoption import (
 from peerdisco.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.joining.identity import KEY_PATH, load_identity, load_secret, save_secret
 from peerdisco.security.secrets import ClusterSecret
+from peerdisco_common.codec import decode, encode
 
 OURS, THEIRS = ClusterSecret(bytes(32)), ClusterSecret(bytes(range(32)))
 SEEDS = (("10.0.0.1", 8990),)

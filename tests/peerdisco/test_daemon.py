@@ -7,8 +7,6 @@ import sys
 
 import pytest
 
-from peerdisco.codec import encode
-from peerdisco.codec import encode as encode_gossip
 from peerdisco.config import LOOPBACK, NodeConfig
 from peerdisco.daemon.daemon import Options, _network
 from peerdisco.errors import ConfigurationError
@@ -17,6 +15,8 @@ from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
 from peerdisco.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.node import run_node
+from peerdisco_common.codec import encode
+from peerdisco_common.codec import encode as encode_gossip
 from peerdisco_gossip.messages import Roster, Row
 
 ELSEWHERE, HERE = ("10.0.0.1", 8990), ("127.0.0.1", 8990)

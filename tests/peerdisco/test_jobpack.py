@@ -11,7 +11,6 @@ import cloudpickle
 import msgspec
 import pytest
 
-from peerdisco.codec import encode
 from peerdisco.jobpack import (
     ITEMS_MAX,
     MAGIC,
@@ -26,6 +25,7 @@ from peerdisco.jobpack import (
 )
 from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec, Stage
 from peerdisco.worker.definitions import Definitions
+from peerdisco_common.codec import encode
 from peerdisco_sim.workloads.programs import add_up, count_words
 
 

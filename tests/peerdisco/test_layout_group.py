@@ -5,9 +5,9 @@ from collections.abc import Callable, Coroutine
 
 import pytest
 
-from peerdisco.codec import encode
 from peerdisco.layout_group import Join
 from peerdisco.status.facts import FACTS_KEY, LAYOUT_KEY, NodeFacts
+from peerdisco_common.codec import encode
 from peerdisco_dht import NodeState, SetState
 from peerdisco_election import Unknown
 from peerdisco_gossip import MemberState

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco.codec import encode
 from peerdisco.status.facts import LOAD_KEY, NodeLoad, NodeUse
 from peerdisco.status.load import CHANNEL, Answer, Loads
+from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 
 NAMES = ("ada", "bob", "eve", "old")

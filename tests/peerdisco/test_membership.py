@@ -13,11 +13,11 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.codec import encode
-from peerdisco.codec import encode as encode_own
 from peerdisco.joining import entrance as subject
 from peerdisco.joining.entrance import ClusterMembers
 from peerdisco.status.facts import FACTS_KEY, NodeFacts
+from peerdisco_common.codec import encode
+from peerdisco_common.codec import encode as encode_own
 from peerdisco_dht import Layout, NodeState, StorageNode
 from peerdisco_gossip import GossipConfig, Membership, MemberState
 from peerdisco_gossip.messages import Entry, Roster, Row

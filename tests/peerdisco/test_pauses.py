@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from peerdisco.codec import encode
 from peerdisco.status import pauses as subject
 from peerdisco.status.facts import FACTS_KEY, NodeFacts
 from peerdisco.status.pauses import FAULT_METHOD, FAULTY_JOBS, Fault, Pauses, paused
 from peerdisco.status.slots import Slots
+from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 
 

@@ -20,7 +20,7 @@ RELEASE = "ecfe15c"
 RELEASES = {RELEASE: 1, "e6549858": 2}
 """All of them, each with its highest wire version."""
 
-SOURCES = (".", "gossip", "dht_storage", "election", "webui", "simulations")
+SOURCES = (".", "common", "gossip", "dht_storage", "election", "webui", "simulations")
 
 
 class NoHistory(Exception):

@@ -20,7 +20,6 @@ import pytest
 from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.jobs import JobsApi
 from peerdisco.api.tags import TagsApi
-from peerdisco.codec import decode, encode
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import JobStatus
@@ -28,6 +27,7 @@ from peerdisco.coordination.state.tasks import Snapshot, input_task
 from peerdisco.execution.runner import Runner
 from peerdisco.node import Node
 from peerdisco.worker.tasks import Task
+from peerdisco_common.codec import decode, encode
 from peerdisco_dht import StorageError
 from peerdisco_dht.blobs.putting import BlobInfo, Putter
 from peerdisco_dht.blobs.reading import Reading
@@ -50,7 +50,7 @@ from peerdisco_sim.world.disk import DiskFaults
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.processes import SimProcess
 from peerdisco_webui.errors import StorageFull
-from peerdisco_webui.job_messages import JobState, JobView
+from peerdisco_webui.rest.jobs import JobState, JobView
 
 
 def violations(*kinds, faults=(), duration_s=3.0):

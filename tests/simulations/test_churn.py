@@ -8,8 +8,8 @@ from typing import Any
 
 import cbor2
 
-from peerdisco.codec import decode, encode
 from peerdisco.messages import WIRE
+from peerdisco_common.codec import decode, encode
 from peerdisco_dht import NodeState
 from peerdisco_election.messages import Envelope, Frame, VoteReply
 from peerdisco_sim.campaign.execute import execute

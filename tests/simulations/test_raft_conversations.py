@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.codec import decode
+from peerdisco_common.codec import decode
 from peerdisco_election import (
     RaftConfig,
     RaftError,

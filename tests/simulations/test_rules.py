@@ -22,7 +22,7 @@ from peerdisco_sim.rules.registers import AcceptorRules
 from peerdisco_sim.rules.traffic import WINDOW_S, Copying, Rate
 from peerdisco_sim.workloads.excuses import hides_data, is_excused
 from peerdisco_sim.world.recorder import TimedEvent
-from peerdisco_webui.job_messages import ErrorView
+from peerdisco_webui.rest.jobs import ErrorView
 
 
 class Verdicts:

@@ -6,7 +6,7 @@ from peerdisco_sim.campaign.result import result_of, untrusting
 from peerdisco_sim.campaign.swarm import generate
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 from peerdisco_sim.workloads import WORKLOADS
-from peerdisco_webui.messages import Lack
+from peerdisco_webui.rest.messages import Lack
 
 GROWING = Schedule(
     seed=4,

@@ -9,9 +9,9 @@ import pytest
 from peerdisco.api.jobs import JobsApi
 from peerdisco.api.tasks import TasksApi
 from peerdisco_webui import Access, by_token
-from peerdisco_webui.job_messages import EventView, JobState, JobView, StageView
 from peerdisco_webui.present import slowness
-from peerdisco_webui.tasks.messages import (
+from peerdisco_webui.rest.jobs import EventView, JobState, JobView, StageView
+from peerdisco_webui.rest.tasks import (
     AttemptRecord,
     AttemptState,
     CoordinatorChange,
@@ -23,7 +23,7 @@ from peerdisco_webui.tasks.messages import (
     TaskState,
     TaskView,
 )
-from peerdisco_webui.tasks.timeline import timeline_of
+from peerdisco_webui.task_timeline import timeline_of
 from peerdisco_webui.timeline import Bar, Look, Mark
 
 HOSTILE = "</script><img src=x onerror=alert(2)>\"'"

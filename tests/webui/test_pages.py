@@ -17,7 +17,8 @@ from peerdisco.api.tags import TagsApi
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.assets import Assets
 from peerdisco_webui.errors import NotFound
-from peerdisco_webui.job_messages import (
+from peerdisco_webui.progress import Progress
+from peerdisco_webui.rest.jobs import (
     AttemptView,
     ErrorView,
     JobPage,
@@ -26,8 +27,7 @@ from peerdisco_webui.job_messages import (
     JobView,
     StageView,
 )
-from peerdisco_webui.messages import ClusterFacts, MemberState, MemberView, TagPage, TagView
-from peerdisco_webui.progress import Progress
+from peerdisco_webui.rest.messages import ClusterFacts, MemberState, MemberView, TagPage, TagView
 
 HOSTILE = "<script>alert(1)</script>\"'><img src=x onerror=alert(2)>"
 VOID = {"meta", "link", "img", "input", "br", "rect"}

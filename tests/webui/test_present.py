@@ -4,7 +4,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco_webui.job_messages import ErrorView, JobState, JobSummary, StageView
 from peerdisco_webui.present import (
     BAR_WIDTH,
     UNKNOWN,
@@ -18,6 +17,7 @@ from peerdisco_webui.present import (
     span,
     tally,
 )
+from peerdisco_webui.rest.jobs import ErrorView, JobState, JobSummary, StageView
 
 
 @pytest.mark.parametrize(

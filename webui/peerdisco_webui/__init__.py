@@ -2,7 +2,7 @@
 
 `make_app` in `app.py` composes both over the Protocols of `ports.py`; a node hands those in. This
 package knows nothing of gossip, storage or jobs, and imports no other component. Its JSON types in
-`messages.py` are what clients decode; importing them loads no web server, so the names below are
+`rest/` are what clients decode; importing them loads no web server, so the names below are
 looked up when they are used.
 """
 

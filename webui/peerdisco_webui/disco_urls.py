@@ -11,7 +11,7 @@ import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
-from peerdisco_webui.messages import TagView
+from peerdisco_webui.rest.messages import TagView
 
 BLOB = "blob:"
 NO_NAME = "$0-0-0"

@@ -7,7 +7,7 @@ a plain 500 without details.
 
 from __future__ import annotations
 
-from peerdisco_webui.messages import PROTECTED_TAG, Problem
+from peerdisco_webui.rest.messages import PROTECTED_TAG, Problem
 
 
 class ApiError(Exception):

@@ -16,7 +16,7 @@ from aiohttp import web
 from peerdisco_webui.errors import Forbidden
 from peerdisco_webui.http.security import session_cookie, token_of
 from peerdisco_webui.http.wire import json_response
-from peerdisco_webui.messages import LoginLink
+from peerdisco_webui.rest.messages import LoginLink
 
 LINK_LIFE_S = 600.0
 LINKS_MAX = 1000

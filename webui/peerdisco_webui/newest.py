@@ -12,9 +12,9 @@ from dataclasses import dataclass, replace
 
 from aiohttp import web
 
-from peerdisco_webui.job_messages import JobSummary
 from peerdisco_webui.ports import Jobs
 from peerdisco_webui.progress import Progress
+from peerdisco_webui.rest.jobs import JobSummary
 
 SHOWN_MAX = 12
 PATIENCE_S = 0.5

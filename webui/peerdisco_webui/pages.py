@@ -15,13 +15,13 @@ from peerdisco_webui.assets import Assets
 from peerdisco_webui.errors import ApiError, NotFound
 from peerdisco_webui.http.security import GRANTED, Access
 from peerdisco_webui.http.wire import BROWSER_CHALLENGE, query_int, tag_name
-from peerdisco_webui.messages import TagPage
 from peerdisco_webui.newest import NewestJobs
 from peerdisco_webui.ports import Views
 from peerdisco_webui.progress import Progress
+from peerdisco_webui.rest.messages import TagPage
+from peerdisco_webui.rest.tasks import JobTimeline
 from peerdisco_webui.sizes import Sizes
-from peerdisco_webui.tasks.messages import JobTimeline
-from peerdisco_webui.tasks.timeline import timeline_of
+from peerdisco_webui.task_timeline import timeline_of
 from peerdisco_webui.verdict import summarize
 
 JOBS_PER_PAGE = 50

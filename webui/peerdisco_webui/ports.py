@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from peerdisco_webui.job_messages import EventView, JobPage, JobView
-from peerdisco_webui.messages import (
+from peerdisco_webui.rest.jobs import EventView, JobPage, JobView
+from peerdisco_webui.rest.messages import (
     BlobView,
     ClusterFacts,
     MemberView,
     TagPage,
     TagView,
 )
-from peerdisco_webui.tasks.messages import JobTimeline, TaskList
+from peerdisco_webui.rest.tasks import JobTimeline, TaskList
 
 
 class Cluster(Protocol):

@@ -6,9 +6,9 @@ import datetime as dt
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
-from peerdisco_webui.job_messages import ErrorView, JobState, JobSummary, StageView
-from peerdisco_webui.messages import MemberState
-from peerdisco_webui.tasks.messages import AttemptState, SlowTaskView, TaskState
+from peerdisco_webui.rest.jobs import ErrorView, JobState, JobSummary, StageView
+from peerdisco_webui.rest.messages import MemberState
+from peerdisco_webui.rest.tasks import AttemptState, SlowTaskView, TaskState
 
 UNKNOWN = "\N{EN DASH}"
 BAR_WIDTH = 1000

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 import msgspec
 
 from peerdisco_webui.errors import ApiError
-from peerdisco_webui.job_messages import JobSummary
 from peerdisco_webui.ports import Jobs
+from peerdisco_webui.rest.jobs import JobSummary
 
 CACHED_MAX = 1000
 CONCURRENT_MAX = 8

@@ -11,7 +11,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from peerdisco_webui.messages import (
+from peerdisco_webui.present import few, span
+from peerdisco_webui.rest.messages import (
     ClusterFacts,
     ClusterView,
     Lack,
@@ -20,7 +21,6 @@ from peerdisco_webui.messages import (
     MemberView,
     Verdict,
 )
-from peerdisco_webui.present import few, span
 
 NODES_FOR_SAFETY = 3
 TAGS_SHOWN_MAX = 3

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco.codec import Message
+from peerdisco_common.codec import Message
 from peerdisco_dht.blobs.pins import Pins
 
 BATCH_MAX = 256

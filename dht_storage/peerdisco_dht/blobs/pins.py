@@ -9,7 +9,7 @@ observed-remove set), so a merge never loses an acknowledged put.
 
 from __future__ import annotations
 
-from peerdisco.codec import Message
+from peerdisco_common.codec import Message
 
 LIVE_MAX = 64
 """Owners that are distinguished; a blob with more is kept until garbage collection."""

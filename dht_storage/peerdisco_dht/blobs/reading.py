@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, ChunkList
 from peerdisco_dht.blobs.messages import Get, Header

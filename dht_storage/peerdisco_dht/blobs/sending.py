@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore, CorruptCopy
 from peerdisco_dht.blobs.identity import ChunkList
 from peerdisco_dht.blobs.messages import Copy, Hold, Holds, Keep, Offer, Stored

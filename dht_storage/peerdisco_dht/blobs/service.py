@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore
 from peerdisco_dht.blobs.identity import (
     BLOB_BYTES_MAX,

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from peerdisco.codec import Message
+from peerdisco_common.codec import Message
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import BlobRow, Role, Where

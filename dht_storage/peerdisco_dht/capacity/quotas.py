@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 
-from peerdisco.codec import BadMessage, Message, decode, encode
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.background import Background
 from peerdisco_dht.blobs.identity import digest_of
 from peerdisco_dht.capacity.usage import Question, Usage, Used

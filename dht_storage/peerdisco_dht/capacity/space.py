@@ -15,7 +15,7 @@ import enum
 import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
 
-from peerdisco.codec import Message
+from peerdisco_common.codec import Message
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.messages import BATCH_MAX, Role, Where
 from peerdisco_dht.config import StorageConfig

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.calls import NOTHING, A, Method, Nothing, Q
 from peerdisco_dht.collection.marker import MARK
 from peerdisco_dht.collection.messages import (

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from peerdisco.codec import BadMessage, decode
+from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.blobs.identity import digest_of
 from peerdisco_dht.blobs.replica_sets import USUAL
 from peerdisco_dht.calls import Method, complete

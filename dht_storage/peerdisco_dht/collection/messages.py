@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from peerdisco.codec import Message
+from peerdisco_common.codec import Message
 
 IDS_MAX = 4096
 """Ids of blobs in one message."""

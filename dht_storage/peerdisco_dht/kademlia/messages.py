@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from peerdisco.codec import BadMessage, Message, encode
+from peerdisco_common.codec import BadMessage, Message, encode
 from peerdisco_dht.keys import KEY_BYTES
 
 NODES_BYTES_MAX = 1100

@@ -15,7 +15,7 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.kademlia.crawl import Ask, Crawl
 from peerdisco_dht.kademlia.messages import (

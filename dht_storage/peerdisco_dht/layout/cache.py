@@ -12,7 +12,7 @@ import asyncio
 import functools
 from collections.abc import Callable, Sequence
 
-from peerdisco.codec import decode, encode
+from peerdisco_common.codec import decode, encode
 from peerdisco_dht.keys import partition_of_key
 from peerdisco_dht.layout.layout import Layout, Placement
 from peerdisco_dht.layout.placement import Table, place

@@ -12,7 +12,7 @@ import enum
 import logging
 from collections.abc import Awaitable, Callable
 
-from peerdisco.codec import BadMessage, Message, decode, encode
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.calls import A, Method, Q, pack, unpack
 from peerdisco_dht.layout.cache import LayoutCache
 from peerdisco_dht.layout.layout import Layout

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from peerdisco.codec import BadMessage, Message, decode, encode
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.layout.placement import Candidate
 
 REPLICAS_MIN = 3

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Generic, TypeVar
 
-from peerdisco.codec import BadMessage
+from peerdisco_common.codec import BadMessage
 from peerdisco_dht.background import Background
 from peerdisco_dht.calls import complete
 from peerdisco_dht.errors import Unavailable

@@ -17,7 +17,7 @@ import functools
 import logging
 from collections.abc import Container, Mapping, Sequence
 
-from peerdisco.codec import BadMessage, Message
+from peerdisco_common.codec import BadMessage, Message
 from peerdisco_dht.calls import NOTHING, Method, Nothing
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.fanout import ask_all

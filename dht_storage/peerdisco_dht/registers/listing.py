@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from operator import attrgetter
 
-from peerdisco.codec import BadMessage, decode
+from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.calls import complete
 from peerdisco_dht.config import StorageConfig
 from peerdisco_dht.errors import Unavailable

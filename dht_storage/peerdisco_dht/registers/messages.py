@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco.codec import Message
+from peerdisco_common.codec import Message
 
 NAME_BYTES_MAX = 1024
 

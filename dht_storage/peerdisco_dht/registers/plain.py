@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peerdisco.codec import BadMessage, Message, decode
+from peerdisco_common.codec import BadMessage, Message, decode
 from peerdisco_dht.registers.value import Change, Keep, Refuse, Verdict, is_past
 
 VALUE_BYTES_MAX = 1 << 20

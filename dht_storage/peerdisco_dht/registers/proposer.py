@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from peerdisco.codec import BadMessage
+from peerdisco_common.codec import BadMessage
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.cache import QuorumSets

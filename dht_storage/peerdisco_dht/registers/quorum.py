@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from peerdisco.codec import BadMessage, decode
+from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.layout.cache import ABSENT, QuorumSets
 from peerdisco_dht.registers.messages import CORRUPT, ZERO, Held, RegisterValue
 

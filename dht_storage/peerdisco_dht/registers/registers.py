@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeVar
 
-from peerdisco.codec import encode
+from peerdisco_common.codec import encode
 from peerdisco_dht.errors import Forgotten
 from peerdisco_dht.registers.messages import Operation, Result
 from peerdisco_dht.registers.plain import CompareAndSet, Create, Delete

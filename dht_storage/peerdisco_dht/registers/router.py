@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from peerdisco.codec import BadMessage, decode
+from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.cache import QuorumSets

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from zlib import crc32
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.cache import LayoutCache
 from peerdisco_dht.ports import Store, Write

@@ -15,7 +15,7 @@ from typing import Protocol
 
 import msgspec
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.registers.messages import (
     Operation,
     Refusal,

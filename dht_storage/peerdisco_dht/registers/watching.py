@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Generic, TypeVar
 
-from peerdisco.codec import BadMessage, decode
+from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.errors import StorageError
 from peerdisco_dht.registers.messages import NamesRequest, RegisterValue
 from peerdisco_dht.registers.router import Router

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from peerdisco.codec import Message
+from peerdisco_common.codec import Message
 from peerdisco_dht.ports import NodeId
 
 BACKLOG_MAX = 100_000

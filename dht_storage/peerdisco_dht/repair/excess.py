@@ -14,7 +14,7 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 
-from peerdisco.codec import BadMessage
+from peerdisco_common.codec import BadMessage
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.messages import BlobRow, Copy, Hold, Role
 from peerdisco_dht.blobs.replica_sets import ReplicaSets

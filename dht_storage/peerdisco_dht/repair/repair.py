@@ -28,7 +28,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from peerdisco.codec import BadMessage
+from peerdisco_common.codec import BadMessage
 from peerdisco_dht.background import set_within
 from peerdisco_dht.blobs.acknowledgement import rank
 from peerdisco_dht.blobs.blob_store import BlobStore

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Container, Sequence
 from itertools import chain
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.background import Background
 from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.registers.messages import Operation

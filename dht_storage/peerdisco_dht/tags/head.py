@@ -20,7 +20,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from peerdisco.codec import BadMessage, Message, convert, decode, encode, load
+from peerdisco_common.codec import BadMessage, Message, convert, decode, encode, load
 from peerdisco_dht.blobs.replica_sets import USUAL, raised
 from peerdisco_dht.errors import BadName, Limit, Unavailable
 from peerdisco_dht.registers.messages import RegisterValue

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from peerdisco.codec import encode
+from peerdisco_common.codec import encode
 from peerdisco_dht.registers.messages import Operation, RegisterValue, Result
 from peerdisco_dht.registers.router import Router
 from peerdisco_dht.tags.head import EndQuarantine, TagHead, is_over, open_content

@@ -15,7 +15,7 @@ from typing import Protocol
 
 import msgspec
 
-from peerdisco.codec import decode, encode
+from peerdisco_common.codec import decode, encode
 from peerdisco_dht.blobs.identity import is_id
 from peerdisco_dht.blobs.replica_sets import USUAL, check_replicas, check_setting
 from peerdisco_dht.errors import (

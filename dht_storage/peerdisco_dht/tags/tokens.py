@@ -27,7 +27,7 @@ from typing import Protocol
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from peerdisco.codec import Message
+from peerdisco_common.codec import Message
 from peerdisco_dht.errors import Limit
 
 TOKEN_BYTES_MAX = 1024

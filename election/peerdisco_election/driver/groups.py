@@ -18,7 +18,7 @@ import zlib
 from collections import deque
 from collections.abc import Sequence
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_election import quorum
 from peerdisco_election.config import RaftConfig
 from peerdisco_election.core import Core

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
 
-from peerdisco.codec import BadMessage, Message, decode, encode
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_election.driver.group import Group
 from peerdisco_election.driver.groups import Groups
 from peerdisco_election.driver.ports import Rpc

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peerdisco.codec import encode
+from peerdisco_common.codec import encode
 from peerdisco_election.driver.ports import Links
 from peerdisco_election.messages import (
     Append,

@@ -21,7 +21,7 @@ import zlib
 from collections.abc import Iterator, Sequence
 from typing import Protocol, TypeVar
 
-from peerdisco.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_election.effects import Persist
 from peerdisco_election.errors import CorruptLog
 from peerdisco_election.log import Recovered

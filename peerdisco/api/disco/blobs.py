@@ -24,7 +24,7 @@ from peerdisco_webui.http.wire import (
     query_int,
     stream_body,
 )
-from peerdisco_webui.messages import MemberState, MemberView
+from peerdisco_webui.rest.messages import MemberState, MemberView
 from peerdisco_webui.verdict import READ_ONLY
 
 LONG_NAME = 200

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from peerdisco_webui.disco_urls import calendar
-from peerdisco_webui.job_messages import EventView
+from peerdisco_webui.rest.jobs import EventView
 
 MASTER = "master"
 """The sender in events about the job itself."""

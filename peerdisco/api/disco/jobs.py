@@ -38,7 +38,7 @@ from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import aside, json_response, query_int, read_body
-from peerdisco_webui.job_messages import JobState
+from peerdisco_webui.rest.jobs import JobState
 
 NEVER = 1 << 53
 """A version that no job reaches: asks for its end."""

@@ -27,8 +27,8 @@ from peerdisco_webui.errors import ApiError
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
-from peerdisco_webui.messages import MemberState, MemberView
-from peerdisco_webui.upkeep_messages import LayoutAction, LayoutRequest
+from peerdisco_webui.rest.messages import MemberState, MemberView
+from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 
 DISCO_VERSION = "0.5.4"
 JOBS_MAX = 50

@@ -37,8 +37,8 @@ from peerdisco_webui.errors import ApiError, TooLarge
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access, is_program
 from peerdisco_webui.http.wire import Caller, caller_of, json_response, read_items
-from peerdisco_webui.messages import Append, Replace, TagTokenKind, TagView
-from peerdisco_webui.upkeep_messages import CollectionAction
+from peerdisco_webui.rest.messages import Append, Replace, TagTokenKind, TagView
+from peerdisco_webui.rest.upkeep import CollectionAction
 
 T = TypeVar("T")
 

@@ -25,7 +25,7 @@ from peerdisco.client.jobs.records import Records
 from peerdisco.client.jobs.waiting import Waitable
 from peerdisco.client.results import Reader, ResultUrls, result_iterator
 from peerdisco.client.transport.forking import renew_in_children
-from peerdisco_webui.job_messages import JobState, JobView
+from peerdisco_webui.rest.jobs import JobState, JobView
 
 logger = logging.getLogger(__name__)
 

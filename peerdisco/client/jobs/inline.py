@@ -34,8 +34,8 @@ from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import Input, JobSpec
 from peerdisco.worker.loading import PlainLoader
 from peerdisco_webui.file_names import file_name, readable
-from peerdisco_webui.job_messages import EventView, JobState, JobView, StageView
-from peerdisco_webui.messages import BlobView, TagView
+from peerdisco_webui.rest.jobs import EventView, JobState, JobView, StageView
+from peerdisco_webui.rest.messages import BlobView, TagView
 
 TASKS_MIN = 2
 """Maps and reduces, if the input can be split: what only works with one would fail in a cluster."""

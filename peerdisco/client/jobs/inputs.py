@@ -25,7 +25,7 @@ from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import did_you_mean
 from peerdisco_webui.disco_urls import blob_of
 from peerdisco_webui.file_names import Part, file_name, readable, spelt_out
-from peerdisco_webui.messages import BlobView
+from peerdisco_webui.rest.messages import BlobView
 
 Input = str | Path | Sequence[str]
 """One input: a name or URL, or the URLs of its replicas."""

@@ -19,7 +19,7 @@ from peerdisco.terminal import tame_line
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
 
-    from peerdisco_webui.job_messages import JobView, StageView
+    from peerdisco_webui.rest.jobs import JobView, StageView
 
 Show = bool | str | None
 """False: nothing. True: text. "nocolor": lines. "json": JSON. None: as PEERDISCO_SHOW says,

@@ -33,7 +33,7 @@ from peerdisco.dataflow.texts.lines import LinesStream, is_lines
 from peerdisco.dataflow.texts.streams import buffered, rewound
 from peerdisco.dataflow.texts.texts import HEAD_BYTES, text_in
 from peerdisco_webui.file_names import Part
-from peerdisco_webui.messages import BlobView
+from peerdisco_webui.rest.messages import BlobView
 
 UPLOADS_MAX = 4
 CHUNKS_ON_DISK_MAX = 8

@@ -15,7 +15,7 @@ from peerdisco.client.storing.sources import Source
 from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
 from peerdisco_webui.file_names import disco_name, file_name, spelt_out
-from peerdisco_webui.messages import TagView
+from peerdisco_webui.rest.messages import TagView
 
 if TYPE_CHECKING:
     from peerdisco.client.tagging.tags import TagMethods

@@ -6,7 +6,7 @@ import pstats
 from collections.abc import Iterable
 from typing import Any
 
-from peerdisco.codec import decode
+from peerdisco_common.codec import decode
 
 Figures = tuple[str, int, str, int, int, float, float]
 """File, line and name of a function; its primitive calls, calls, own and cumulative seconds."""

@@ -6,7 +6,7 @@ import time
 from collections.abc import Sequence
 
 from peerdisco_webui.file_names import Part, chunk_url, file_url
-from peerdisco_webui.messages import BlobView
+from peerdisco_webui.rest.messages import BlobView
 
 
 def entry_of(blob: BlobView, name: str, part: Part | None = None) -> list[str]:

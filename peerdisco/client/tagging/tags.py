@@ -17,7 +17,7 @@ from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.tagging.tagnames import TagLike, TagRef, default_token, parse_tag
 from peerdisco.client.tagging.walking import Visit, expand, find_tags, walk
 from peerdisco_webui.disco_urls import as_disco
-from peerdisco_webui.messages import TagHistory, TagTokenKind, TagView
+from peerdisco_webui.rest.messages import TagHistory, TagTokenKind, TagView
 
 LIST_PAGE = 10_000
 """Names asked for at a time."""

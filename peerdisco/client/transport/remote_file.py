@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from peerdisco.client.errors import NoCluster, Unavailable
 from peerdisco.client.transport.connection import NETWORK_ERRORS
-from peerdisco_webui.job_messages import OutputView
+from peerdisco_webui.rest.jobs import OutputView
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

@@ -22,7 +22,7 @@ import msgspec
 
 from peerdisco.client.transport.connection import NETWORK_ERRORS, Connection, length_of
 from peerdisco.client.transport.liveness import SILENT_S, Vanished
-from peerdisco_webui.messages import UPLOAD_HEADER, UploadView
+from peerdisco_webui.rest.messages import UPLOAD_HEADER, UploadView
 
 if TYPE_CHECKING:
     from peerdisco.client.transport.session import Request

@@ -44,7 +44,7 @@ from peerdisco.client.transport.connection import (
 )
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.liveness import HealthCheck, Vanished
-from peerdisco_webui.messages import PROTECTED_TAG, MemberList, MemberState, Problem
+from peerdisco_webui.rest.messages import PROTECTED_TAG, MemberList, MemberState, Problem
 
 if TYPE_CHECKING:
     import ssl

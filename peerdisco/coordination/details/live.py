@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Generator
 from typing import TypeVar
 
-from peerdisco.codec import encode
 from peerdisco.coordination.details.messages import Survey, TaskArchive, TaskPage, TasksRequest
 from peerdisco.coordination.details.survey import TASKS_MAX, survey
 from peerdisco.coordination.details.tasks import task_detail, task_page
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.task_blocks import BLOCK_TASKS
+from peerdisco_common.codec import encode
 
 T = TypeVar("T")
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco.codec import Message
 from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
+from peerdisco_common.codec import Message
 
 
 class TaskState(enum.StrEnum):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-from peerdisco.codec import decode, encode
 from peerdisco.coordination.archive import RECORD_BYTES_MAX
 from peerdisco.coordination.details.messages import (
     Survey,
@@ -21,6 +20,7 @@ from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import JobRequest
 from peerdisco.coordination.state.task_blocks import BLOCK_TASKS
+from peerdisco_common.codec import decode, encode
 
 CACHED_MAX = 4
 """Archived jobs whose details stay in memory; those of a large one take 20 MB."""

@@ -17,7 +17,6 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from peerdisco.codec import encode
 from peerdisco.coordination.state.batching import Gathering
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.fitness import ALL_FIT, Fitness
@@ -60,6 +59,7 @@ from peerdisco.messages import (
     Outcome,
     TaskError,
 )
+from peerdisco_common.codec import encode
 
 
 @dataclass(frozen=True, slots=True)

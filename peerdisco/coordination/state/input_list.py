@@ -11,8 +11,8 @@ from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from typing import overload
 
-from peerdisco.codec import decode
 from peerdisco.messages import Input
+from peerdisco_common.codec import decode
 
 PIECE_INPUTS = 1000
 """Inputs in one piece at most: encoding or decoding it takes a few milliseconds."""

@@ -17,8 +17,8 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from peerdisco.codec import Message
 from peerdisco.messages import Output, TaskError
+from peerdisco_common.codec import Message
 
 SCHEME = "job://"
 

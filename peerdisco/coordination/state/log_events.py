@@ -15,8 +15,8 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco.codec import Message
 from peerdisco.messages import Input, JobSpec, Outcome, TaskError
+from peerdisco_common.codec import Message
 
 
 class JobPhase(enum.StrEnum):

@@ -1,4 +1,4 @@
-"""The messages of coordination, as frozen Structs in CBOR (`peerdisco/codec.py`).
+"""The messages of coordination, as frozen Structs in CBOR (`common/peerdisco_common/codec.py`).
 
 First the status of jobs (`JobStatus`, `ArchivedJob`), then the job record, then the calls between
 nodes.
@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco.codec import Message
 from peerdisco.coordination.state.log_events import JobPhase, Printed
 from peerdisco.messages import Assignment, JobSpec, Outcome, SideResults, TaskError
+from peerdisco_common.codec import Message
 
 
 class Event(Message, frozen=True, array_like=True):

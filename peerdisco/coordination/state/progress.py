@@ -12,7 +12,6 @@ from typing import Self
 
 import msgspec
 
-from peerdisco.codec import decode, encode
 from peerdisco.coordination.state.giving_up import out_of_memory
 from peerdisco.coordination.state.grouping import Part
 from peerdisco.coordination.state.history import History
@@ -42,6 +41,7 @@ from peerdisco.coordination.state.tasks import (
 )
 from peerdisco.coordination.state.wire_versions import EXACT_WIRE, RETRYING_WIRE, SMALL_JOBS_WIRE
 from peerdisco.messages import LOGGED_BYTES_MAX, Grouping, Input, JobSpec, MoreInputs, TaskError
+from peerdisco_common.codec import decode, encode
 
 LOGGING_TASKS_MAX = 16
 """More tasks store their results themselves, which one coordinator would do slower."""

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from peerdisco.codec import decode, encode
 from peerdisco.coordination.state.tasks import Task, input_task
+from peerdisco_common.codec import decode, encode
 
 BLOCK_TASKS = 100
 

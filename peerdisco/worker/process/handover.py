@@ -17,7 +17,7 @@ import socket
 import struct
 from typing import NamedTuple
 
-from peerdisco.codec import Message, decode, encode
+from peerdisco_common.codec import Message, decode, encode
 
 REQUEST_BYTES_MAX = 1 << 20
 OWNER_VARIABLE = "PEERDISCO_TASKS_OF"

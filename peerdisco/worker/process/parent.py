@@ -16,7 +16,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from peerdisco import jobpack
-from peerdisco.codec import encode
 from peerdisco.messages import (
     Assignment,
     ErrorKind,
@@ -39,6 +38,7 @@ from peerdisco.worker.messages import (
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.handover import Descriptors, Request, send
 from peerdisco.worker.process.template import run_alone, run_template
+from peerdisco_common.codec import encode
 
 SLOW_LIBRARIES = (b"numpy", b"pandas", b"polars", b"pyarrow", b"peerdisco.dataflow.columns")
 """Loading these takes longer than a fork: jobs that name them begin with a template."""

@@ -26,7 +26,6 @@ from typing import BinaryIO, NoReturn
 import msgspec
 
 from peerdisco import functions as ready
-from peerdisco.codec import decode
 from peerdisco.dataflow import read_records
 from peerdisco.private_dirs import make_private
 from peerdisco.worker.foreign.task import ForeignTask
@@ -47,6 +46,7 @@ from peerdisco.worker.process.children import adopt_orphans
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.service import Service
+from peerdisco_common.codec import decode
 
 FRAME_BYTES_MAX = 64 << 20
 """No longer frame is accepted."""

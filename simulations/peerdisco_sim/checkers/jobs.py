@@ -11,7 +11,6 @@ from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
 
-from peerdisco.codec import decode
 from peerdisco.coordination import JobPhase, NoSuchJob
 from peerdisco.coordination.errors import JobUnreachable
 from peerdisco.coordination.inputs.resolving import BLOB
@@ -41,6 +40,7 @@ from peerdisco.execution.paths import SEGMENTS, SPOOL, job_of
 from peerdisco.messages import Assignment, Finished, InputsLost, MoreInputs, Outcome
 from peerdisco.node import Node
 from peerdisco.worker.messages import RunTask
+from peerdisco_common.codec import decode
 from peerdisco_dht.blobs.putting import BlobInfo, PutOptions
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.rules.histories import JobHistory

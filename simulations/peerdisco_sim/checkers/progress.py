@@ -14,7 +14,7 @@ import msgspec
 from peerdisco_sim.run.arena import Arena, Phase
 from peerdisco_sim.run.client import ClientError
 from peerdisco_sim.world.recorder import TimedEvent
-from peerdisco_webui.messages import Append, BlobView, TagView
+from peerdisco_webui.rest.messages import Append, BlobView, TagView
 
 T = TypeVar("T")
 CLIENT = "client-calm"

@@ -34,7 +34,7 @@ from peerdisco_sim.real.daemons import PLAY, Daemon
 from peerdisco_sim.real.descendants import end_marked, marked
 from peerdisco_sim.real.namespaces import PREFIX, Switch, Wire
 from peerdisco_sim.real.power import PowerDisk
-from peerdisco_webui.messages import MemberList, MemberState
+from peerdisco_webui.rest.messages import MemberList, MemberState
 
 T = TypeVar("T")
 

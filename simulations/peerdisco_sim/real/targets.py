@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 
 from peerdisco_sim.real.cluster import RealCluster
 from peerdisco_sim.real.skipping import NotNow, Skipped
-from peerdisco_webui.job_messages import JobView
+from peerdisco_webui.rest.jobs import JobView
 
 NEW_S = 15.0
 ASKED_MAX = 3

@@ -5,7 +5,7 @@ Checkers read the disks instead of asking nodes, which could be wrong about thei
 
 from __future__ import annotations
 
-from peerdisco.codec import decode
+from peerdisco_common.codec import decode
 from peerdisco_dht.blobs.blob_store import INLINE, ROWS, file_path
 from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_dht.blobs.messages import BlobRow, Role, Where

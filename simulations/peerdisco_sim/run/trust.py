@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from peerdisco_sim.run.atlas import corrupt_copies, last_copies
 from peerdisco_sim.run.stored import blob_rows
-from peerdisco_webui.messages import ClusterFacts, Verdict
+from peerdisco_webui.rest.messages import ClusterFacts, Verdict
 from peerdisco_webui.verdict import judge
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ import itertools
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from peerdisco.codec import BadMessage, Message, decode, encode
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_election import Dropped, Group, Groups, Network, NotLeader, RaftConfig, Unknown
 from peerdisco_election.driver.ports import CHANNEL, Address
 from peerdisco_sim.world.machine import open_store

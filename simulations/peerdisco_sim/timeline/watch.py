@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from peerdisco import codec
 from peerdisco.node import Node
+from peerdisco_common import codec
 from peerdisco_election import messages as raft
 from peerdisco_gossip import messages as gossip
 from peerdisco_sim.checkers.taps import before

@@ -26,8 +26,8 @@ from peerdisco_sim.userjob.reference import Records, count_records
 from peerdisco_sim.workloads.excuses import is_excused, says_changed
 from peerdisco_sim.workloads.jobs import GIVEN_UP
 from peerdisco_sim.world.loop import NodeLoop
-from peerdisco_webui.job_messages import JobState, JobView, OutputView, Submitted
-from peerdisco_webui.messages import Append, BlobView, TagView
+from peerdisco_webui.rest.jobs import JobState, JobView, OutputView, Submitted
+from peerdisco_webui.rest.messages import Append, BlobView, TagView
 
 NAME = "user_job"
 INPUTS = "sim:inputs"

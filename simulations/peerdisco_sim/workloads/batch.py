@@ -12,7 +12,7 @@ from peerdisco_sim.workloads import programs
 from peerdisco_sim.workloads.jobs import JobRunner
 from peerdisco_sim.workloads.programs import PROGRAMS, Program
 from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
-from peerdisco_webui.messages import Chunked
+from peerdisco_webui.rest.messages import Chunked
 
 DEFAULTS: Mapping[str, Value] = {"jobs_max": 40, "pause_s": 1.5}
 ROUNDS = 3

@@ -19,7 +19,7 @@ from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
-from peerdisco_webui.messages import Append, AttributeValue, BlobView, TagView
+from peerdisco_webui.rest.messages import Append, AttributeValue, BlobView, TagView
 
 DEFAULTS: Mapping[str, Value] = {"clients": 3, "pause_s": 0.8}
 TAG = "sim:blobs"

@@ -20,7 +20,7 @@ from peerdisco_sim.workloads import programs
 from peerdisco_sim.workloads.jobs import Finished, JobRunner
 from peerdisco_sim.workloads.programs import Program
 from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
-from peerdisco_webui.job_messages import JobPage, JobState
+from peerdisco_webui.rest.jobs import JobPage, JobState
 
 DEFAULTS: Mapping[str, Value] = {"users": 4, "jobs_max": 15, "pause_s": 1.5}
 KILL_CHANCE, PURGE_CHANCE, TWIN_CHANCE = 0.15, 0.1, 0.1

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from peerdisco_sim.run.arena import Phase
 from peerdisco_sim.world.recorder import TimedEvent
-from peerdisco_webui.job_messages import ErrorView
+from peerdisco_webui.rest.jobs import ErrorView
 
 LINGER_S = 10.0
 """For so long after a fault, a job may still be affected by it: by a lost copy, or a worker that

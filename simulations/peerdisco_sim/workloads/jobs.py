@@ -26,7 +26,7 @@ from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.workloads.excuses import destroys_data, hides_data, is_excused, says_changed
 from peerdisco_sim.workloads.programs import Program, raw
 from peerdisco_sim.workloads.work import API, Work
-from peerdisco_webui.job_messages import JobState, JobView, OutputView, Submitted
+from peerdisco_webui.rest.jobs import JobState, JobView, OutputView, Submitted
 
 OWNER = "simulation"
 SUBMIT_PATIENCE_S = 150.0

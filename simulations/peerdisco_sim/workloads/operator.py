@@ -15,7 +15,7 @@ import msgspec
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.workloads.work import API, Work
-from peerdisco_webui.upkeep_messages import LayoutAction, LayoutRequest
+from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 
 DEFAULTS: Mapping[str, Value] = {"pause_s": 4.0, "nodes_min": 5}
 """Of five nodes, one may be drained and another one down, and three have copies."""

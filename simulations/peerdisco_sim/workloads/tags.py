@@ -21,9 +21,9 @@ from peerdisco_sim.run.client import Client, ClientError, Refused, Unavailable
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
-from peerdisco_webui.messages import Append as AppendBody
-from peerdisco_webui.messages import Replace as ReplaceBody
-from peerdisco_webui.messages import TagPage, TagView
+from peerdisco_webui.rest.messages import Append as AppendBody
+from peerdisco_webui.rest.messages import Replace as ReplaceBody
+from peerdisco_webui.rest.messages import TagPage, TagView
 
 DEFAULTS: Mapping[str, Value] = {"clients": 4, "lists": 2, "mixed": 2, "pause_s": 0.3}
 PATIENCE_S = 8.0

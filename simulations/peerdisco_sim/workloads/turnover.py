@@ -15,7 +15,7 @@ from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.blobs import PATIENCE_S, BlobsWork
 from peerdisco_sim.workloads.work import API
-from peerdisco_webui.messages import Replace, TagView
+from peerdisco_webui.rest.messages import Replace, TagView
 
 SHORT_LIVES: Mapping[str, Value] = {
     "storage.lease_s": 12.0,

@@ -8,11 +8,11 @@ import pytest
 
 from peerdisco.api.client_ports import client_ports
 from peerdisco.client_access import ClientAccess, open_to_network
-from peerdisco.codec import encode
 from peerdisco.config import DiscoClients, LocalUsers
 from peerdisco.daemon.daemon import Options, _configure
 from peerdisco.host.free_ports import free_ports
 from peerdisco.status.facts import FACTS_KEY, NodeFacts
+from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 from peerdisco_webui import Logins
 

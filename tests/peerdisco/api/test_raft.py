@@ -12,7 +12,7 @@ import pytest
 from peerdisco.api.raft import RaftApi
 from peerdisco_election import Group, Inspector, is_damaged
 from peerdisco_webui.errors import BadRequest, Conflict, NotFound
-from peerdisco_webui.raft_messages import GroupState
+from peerdisco_webui.rest.raft import GroupState
 from tests.election.nodes import BRISK, Net
 
 Handler = Callable[[str, bytes], Awaitable[bytes]]

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from peerdisco.api.storage import StorageApi
-from peerdisco.codec import encode
+from peerdisco_common.codec import encode
 from peerdisco_dht import (
     AddNodes,
     GiveUp,
@@ -21,7 +21,7 @@ from peerdisco_dht import (
     StorageNode,
 )
 from peerdisco_webui.errors import Conflict
-from peerdisco_webui.upkeep_messages import LayoutAction, LayoutRequest
+from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 
 ONE = {"kind": "prefix", "name": "logs:", "bytes": 1000}
 

@@ -21,7 +21,7 @@ from peerdisco.cli.lazy import LazyGroup
 from peerdisco.cli.output import Output
 from peerdisco.cli.start import COMMANDS, peerdisco
 from peerdisco.foreign.packs import build_disco
-from peerdisco_webui.job_messages import EventView
+from peerdisco_webui.rest.jobs import EventView
 
 Run = Callable[..., Result]
 PROGRAM = """

@@ -19,7 +19,7 @@ from click.testing import Result
 
 from peerdisco.api.tags import TagsApi
 from peerdisco.cli.ddfs import ddfs
-from peerdisco_webui.messages import TagView
+from peerdisco_webui.rest.messages import TagView
 
 Run = Callable[..., Result]
 DISCO = (

@@ -40,12 +40,12 @@ from peerdisco.client.names import unique_job_name
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting import packing
 from peerdisco.client.submitting.packing import planned
-from peerdisco.codec import encode
 from peerdisco.coordination import JobRefused
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.dataflow import UnsafeRecord
 from peerdisco.errors import PeerdiscoError
-from peerdisco_webui.job_messages import JobState, JobView, StageView
+from peerdisco_common.codec import encode
+from peerdisco_webui.rest.jobs import JobState, JobView, StageView
 
 
 def count_words(line, params):

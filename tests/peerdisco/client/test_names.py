@@ -12,7 +12,7 @@ from peerdisco.api.tags import TagsApi
 from peerdisco.client import BadInput, Job
 from peerdisco.jobpack import parse
 from peerdisco_webui.disco_urls import blob_url
-from peerdisco_webui.messages import Append
+from peerdisco_webui.rest.messages import Append
 
 Write = Callable[[str, str], Path]
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from peerdisco.client.jobs.progress import display
-from peerdisco_webui.job_messages import JobState, JobView, StageView
+from peerdisco_webui.rest.jobs import JobState, JobView, StageView
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from peerdisco.client.errors import WrongCluster
 from peerdisco.client.resolve import connect
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import PEERS_MAX, Session
-from peerdisco_webui.messages import OPERATION_HEADER, MemberList
+from peerdisco_webui.rest.messages import OPERATION_HEADER, MemberList
 from tests.whole_node import Listeners
 
 

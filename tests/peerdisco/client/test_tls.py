@@ -15,7 +15,7 @@ from peerdisco.client.transport.connection import Connection, unchecked_context
 from peerdisco.client.transport.session import Session
 from peerdisco.security.certificates import authority_certificate, fingerprint
 from peerdisco_webui import Access, by_token
-from peerdisco_webui.messages import UPLOAD_HEADER, BlobView, UploadView
+from peerdisco_webui.rest.messages import UPLOAD_HEADER, BlobView, UploadView
 
 
 @pytest.fixture

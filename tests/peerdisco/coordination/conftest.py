@@ -20,7 +20,6 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 import pytest
 
-from peerdisco.codec import decode, encode
 from peerdisco.coordination import (
     Coordination,
     CoordinationConfig,
@@ -44,6 +43,7 @@ from peerdisco.messages import (
     Stage,
     TaskError,
 )
+from peerdisco_common.codec import decode, encode
 from tests.virtual_time import VirtualLoop
 
 CONFIG = CoordinationConfig(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
-from peerdisco.codec import decode, encode
 from peerdisco.coordination.agent import Agent
 from peerdisco.coordination.state.config import Policy
 from peerdisco.coordination.state.messages import (
@@ -18,6 +17,7 @@ from peerdisco.coordination.state.messages import (
     ReplyCode,
 )
 from peerdisco.messages import WIRE, Assignment, ErrorKind, Failed, Input
+from peerdisco_common.codec import decode, encode
 
 
 class Play:

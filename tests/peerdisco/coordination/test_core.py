@@ -8,7 +8,6 @@ from types import MappingProxyType
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.codec import decode, encode
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.core import CoordinatorCore
 from peerdisco.coordination.state.fitness import Fitness
@@ -38,6 +37,7 @@ from peerdisco.messages import (
     Stage,
     TaskError,
 )
+from peerdisco_common.codec import decode, encode
 
 CONFIG = CoordinationConfig()
 STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_ALL))

@@ -4,7 +4,6 @@ import itertools
 
 import pytest
 
-from peerdisco.codec import decode
 from peerdisco.coordination import NoSuchJob
 from peerdisco.coordination.archive import TASKS_BYTES_MAX
 from peerdisco.coordination.details.live import LiveDetails, _in_steps, archived_tasks
@@ -42,6 +41,7 @@ from peerdisco.messages import (
     Stage,
     TaskError,
 )
+from peerdisco_common.codec import decode
 
 STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
 

@@ -2,7 +2,6 @@
 
 import pytest
 
-from peerdisco.codec import encode
 from peerdisco.coordination.replica import JobReplica, command
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.core import CoordinatorCore
@@ -10,6 +9,7 @@ from peerdisco.coordination.state.input_list import InputList
 from peerdisco.coordination.state.messages import Heartbeat, Report
 from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import Finished, Grouping, Input, JobSpec, SideResults, Stage
+from peerdisco_common.codec import encode
 
 STAGES = (Stage("map", Grouping.SPLIT),)
 INPUTS = [Input((f"raw://{number}",)) for number in range(7)]

@@ -2,9 +2,9 @@
 
 from types import SimpleNamespace
 
-from peerdisco.codec import decode
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.state.messages import JobRecord, RecordState
+from peerdisco_common.codec import decode
 
 OURS = JobRecord(RecordState.ACTIVE, ("n0", "n1", "n2"), b"digest")
 

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.codec import decode, encode
 from peerdisco.coordination import JobPhase, JobRefused, NoSuchJob, coordinator
 from peerdisco.coordination.replica import JobReplica
 from peerdisco.coordination.state.log_events import Assigned, Batch
@@ -20,6 +19,7 @@ from peerdisco.coordination.state.messages import (
     StatusRequest,
 )
 from peerdisco.messages import ErrorKind, Grouping, RunOptions, Stage
+from peerdisco_common.codec import decode, encode
 
 ANSWER = {"a": 2, "b": 2, "c": 1}
 MAP = Stage("map", Grouping.SPLIT)

@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.codec import BadMessage, decode, encode
 from peerdisco.coordination.state import log_events as f
 from peerdisco.coordination.state import messages as m
 from peerdisco.messages import (
@@ -23,6 +22,7 @@ from peerdisco.messages import (
     Stage,
     TaskError,
 )
+from peerdisco_common.codec import BadMessage, decode, encode
 
 SPEC = JobSpec("j@1", "me@here", (Stage("map", Grouping.SPLIT),), (("tag://t",),), 2, "3.11")
 ERROR = TaskError(ErrorKind.USER, "boom", "trace", "raw://x", 7, "n0")

@@ -4,7 +4,6 @@ from itertools import pairwise
 
 import pytest
 
-from peerdisco.codec import encode
 from peerdisco.coordination.state.config import CoordinationConfig, JobDefaults
 from peerdisco.coordination.state.core import CoordinatorCore
 from peerdisco.coordination.state.log_events import (
@@ -30,6 +29,7 @@ from peerdisco.messages import (
     Stage,
     TaskError,
 )
+from peerdisco_common.codec import encode
 
 ALIVE = ["a", "b", "c"]
 BUSY = TaskError(ErrorKind.USER, "ConnectionError: busy", may_pass=True)

@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.codec import decode, encode
 from peerdisco.coordination.replica import ENTRY_BYTES_MAX, JobReplica, command, commands
 from peerdisco.coordination.state.giving_up import NODE_FAILURES_MAX
 from peerdisco.coordination.state.history import EVENTS_MAX
@@ -42,6 +41,7 @@ from peerdisco.messages import (
     Stage,
     TaskError,
 )
+from peerdisco_common.codec import decode, encode
 
 NODES = ["n0", "n1", "n2"]
 WORDS = ["a b a", "b c", "a", "c c d"]

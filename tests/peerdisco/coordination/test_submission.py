@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.codec import encode
 from peerdisco.coordination import JobUnreachable
 from peerdisco.coordination.coordinator import Coordinator
 from peerdisco.coordination.job_records import JobRecords, decode_record
 from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, ReplyCode
+from peerdisco_common.codec import encode
 
 VOTERS = ("n0", "n1", "n2")
 

@@ -5,7 +5,6 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.codec import encode
 from peerdisco.coordination.state import task_blocks as subject
 from peerdisco.coordination.state.log_events import (
     Assigned,
@@ -17,6 +16,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import Finished, Grouping, Input, JobSpec, Output, Stage
+from peerdisco_common.codec import encode
 
 STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
 

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco.codec import decode, encode
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, Reply, ReplyCode
 from peerdisco.coordination.voters import VoterUpkeep, choose_voters, plan_voters
+from peerdisco_common.codec import decode, encode
 
 ALL = ["n0", "n1", "n2", "n3", "n4"]
 OWN_ZONES = {node: node for node in ALL}

@@ -8,12 +8,12 @@ import random
 from dataclasses import dataclass
 from typing import Any, cast
 
-from peerdisco.codec import decode, encode
 from peerdisco.coordination.job_records import PREFIX, JobRecords
 from peerdisco.coordination.ports import Failures, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, Reply, ReplyCode
 from peerdisco.coordination.voters import VoterUpkeep
+from peerdisco_common.codec import decode, encode
 from peerdisco_election import CorruptLog, Group, RaftError
 from tests.election.nodes import BRISK, Net
 

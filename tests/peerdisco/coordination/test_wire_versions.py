@@ -5,13 +5,13 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.codec import BadMessage, decode, encode
 from peerdisco.coordination import JobUnreachable
 from peerdisco.coordination.job_records import decode_record, owner_of
 from peerdisco.coordination.state.log_events import Batch, JobSubmitted
 from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, Reply, ReplyCode
 from peerdisco.coordination.state.wire_versions import common_wire, supporting_nodes
 from peerdisco.messages import WIRE
+from peerdisco_common.codec import BadMessage, decode, encode
 
 ANSWER = {f"w{n}": 1 for n in range(9)}
 INPUTS = [f"raw://{word}" for word in ANSWER]

@@ -6,7 +6,6 @@ import errno
 
 import pytest
 
-from peerdisco.codec import decode, encode
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.messages import (
     METHOD,
@@ -30,6 +29,7 @@ from peerdisco.execution.spool import PIECE_BYTES, Spool
 from peerdisco.execution.staging import Stager, Unreadable
 from peerdisco.messages import Input
 from peerdisco.output_index import Checksum, digest_of, encode_index
+from peerdisco_common.codec import decode, encode
 
 PATH = "segments/job@1/3.0/7"
 DATA = bytes(range(256)) * 20

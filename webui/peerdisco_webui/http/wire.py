@@ -28,7 +28,7 @@ from peerdisco_webui.errors import (
     Unauthorized,
 )
 from peerdisco_webui.http.codings import unpacked
-from peerdisco_webui.messages import OPERATION_HEADER, PROOF_HEADER, USER_HEADER, Durability
+from peerdisco_webui.rest.messages import OPERATION_HEADER, PROOF_HEADER, USER_HEADER, Durability
 
 T = TypeVar("T")
 

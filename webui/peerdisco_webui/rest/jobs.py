@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco_webui.messages import View
+from peerdisco_webui.rest.messages import View
 
 
 class JobState(enum.StrEnum):

@@ -1,7 +1,7 @@
 """How everything looks on a wire and on a disk: frozen Structs as CBOR arrays.
 
 Fields are appended with a default and never reordered. `encode` and `decode` are the only way in
-and out, and the only error is `BadMessage`. All packages share this module, and nothing else.
+and out, and the only error is `BadMessage`.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from peerdisco_webui.job_messages import JobSummary
-from peerdisco_webui.tasks.messages import AttemptState, JobTimeline, SpanView
+from peerdisco_webui.rest.jobs import JobSummary
+from peerdisco_webui.rest.tasks import AttemptState, JobTimeline, SpanView
 from peerdisco_webui.timeline import Bar, Look, Mark, Row, Timeline
 
 LOOKS = {
