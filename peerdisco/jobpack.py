@@ -30,8 +30,8 @@ from peerdisco import limits
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.messages import INPUTS_MAX, WIRE, Grouping, JobSpec, Stage
 from peerdisco.program_modules import imported_modules, own_modules_by_value
-from peerdisco.tag_urls import split_token
 from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_common.urls import split_token
 
 MAGIC = b"\x89PDJOB\n\x01"
 """Not text in any encoding; ends with the lowest wire version whose nodes understand the pack."""

@@ -15,7 +15,7 @@ from peerdisco.coordination.inputs.resolving import Unresolvable, names_tag, res
 from peerdisco.foreign.packs import DiscoPack, PackInput
 from peerdisco.functions.commands import Command, command_functions
 from peerdisco.messages import INPUTS_MAX, Input, JobSpec, RunOptions
-from peerdisco.tag_urls import TAG, split_token
+from peerdisco_common.urls import TAG, split_token
 from peerdisco_dht import Caller as TagCaller
 from peerdisco_dht import Storage, StorageError
 from peerdisco_webui.disco_urls import stamp

@@ -20,7 +20,6 @@ from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from peerdisco.coordination.background import Spawn, background
 from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.leader_client import LeaderClient, Route
@@ -49,6 +48,7 @@ from peerdisco.messages import (
     Outcome,
     TaskError,
 )
+from peerdisco_common.background import Spawn, background
 from peerdisco_common.codec import BadMessage, decode, encode
 
 logger = logging.getLogger(__name__)

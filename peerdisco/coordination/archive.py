@@ -21,10 +21,10 @@ from contextlib import suppress
 
 import msgspec
 
-from peerdisco.coordination.background import each
 from peerdisco.coordination.inputs.resolving import BLOB
 from peerdisco.coordination.ports import Blobs, Tags
 from peerdisco.coordination.state.messages import ArchivedJob
+from peerdisco_common.background import each
 from peerdisco_common.codec import decode, encode
 
 JOB_TAG = "disco:job:"

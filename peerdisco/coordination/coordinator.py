@@ -16,7 +16,6 @@ from dataclasses import dataclass
 
 import msgspec
 
-from peerdisco.coordination.background import Bell, Spawn, background
 from peerdisco.coordination.finalizer import Ending
 from peerdisco.coordination.inputs.lister import InputLister
 from peerdisco.coordination.inputs.pins import InputPins
@@ -47,6 +46,7 @@ from peerdisco.coordination.state.messages import (
 from peerdisco.coordination.state.view import job_status
 from peerdisco.coordination.voters import VoterUpkeep
 from peerdisco.messages import Finished, MoreInputs, TaskError
+from peerdisco_common.background import Bell, Spawn, background
 
 logger = logging.getLogger(__name__)
 

@@ -19,7 +19,6 @@ from functools import cached_property
 from msgspec.structs import replace
 
 from peerdisco.coordination.archive import Archive
-from peerdisco.coordination.background import Spawn, each
 from peerdisco.coordination.details.live import archived_tasks
 from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.job_records import JobRecords
@@ -30,6 +29,7 @@ from peerdisco.coordination.state.log_events import JobEnded, JobPhase, LogEvent
 from peerdisco.coordination.state.messages import ArchivedJob, Event, JobStatus, RecordState
 from peerdisco.coordination.state.view import before_ready
 from peerdisco.coordination.state.wire_versions import EXACT_WIRE
+from peerdisco_common.background import Spawn, each
 
 logger = logging.getLogger(__name__)
 

@@ -15,7 +15,6 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
-from peerdisco.coordination.background import Bell, Spawn, background, each
 from peerdisco.coordination.coordinator import Coordinator, Deposed
 from peerdisco.coordination.details.live import LiveDetails
 from peerdisco.coordination.details.messages import TasksRequest
@@ -44,6 +43,7 @@ from peerdisco.coordination.state.view import before_ready, job_status, job_summ
 from peerdisco.coordination.state.wire_versions import form_method
 from peerdisco.coordination.voterless import VoterlessJobs
 from peerdisco.messages import ErrorKind, TaskError
+from peerdisco_common.background import Bell, Spawn, background, each
 from peerdisco_common.codec import decode, encode
 
 logger = logging.getLogger(__name__)

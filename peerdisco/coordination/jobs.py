@@ -20,7 +20,6 @@ from dataclasses import dataclass
 import msgspec
 
 from peerdisco.coordination.archive import Archive, newest_first
-from peerdisco.coordination.background import Spawn, background, both, each, outliving
 from peerdisco.coordination.errors import JobLost, JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.inputs.resolving import Unresolvable, check_limits, named_inputs
 from peerdisco.coordination.job_groups import JobGroups
@@ -55,6 +54,7 @@ from peerdisco.coordination.state.wire_versions import (
 from peerdisco.coordination.voters import choose_voters
 from peerdisco.jobpack import PACK_BYTES_MAX
 from peerdisco.messages import LOGGED, LOGGED_BYTES_MAX, JobSpec
+from peerdisco_common.background import Spawn, background, both, each, outliving
 from peerdisco_common.codec import BadMessage, decode, encode
 
 logger = logging.getLogger(__name__)

@@ -12,7 +12,6 @@ import logging
 from contextlib import suppress
 
 from peerdisco.coordination.archive import Archive
-from peerdisco.coordination.background import each
 from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.job_records import PREFIX, JobRecords, active_record
 from peerdisco.coordination.ports import Ports
@@ -28,6 +27,7 @@ from peerdisco.coordination.state.messages import (
     JobSummary,
     RecordState,
 )
+from peerdisco_common.background import each
 from peerdisco_common.codec import encode
 
 logger = logging.getLogger(__name__)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from peerdisco.client.names import TAG_SCHEME
 from peerdisco.errors import PeerdiscoError
-from peerdisco.tag_urls import split_token
+from peerdisco_common.urls import split_token
 
 READ_TOKEN_VARIABLE, WRITE_TOKEN_VARIABLE = "DDFS_READ_TOKEN", "DDFS_WRITE_TOKEN"
 

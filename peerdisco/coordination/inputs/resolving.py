@@ -15,7 +15,7 @@ from peerdisco.coordination.ports import Tag
 from peerdisco.coordination.state.kept_outputs import SCHEME, node_of
 from peerdisco.coordination.state.tasks import SEGMENT
 from peerdisco.messages import INPUTS_MAX, ErrorKind, Input, JobSpec, TaskError
-from peerdisco.tag_urls import TAG, split_token
+from peerdisco_common.urls import TAG, split_token
 from peerdisco_webui.file_names import file_name, readable
 
 BLOB = "blob:"

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from peerdisco.coordination.background import each
+from peerdisco_common.background import each
 
 
 async def test_the_first_error_ends_the_other_items():

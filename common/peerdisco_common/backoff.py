@@ -1,0 +1,22 @@
+"""Exponential backoff: the pauses between the retries of an operation. Pure."""
+
+from __future__ import annotations
+
+
+class Backoff:
+    """Pauses that double from a first one up to a maximum."""
+
+    def __init__(self, first_s: float, maximum_s: float) -> None:
+        self._first_s = first_s
+        self._maximum_s = maximum_s
+        self.pause_s = first_s
+        """What `next` will return."""
+
+    def next(self) -> float:
+        """The seconds to wait now; the following pause is twice as long."""
+        pause_s, self.pause_s = self.pause_s, min(2 * self.pause_s, self._maximum_s)
+        return pause_s
+
+    def reset(self) -> None:
+        """Begin with the first pause again, after a success."""
+        self.pause_s = self._first_s

@@ -1,0 +1,110 @@
+"""The URLs of inputs and results, and the names of the tags that belong to a job. Pure.
+
+| URL | names |
+|---|---|
+| `blob:b3-...` | a blob, by its hash |
+| `tag://NAME` | the entries of a tag; `tag://USER:TOKEN@HOST/NAME` carries a token, as in Disco |
+| `raw://TEXT` | the percent-encoded text itself |
+| `file://PATH`, `http://...`, `https://...` | a file on the reader's machine, or on the web |
+| `job://DIGEST@NODE/JOB/STAGE/TASK/LABEL` | one version of a kept output, wherever it is now |
+| `segment://NODE/PATH` | a kept output on one node; only tasks of its job see these |
+| `disco://HOST/...`, `dir://HOST/...` | Disco's names of a file, and of an index of outputs |
+
+Any other scheme is opened by fsspec or by a function of the job.
+"""
+
+from __future__ import annotations
+
+import re
+from urllib.parse import quote, unquote
+
+BLOB = "blob:"
+TAG = "tag://"
+RAW = "raw://"
+FILE = "file://"
+HTTP = "http://"
+HTTPS = "https://"
+JOB = "job://"
+SEGMENT = "segment://"
+DISCO = "disco://"
+DIR = "dir://"
+WEB = (HTTP, HTTPS)
+READ_BY_NODES = (BLOB, TAG, RAW, FILE, *WEB, JOB, DISCO, DIR)
+
+# Prefixes of tags; a job's name follows each.
+JOB_TAG = "disco:job:"
+"""The archive of a job that has ended."""
+RESULTS_TAG = "disco:results:"
+"""What a job with `save=True` has made."""
+INPUT_TAG = "disco:input:"
+"""The files that a client pushed for a job."""
+PINNED_INPUTS_TAG = "disco:inputs:"
+"""Keeps a running job's input blobs from garbage collection."""
+CLEANED_TAG = "disco:cleaned:"
+"""Marks a job that Disco's REST no longer shows."""
+OOB_TAG = JOB_TAG + "oob:"
+"""The values that Disco's programs keep with `save_oob`."""
+DISCO_RESULTS_TAG = JOB_TAG + "results:"
+"""What Disco's `DDFS.job_tag` names."""
+
+_SCHEME = re.compile(r"[a-z][a-z0-9+.\-]*://")
+
+
+def has_scheme(text: str) -> bool:
+    """Whether a name is a URL, and not a path or the bare name of a tag."""
+    return text.startswith(BLOB + "b3-") or _SCHEME.match(text) is not None
+
+
+def is_foreign(text: str) -> bool:
+    """Whether a name is a URL that a library or a function of the job has to open."""
+    return _SCHEME.match(text) is not None and not text.startswith(READ_BY_NODES)
+
+
+def blob_url(blob: str) -> str:
+    """The URL of the blob with this id."""
+    return BLOB + blob
+
+
+def blob_id(url: str) -> str:
+    """The id in a blob's URL."""
+    return url.removeprefix(BLOB)
+
+
+def tag_url(name: str) -> str:
+    """The URL of a tag."""
+    return TAG + name
+
+
+def tag_name(url: str) -> str:
+    """The name in a tag's URL; a bare name is returned as it is."""
+    return url.removeprefix(TAG)
+
+
+def raw_url(text: str) -> str:
+    """The URL that carries a text."""
+    return RAW + quote(text, safe="")
+
+
+def raw_text(url: str) -> str:
+    """The text that a `raw://` URL carries."""
+    return unquote(url.removeprefix(RAW))
+
+
+def file_path(url: str) -> str:
+    """The path in a `file://` URL."""
+    return unquote(url.removeprefix(FILE))
+
+
+def split_token(url: str) -> tuple[str, str | None]:
+    """A URL without the token of a tag, and that token; None if it has none.
+
+    Every user of a cluster can read every job, so no token may enter one: whoever makes a job's
+    pack reads the tag with it.
+    """
+    if not url.startswith(TAG):
+        return url, None
+    place, _, name = tag_name(url).rpartition("/")
+    if "@" not in place:
+        return url, None
+    user, colon, token = place.rpartition("@")[0].partition(":")
+    return TAG + name, token if colon else user
