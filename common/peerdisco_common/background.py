@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import TypeVar
 
 A = TypeVar("A")
@@ -98,6 +98,13 @@ async def outliving(spawn: Spawn, work: Coroutine[None, None, A]) -> A:
 
     spawn(settle()).add_done_callback(lambda _: result.cancel())
     return await result
+
+
+async def set_within(event: asyncio.Event, timeout_s: float) -> None:
+    """Return when the event is set or the timeout expires."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
 
 
 class Bell:

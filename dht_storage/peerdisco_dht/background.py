@@ -8,7 +8,6 @@ to the TaskGroup of `Background.run`; they end with it, and never silently.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Coroutine
 
@@ -17,13 +16,6 @@ from peerdisco_dht.errors import Unavailable
 logger = logging.getLogger(__name__)
 
 TASKS_MAX = 20_000
-
-
-async def set_within(event: asyncio.Event, seconds: float) -> None:
-    """Return when the event is set, or after so long."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            await event.wait()
 
 
 class Background:

@@ -28,8 +28,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from peerdisco_common.background import set_within
 from peerdisco_common.codec import BadMessage
-from peerdisco_dht.background import set_within
 from peerdisco_dht.blobs.acknowledgement import rank
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import partition_of_blob

@@ -16,8 +16,8 @@ import logging
 
 import msgspec
 
+from peerdisco_common.background import set_within
 from peerdisco_common.codec import BadMessage, Message, decode, encode
-from peerdisco_dht.background import set_within
 from peerdisco_dht.blobs.blob_store import SET_ASIDE, BlobStore
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, ChunkList, is_id
 from peerdisco_dht.blobs.messages import Where
