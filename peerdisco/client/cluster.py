@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 from peerdisco.client.errors import BadInput, NotFound, Unavailable
 from peerdisco.client.names import owner, unique_job_name
-from peerdisco.client.storing.chunks import size_for
+from peerdisco.client.storage.chunks import size_for
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children

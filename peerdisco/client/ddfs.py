@@ -17,8 +17,9 @@ from typing import IO, TYPE_CHECKING, Self, cast
 from peerdisco.client.cluster import check_durability
 from peerdisco.client.errors import BadInput
 from peerdisco.client.names import BLOB_SCHEME
-from peerdisco.client.storing.chunks import CHUNK_BYTES, LINE_BYTES_MAX, Piece
-from peerdisco.client.storing.sources import (
+from peerdisco.client.storage.chunks import CHUNK_BYTES, LINE_BYTES_MAX, Piece
+from peerdisco.client.storage.entries import blob_name, entry_of, name_in
+from peerdisco.client.storage.sources import (
     COPY_BYTES,
     FILES_AT_ONCE,
     File,
@@ -28,9 +29,8 @@ from peerdisco.client.storing.sources import (
     source_of,
     sources_of,
 )
-from peerdisco.client.storing.updating import Update
-from peerdisco.client.storing.upload import upload
-from peerdisco.client.tagging.blobnames import blob_name, entry_of, name_in
+from peerdisco.client.storage.updating import Update
+from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import TagLike, istag, parse_tag
 from peerdisco.client.tagging.tags import TagMethods
 from peerdisco.client.transport.remote_file import RemoteFile
@@ -38,7 +38,7 @@ from peerdisco_webui.file_names import file_name, safe_name, spelt_out
 from peerdisco_webui.rest.messages import BlobView, TagView
 
 if TYPE_CHECKING:
-    from peerdisco.client.storing.chunk_contents import Reader
+    from peerdisco.client.storage.chunk_contents import Reader
 
 REMOTE_SCHEMES = ("blob:", "disco:", "http:", "https:")
 """Of URLs that mean the same wherever they are read."""
@@ -182,10 +182,10 @@ class DDFS(TagMethods):
             durability: See `push`.
             encoding: Of the text; None for UTF-8, or as a byte order mark says.
         """
-        from peerdisco.client.storing.chunk_contents import (
+        from peerdisco.client.storage.chunk_contents import (
             chunking_of,  # these load what decompresses
         )
-        from peerdisco.client.storing.chunking import former_urls, store
+        from peerdisco.client.storage.chunking import former_urls, store
 
         del forceon, retries
         check_durability(durability)

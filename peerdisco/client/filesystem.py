@@ -39,9 +39,9 @@ from peerdisco.addresses import format_address
 from peerdisco.client.ddfs import DDFS
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.resolve import configured_peer, connect
-from peerdisco.client.storing.chunks import whole
-from peerdisco.client.tagging.blobnames import entry_of
-from peerdisco.client.tagging.parts import Parts, Whole
+from peerdisco.client.storage.chunks import whole
+from peerdisco.client.storage.entries import entry_of
+from peerdisco.client.storage.parts import Parts, Whole
 from peerdisco.client.tagging.tag_paths import path_of, tag_of
 from peerdisco.client.tagging.tags import Urls
 from peerdisco_webui.rest.messages import BlobView, TagView

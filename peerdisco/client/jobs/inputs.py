@@ -17,9 +17,9 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.indexes import INDEX_SCHEME, over_http, read_index
 from peerdisco.client.names import BLOB_SCHEME, NODE_SCHEMES, TAG_SCHEME, has_scheme, is_foreign
-from peerdisco.client.storing.sources import FILES_AT_ONCE, is_plain, sources_of
-from peerdisco.client.storing.upload import upload
-from peerdisco.client.tagging.blobnames import entry_of
+from peerdisco.client.storage.entries import entry_of
+from peerdisco.client.storage.sources import FILES_AT_ONCE, is_plain, sources_of
+from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import did_you_mean
@@ -130,8 +130,8 @@ def _whole(cluster: Cluster, job: str, paths: Sequence[Path]) -> Pushed:
 def _chunked(
     cluster: Cluster, job: str, paths: Sequence[Path], encoding: str | None, rows: bool
 ) -> Pushed:
-    from peerdisco.client.storing.chunk_contents import Chunking  # these load what compresses
-    from peerdisco.client.storing.chunking import store
+    from peerdisco.client.storage.chunk_contents import Chunking  # these load what compresses
+    from peerdisco.client.storage.chunking import store
     from peerdisco.jobpack import BYTES
 
     total = sum(path.stat().st_size for path in paths)

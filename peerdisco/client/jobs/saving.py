@@ -25,10 +25,10 @@ from urllib.parse import unquote, urlsplit
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.records import Records, row_of
 from peerdisco.client.names import has_scheme
-from peerdisco.client.storing.chunks import whole
-from peerdisco.client.storing.sources import sources_of
-from peerdisco.client.storing.upload import upload
-from peerdisco.client.tagging.blobnames import entry_of
+from peerdisco.client.storage.chunks import whole
+from peerdisco.client.storage.entries import entry_of
+from peerdisco.client.storage.sources import sources_of
+from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import istag, parse_tag
 
 if TYPE_CHECKING:
@@ -114,8 +114,8 @@ def _delivered(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
 def _store(cluster: Cluster, tag: str, path: Path) -> None:
     """Make a file the only content of a tag; a text in chunks, each a task of a later job."""
     from peerdisco.client.ddfs import DDFS  # this and the others load what compresses
-    from peerdisco.client.storing.chunk_contents import Chunking
-    from peerdisco.client.storing.chunking import store
+    from peerdisco.client.storage.chunk_contents import Chunking
+    from peerdisco.client.storage.chunking import store
 
     cluster, ref = cluster.real, parse_tag(tag)
     if path.suffix == ".parquet":

@@ -42,7 +42,7 @@ def no_warning():
 
 def text(ddfs, tag="t"):
     """All of a tag, or of entries, as a file."""
-    from peerdisco.client.tagging.parts import Parts
+    from peerdisco.client.storage.parts import Parts
 
     whole = Parts(ddfs.cluster).of(ddfs.blobs(tag) if isinstance(tag, str) else tag)
     return whole.read(0, whole.size)

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.client import BadInput, result_iterator
-from peerdisco.client.storing.chunk_contents import line_blocks
+from peerdisco.client.storage.chunk_contents import line_blocks
 from peerdisco.dataflow.format import is_record_stream
 from peerdisco.dataflow.texts.disco_format import is_disco_stream
 from peerdisco.dataflow.texts.lines import is_lines

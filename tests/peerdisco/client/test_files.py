@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from peerdisco.api import blobs
 from peerdisco.client import DDFS, BadInput, NotFound, result_iterator
-from peerdisco.client.storing.chunks import Piece, cut, size_for, whole
+from peerdisco.client.storage.chunks import Piece, cut, size_for, whole
 
 
 def test_files_are_pushed_and_pulled_unchanged(ddfs, tmp_path):
@@ -135,7 +135,7 @@ def test_a_piece_looks_like_a_file(tmp_path):
 def test_a_file_without_line_ends_is_refused_with_a_hint(tmp_path, monkeypatch):
     path = tmp_path / "binary"
     path.write_bytes(b"x" * 5000)
-    monkeypatch.setattr("peerdisco.client.storing.chunks.LINE_BYTES_MAX", 1000)
+    monkeypatch.setattr("peerdisco.client.storage.chunks.LINE_BYTES_MAX", 1000)
     with pytest.raises(BadInput, match="ddfs push"):
         list(cut(path, 100))
 

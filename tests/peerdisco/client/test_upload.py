@@ -7,8 +7,8 @@ import threading
 import pytest
 
 from peerdisco.client import Refused
-from peerdisco.client.storing.chunks import whole
-from peerdisco.client.storing.upload import upload
+from peerdisco.client.storage.chunks import whole
+from peerdisco.client.storage.upload import upload
 
 
 def test_a_refused_upload_cancels_the_others(cluster, tmp_path, monkeypatch):

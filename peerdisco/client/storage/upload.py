@@ -8,7 +8,7 @@ from functools import partial
 from threading import Event
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.storing.chunks import Piece
+from peerdisco.client.storage.chunks import Piece
 from peerdisco_webui.rest.messages import BlobView
 
 UPLOADS_MAX = 4

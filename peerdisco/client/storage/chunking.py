@@ -22,10 +22,10 @@ from typing import Any, BinaryIO, cast
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.decompression import decompressed, is_compressed, is_plain_text
 from peerdisco.client.errors import BadInput
-from peerdisco.client.storing.chunk_contents import Chunking, Flaws, MakeWriter, contents, lines
-from peerdisco.client.storing.chunk_writers import Format
-from peerdisco.client.storing.chunks import Piece, Stopped, cut, whole
-from peerdisco.client.storing.sources import COPY_BYTES, Source
+from peerdisco.client.storage.chunk_contents import Chunking, Flaws, MakeWriter, contents, lines
+from peerdisco.client.storage.chunk_writers import Format
+from peerdisco.client.storage.chunks import Piece, Stopped, cut, whole
+from peerdisco.client.storage.sources import COPY_BYTES, Source
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, NoText
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of

@@ -11,7 +11,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
-from peerdisco.client.storing.sources import Source
+from peerdisco.client.storage.sources import Source
 from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
 from peerdisco_webui.file_names import disco_name, file_name, spelt_out

@@ -18,15 +18,15 @@ from typing import Any, BinaryIO
 
 from peerdisco.client.decompression import is_compressed
 from peerdisco.client.errors import BadInput, PeerdiscoError
-from peerdisco.client.storing.chunk_writers import (
+from peerdisco.client.storage.chunk_writers import (
     DiscoChunk,
     Format,
     RecordsChunk,
     TextChunk,
     Writer,
 )
-from peerdisco.client.storing.chunks import CHUNK_BYTES, LINE_BYTES_MAX, too_long
-from peerdisco.client.storing.sources import Source
+from peerdisco.client.storage.chunks import CHUNK_BYTES, LINE_BYTES_MAX, too_long
+from peerdisco.client.storage.sources import Source
 from peerdisco.dataflow.texts.compression import DAMAGES
 from peerdisco.dataflow.texts.csv_rows import beginning_of, blocks_of_rows
 from peerdisco.dataflow.texts.decoding import utf8

@@ -15,7 +15,7 @@ from urllib.parse import unquote, urlsplit
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.names import BLOB_SCHEME, has_scheme
-from peerdisco.client.storing.chunks import Piece, whole
+from peerdisco.client.storage.chunks import Piece, whole
 from peerdisco_webui.file_names import file_name
 
 COPY_BYTES = 1 << 20

@@ -1,1 +1,0 @@
-"""From files, URLs and open files to blobs of the cluster."""
