@@ -202,15 +202,15 @@ class TransportSecurity(Protocol):
         """The node id that the caller proved, or None when it proved nothing."""
 
 
-class Knob(Protocol):
+class SettingLookup(Protocol):
     """Returns the value of a setting on this machine."""
 
     def __call__(self, name: str, default: T) -> T:
         """The value of the setting `name`: the default, unless it was changed."""
 
 
-def as_shipped(name: str, default: T) -> T:
-    """The knob of real machines: every setting as it is."""
+def default_setting(name: str, default: T) -> T:
+    """The lookup of a machine without overrides."""
     del name
     return default
 
@@ -230,7 +230,7 @@ class Machine:
             private key (both raw 32 bytes).
         from_own_user: Whether a connection within this machine is one of the user that runs the
             node, or of root; given the addresses of its client and of its server.
-        knob: Turns settings; see `peerdisco.overrides`.
+        setting: Looks up the value of a setting; see `peerdisco.overrides`.
         own_host: Where the machine is reached now, given where it was; asked again and again.
     """
 
@@ -242,5 +242,5 @@ class Machine:
     wall_time: Callable[[], float]
     transport_security: Callable[[bytes, bytes], TransportSecurity]
     from_own_user: Callable[[Address, Address], bool]
-    knob: Knob = as_shipped
+    setting: SettingLookup = default_setting
     own_host: Callable[[str], str] = str

@@ -43,7 +43,7 @@ from peerdisco.joining.reachability import Reachability
 from peerdisco.layout_group import GROUP as LAYOUT_GROUP
 from peerdisco.layout_group import LayoutGroup
 from peerdisco.machine import Machine, Store
-from peerdisco.overrides import C, tuned
+from peerdisco.overrides import C, with_overrides
 from peerdisco.peers import Peers
 from peerdisco.status.facts import FACTS_KEY, NodeFacts, name_of
 from peerdisco.status.load import Loads, Weakest
@@ -165,7 +165,7 @@ class Node:
             log,
             Network(self.peers.links, datagrams, self._address_of),
             machine.rng("election"),
-            self._tuned("raft", RaftConfig()),
+            self._with_overrides("raft", RaftConfig()),
             generation=generation,
         )
         self.storage = self._make_storage(log, index, datagrams)
@@ -176,7 +176,7 @@ class Node:
             self.peers,
             self.membership,
             self.storage,
-            self._tuned("layout", PlannerConfig(join_after_s=JOIN_AFTER_S[config.local])),
+            self._with_overrides("layout", PlannerConfig(join_after_s=JOIN_AFTER_S[config.local])),
         )
         self.entrance = Entrance(machine.disk, self.membership, self.reachability)
 
@@ -184,7 +184,9 @@ class Node:
         self.slots = Slots(config.slots, machine.disk, self.peers, self.membership, self._on_slots)
         self._clock = Clock(me, self.peers, self.membership, machine.wall_time)
         self.runner = self._make_runner()
-        coordination = self._tuned("coordination", CoordinationConfig(policy=Policy(config.policy)))
+        coordination = self._with_overrides(
+            "coordination", CoordinationConfig(policy=Policy(config.policy))
+        )
         self._wire = coordination.wire
         self.coordination = Coordination(self._coordination_ports(), coordination)
         self.runner.side_result = self.coordination.outputs.side_result
@@ -198,9 +200,9 @@ class Node:
         self.loads = Loads(me, self.membership, datagrams, self.runner, self.storage, self._weakest)
         self.api = self._make_api()
 
-    def _tuned(self, component: str, config: C) -> C:
+    def _with_overrides(self, component: str, config: C) -> C:
         """The configuration of a component, with the settings of this machine."""
-        return tuned(self._machine.knob, component, config)
+        return with_overrides(self._machine.setting, component, config)
 
     def _make_membership(self, datagrams: Datagrams) -> Membership:
         return Membership(
@@ -209,7 +211,9 @@ class Node:
             self.config.advertise,
             datagrams,
             self._exchange,
-            self._tuned("gossip", GossipConfig.local() if self.config.local else GossipConfig()),
+            self._with_overrides(
+                "gossip", GossipConfig.local() if self.config.local else GossipConfig()
+            ),
             self._machine.rng("gossip"),
         )
 
@@ -223,7 +227,7 @@ class Node:
             members=self.membership,
             rng=self._machine.rng("storage"),
             entropy=self._machine.entropy,
-            config=self._tuned("storage", StorageConfig()),
+            config=self._with_overrides("storage", StorageConfig()),
             wall_time=self._machine.wall_time,
             token_key=self.identity.secret.tag_token_key,
         )
@@ -245,7 +249,7 @@ class Node:
             self._machine.processes,
             self.storage.blobs,
             self.peers,
-            self._tuned("execution", execution),
+            self._with_overrides("execution", execution),
         )
 
     def _coordination_ports(self) -> Ports:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import dataclasses
 from typing import TYPE_CHECKING, TypeVar
 
-from peerdisco.machine import Knob
+from peerdisco.machine import SettingLookup
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
@@ -21,21 +21,21 @@ else:
     C = TypeVar("C")
 
 
-def tuned(knob: Knob, room: str, config: C) -> C:
-    """The configuration with each number, also in nested ones, as `knob` wants it.
+def with_overrides(setting: SettingLookup, component: str, config: C) -> C:
+    """A configuration with each number, also in nested ones, replaced by its setting.
 
-    Values of the same type only; contradictions are refused by the configuration itself.
+    A value keeps its type. The configuration itself rejects conflicting values.
     """
     changes: dict[str, object] = {}
     for field in dataclasses.fields(config):
-        value = getattr(config, field.name)
+        name, value = f"{component}.{field.name}", getattr(config, field.name)
         if dataclasses.is_dataclass(value) and not isinstance(value, type):
-            wanted: object = tuned(knob, f"{room}.{field.name}", value)
+            chosen: object = with_overrides(setting, name, value)
         elif type(value) in (int, float):
-            wanted = knob(f"{room}.{field.name}", value)
+            chosen = setting(name, value)
         else:
             continue
-        if wanted is not value:
-            assert type(wanted) is type(value), f"{room}.{field.name} is a {type(value).__name__}"
-            changes[field.name] = wanted
+        if chosen is not value:
+            assert type(chosen) is type(value), f"{name} is a {type(value).__name__}"
+            changes[field.name] = chosen
     return dataclasses.replace(config, **changes) if changes else config

@@ -56,8 +56,8 @@ def test_the_references_are_up_to_date():
 
 
 def test_every_setting_of_a_node_is_documented():
-    tuned = re.compile(r"""tuned\(\s*(?:[\w.]+,\s*)?"(\w+)",""")
-    components = {name for _, source in modules() for name in tuned.findall(source)}
+    overridden = re.compile(r"""with_overrides\(\s*(?:[\w.]+,\s*)?"(\w+)",""")
+    components = {name for _, source in modules() for name in overridden.findall(source)}
     documented = first_column("settings.md")
     assert set(known_settings()) == documented
     assert components == {name.partition(".")[0] for name in documented}

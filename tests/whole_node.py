@@ -150,13 +150,13 @@ class WholeNode:
             self._thread.close()
 
     async def _run(self, ready):
-        def knob(name, default):
+        def setting(name, default):
             return self._settings.get(name, default)
 
         self._task = asyncio.current_task()
         with (
             TemporaryDirectory(prefix="peerdisco-", dir=os.environ.get(TEMPROOT)) as directory,
-            host_machine(Path(directory), knob) as machine,
+            host_machine(Path(directory), setting) as machine,
             suppress(asyncio.CancelledError),
         ):
             if self._secret is not None:

@@ -28,7 +28,7 @@ from peerdisco import __version__
 from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.client_access import local_users
 from peerdisco.config import LOOPBACK, DiscoClients, LocalUsers, NodeConfig, UdpLibrary
-from peerdisco.daemon.settings import knob_of, parse_settings
+from peerdisco.daemon.settings import parse_settings, setting_lookup
 from peerdisco.daemon.startup import (
     check_names,
     choose_ports,
@@ -137,12 +137,12 @@ def run(options: Options) -> int:
     python, sqlite = platform.python_version(), sqlite3.sqlite_version
     logger.info("starting version=%s python=%s sqlite=%s", __version__, python, sqlite)
     keep_freed_memory()
-    knob = knob_of(parse_settings(options.settings))
+    setting = setting_lookup(parse_settings(options.settings))
     root = data_directory(options.data)
     try:
         with claimed(root):
             user = worker_user(options.worker_user, root) if options.worker_user else None
-            with host_machine(root, knob, worker_user=user) as machine:
+            with host_machine(root, setting, worker_user=user) as machine:
                 return asyncio.run(_serve(machine, root, options))
     except OSError as error:
         raise PeerdiscoError(

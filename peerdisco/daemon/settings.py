@@ -14,8 +14,8 @@ from typing import TypeVar
 from peerdisco.coordination import CoordinationConfig
 from peerdisco.errors import ConfigurationError
 from peerdisco.execution import ExecutionConfig
-from peerdisco.machine import Knob
-from peerdisco.overrides import tuned
+from peerdisco.machine import SettingLookup
+from peerdisco.overrides import with_overrides
 from peerdisco.sizes import UNITS, parse_size
 from peerdisco_dht import PlannerConfig, StorageConfig
 from peerdisco_election import RaftConfig
@@ -46,7 +46,7 @@ def parse_settings(texts: Sequence[str]) -> Mapping[str, Number]:
     known = known_settings()
     chosen = {name: value for text in texts for name, value in parse_setting(text, known)}
     try:
-        _configure(knob_of(chosen))
+        _configure(setting_lookup(chosen))
     except ValueError as error:
         raise ConfigurationError(f"conflicting settings: {error}") from error
     return chosen
@@ -68,23 +68,23 @@ def parse_setting(text: str, known: Mapping[str, Number]) -> list[tuple[str, Num
     return [(name, number(name, value, type(known[name])))]
 
 
-def knob_of(chosen: Mapping[str, Number]) -> Knob:
-    """The knob for a machine with changed settings."""
+def setting_lookup(chosen: Mapping[str, Number]) -> SettingLookup:
+    """The lookup for a machine with these overrides."""
 
-    def knob(name: str, default: T) -> T:
+    def setting(name: str, default: T) -> T:
         return chosen.get(name, default)  # type: ignore[return-value]  # of the default's type
 
-    return knob
+    return setting
 
 
-def _configure(knob: Knob) -> None:
+def _configure(setting: SettingLookup) -> None:
     """Build the configurations of all components, as a node does."""
-    tuned(knob, "gossip", GossipConfig())
-    tuned(knob, "raft", RaftConfig())
-    tuned(knob, "storage", StorageConfig())
-    tuned(knob, "layout", PlannerConfig())
-    tuned(knob, "coordination", CoordinationConfig())
-    tuned(knob, "execution", ExecutionConfig())
+    with_overrides(setting, "gossip", GossipConfig())
+    with_overrides(setting, "raft", RaftConfig())
+    with_overrides(setting, "storage", StorageConfig())
+    with_overrides(setting, "layout", PlannerConfig())
+    with_overrides(setting, "coordination", CoordinationConfig())
+    with_overrides(setting, "execution", ExecutionConfig())
 
 
 def number(name: str, text: str, kind: type) -> Number:

@@ -18,7 +18,7 @@ from peerdisco.host.socket_owner import Neighbours
 from peerdisco.host.store import SqliteStore
 from peerdisco.host.task_processes import HostProcesses
 from peerdisco.host.tls import MutualTls
-from peerdisco.machine import Knob, Machine, as_shipped
+from peerdisco.machine import Machine, SettingLookup, default_setting
 from peerdisco.private_dirs import MODE, make_private
 from peerdisco.worker.foreign.user import WorkerUser
 
@@ -26,7 +26,7 @@ from peerdisco.worker.foreign.user import WorkerUser
 @contextlib.contextmanager
 def host_machine(
     root: Path,
-    knob: Knob = as_shipped,
+    setting: SettingLookup = default_setting,
     *,
     lasting: bool = True,
     worker_user: WorkerUser | None = None,
@@ -51,7 +51,7 @@ def host_machine(
             wall_time=time.time,
             transport_security=partial(MutualTls, directory=root),
             from_own_user=neighbours.from_own_user,
-            knob=knob,
+            setting=setting,
         )
     finally:
         neighbours.close()

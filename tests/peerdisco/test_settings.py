@@ -3,9 +3,9 @@
 import pytest
 
 from peerdisco.client.submitting.options import run_options
-from peerdisco.daemon.settings import knob_of, known_settings, parse_settings
+from peerdisco.daemon.settings import known_settings, parse_settings, setting_lookup
 from peerdisco.errors import ConfigurationError
-from peerdisco.overrides import tuned
+from peerdisco.overrides import with_overrides
 from peerdisco_dht import StorageConfig
 
 
@@ -19,7 +19,7 @@ def test_every_component_has_settings_with_defaults():
 def test_settings_change_only_their_fields():
     texts = ["repair_bytes_per_s=100M", "scrub_period_s=3600", "low_share=.2"]
     texts = [f"storage.{text}" for text in texts]
-    config = tuned(knob_of(parse_settings(texts)), "storage", StorageConfig())
+    config = with_overrides(setting_lookup(parse_settings(texts)), "storage", StorageConfig())
     assert (config.repair_bytes_per_s, config.scrub_period_s) == (100 << 20, 3600.0)
     assert config.low_share == 0.2
     assert config.trash_s == StorageConfig().trash_s

@@ -151,7 +151,7 @@ def started(
     costs = costs or WorkerCosts(frame_s=plan.task_s, byte_s=0.0, jitter=0.0)
 
     async def daemon(sim: SimNode, seeds: tuple[tuple[str, int], ...]) -> None:
-        machine = sim_machine(sim, worker, costs=costs, knob=_knob)
+        machine = sim_machine(sim, worker, costs=costs, setting=_knob)
         await save_secret(machine.disk, SECRET)
         config = NodeConfig(
             sim.name,

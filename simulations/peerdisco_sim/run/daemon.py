@@ -127,7 +127,7 @@ async def _be_node(
     place: Place,
 ) -> None:
     sim.tcp_ports.forwarded = (HTTP_PORT,)
-    machine = sim_machine(sim, _SERVICE, knob=knobs_of(knobs))
+    machine = sim_machine(sim, _SERVICE, setting=knobs_of(knobs))
     if await load_secret(machine.disk) is None:
         await save_secret(machine.disk, SECRET)
     config = NodeConfig(

@@ -1,6 +1,6 @@
 """Buggify: which of the product's settings are turned, and how far it is safe to turn them.
 
-Every number of a room's configuration passes through `Machine.knob` (`peerdisco.overrides`). The
+Every number of a room's configuration passes through `Machine.setting` (`peerdisco.overrides`). The
 table here selects those whose value must never matter for safety, with the range in which the
 cluster must still make progress. A seed turns some of them, to their ends more often than to the
 middle: they reach rare branches. All nodes of a cluster get the same values, as from one settings
@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TypeVar
 
-from peerdisco.machine import Knob
+from peerdisco.machine import SettingLookup
 from peerdisco.messages import WIRE
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
@@ -118,7 +118,7 @@ USUAL: Mapping[str, Value] = {
 two weeks must run several times in one or two minutes."""
 
 
-def knobs_of(values: Mapping[str, Value]) -> Knob:
+def knobs_of(values: Mapping[str, Value]) -> SettingLookup:
     """The knob that answers with these values, else the usual ones, else the defaults."""
     values = {**USUAL, **values}
 

@@ -6,7 +6,7 @@ and entropy are new at every boot and follow from `seed/node/boot/name`.
 
 from __future__ import annotations
 
-from peerdisco.machine import Knob, Machine, Store, as_shipped
+from peerdisco.machine import Machine, SettingLookup, Store, default_setting
 from peerdisco_sim.network.transport_security import PlaintextSecurity
 from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.node import SimNode
@@ -19,7 +19,7 @@ def sim_machine(
     service: ServiceFactory,
     *,
     costs: WorkerCosts | None = None,
-    knob: Knob = as_shipped,
+    setting: SettingLookup = default_setting,
 ) -> Machine:
     """The environment of a process on this node.
 
@@ -27,7 +27,7 @@ def sim_machine(
         node: Its node; call this once per boot, after it has begun.
         service: Makes the code inside a worker process.
         costs: How long that code takes in virtual time.
-        knob: Turns the product's settings.
+        setting: Looks up the overrides of settings.
     """
     disk = disk_of(node)
     if "processes" not in node.devices:
@@ -44,7 +44,7 @@ def sim_machine(
         wall_time=node.wall_time,
         transport_security=PlaintextSecurity,
         from_own_user=lambda *_: True,
-        knob=knob,
+        setting=setting,
         own_host=lambda _: node.ip,
     )
 
