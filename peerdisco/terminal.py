@@ -12,31 +12,31 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, TextIO
 
-_STEERING = r"\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069"
-_ANYWHERE = re.compile(f"[{_STEERING}]")
-_IN_TEXT = re.compile(f"[{_STEERING}]|\r(?!\n)")
-_IN_A_LINE = re.compile(f"[{_STEERING}\t\r\n]")
+_CONTROL = r"\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069"
+_ANYWHERE = re.compile(f"[{_CONTROL}]")
+_IN_TEXT = re.compile(f"[{_CONTROL}]|\r(?!\n)")
+_IN_A_LINE = re.compile(f"[{_CONTROL}\t\r\n]")
 
 
-def tame(text: str) -> str:
+def escape_text(text: str) -> str:
     """A text of lines that only shows."""
-    return _IN_TEXT.sub(_spelt, text)
+    return _IN_TEXT.sub(_escape_sequence, text)
 
 
-def tame_line(text: str) -> str:
+def escape_line(text: str) -> str:
     """A text that stays in its line and in its column."""
-    return _IN_A_LINE.sub(_spelt, text)
+    return _IN_A_LINE.sub(_escape_sequence, text)
 
 
-def _spelt(found: re.Match[str]) -> str:
+def _escape_sequence(found: re.Match[str]) -> str:
     return found[0].encode("unicode_escape").decode()
 
 
-class Screen:
+class EscapingStream:
     """A terminal on which whatever is printed only shows.
 
     rich draws with control characters of its own, so it gets the terminal itself; what it is given
-    to draw has to be tame.
+    to draw must be escaped already.
     """
 
     def __init__(self, terminal: TextIO) -> None:
@@ -44,7 +44,7 @@ class Screen:
 
     def write(self, text: str) -> int:
         """Print; a return goes to the beginning of the line, as progress is shown."""
-        return self.rich_proxied_file.write(_ANYWHERE.sub(_spelt, text))
+        return self.rich_proxied_file.write(_ANYWHERE.sub(_escape_sequence, text))
 
     def writelines(self, lines: Any) -> None:
         """Print several texts."""
@@ -56,16 +56,16 @@ class Screen:
         return getattr(self.rich_proxied_file, name)
 
 
-def tame_terminal() -> None:
+def guard_terminal() -> None:
     """From now on nothing that this process prints steers the terminal; pipes get it exactly."""
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
         if stream is not None and stream.isatty():
-            setattr(sys, name, Screen(stream))
+            setattr(sys, name, EscapingStream(stream))
 
 
 @contextmanager
-def own_terminal() -> Iterator[None]:
+def unguarded_terminal() -> Iterator[None]:
     """While it lasts, a program of the user prints on its own terminal, and may colour it."""
     streams = sys.stdout, sys.stderr
     sys.stdout, sys.stderr = (getattr(one, "rich_proxied_file", one) for one in streams)

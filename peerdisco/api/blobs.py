@@ -25,7 +25,7 @@ from peerdisco.dataflow.texts.line_blocks import blocks_of_lines
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco_dht import TAG_OWNER, Durability, Storage
 from peerdisco_webui.errors import ApiError, BadRequest, NotFound, RangeNotSatisfiable
-from peerdisco_webui.file_names import spelt_out
+from peerdisco_webui.file_names import printable_name
 from peerdisco_webui.http.conditions import byte_range, check_match, not_modified, range_holds
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -273,7 +273,7 @@ def _headers(blob: BlobView, filename: str) -> dict[str, str]:
 
 def _filename(name: str) -> str:
     """A name under which a browser saves a file (RFC 6266); it leads to no other folder."""
-    name = spelt_out(name).rpartition("/")[2].replace("\\", "_")
+    name = printable_name(name).rpartition("/")[2].replace("\\", "_")
     if name in ("", ".", ".."):
         return ""
     if _PLAIN.fullmatch(name):

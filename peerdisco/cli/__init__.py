@@ -16,9 +16,9 @@ def main() -> None:
     from peerdisco.host.command_line import hide_secrets
 
     hide_secrets()  # before anything that takes long to import
-    from peerdisco.terminal import tame_terminal
+    from peerdisco.terminal import guard_terminal
 
-    tame_terminal()
+    guard_terminal()
     from peerdisco.cli.start import peerdisco
 
     peerdisco(prog_name="peerdisco")

@@ -248,11 +248,11 @@ def rerun(name: str, cluster: Cluster, output: Output) -> None:
 @client_command
 def events(name: str, offset: int, cluster: Cluster, output: Output) -> None:
     """Show the events of a job and what its functions printed."""
-    from peerdisco.terminal import tame
+    from peerdisco.terminal import escape_text
     from peerdisco_webui.present import moment
 
     history = cluster.events(resolve_job(cluster, name), after=offset)
-    lines = (f"{moment(event.at)}\t{event.node}\t{tame(event.text)}" for event in history)
+    lines = (f"{moment(event.at)}\t{event.node}\t{escape_text(event.text)}" for event in history)
     output.value(history, "\n".join(lines))
 
 
@@ -374,11 +374,11 @@ def deref(
 def jobdict(name: str, cluster: Cluster, output: Output) -> None:
     """Print what a job was submitted with: its pipeline, inputs and settings."""
     from peerdisco.disco.core import Disco
-    from peerdisco.terminal import tame_line
+    from peerdisco.terminal import escape_line
 
     name = resolve_job(cluster, name)
     described = Disco(cluster).jobpack(name).jobdict
-    lines = (f"\t{key}\t{tame_line(str(value))}" for key, value in described.items())
+    lines = (f"\t{key}\t{escape_line(str(value))}" for key, value in described.items())
     output.value(described, "\n".join([name, *lines]))
 
 

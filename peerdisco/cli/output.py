@@ -17,7 +17,7 @@ import click
 import msgspec
 
 from peerdisco.cli.signals import ended_in_order
-from peerdisco.terminal import tame_line
+from peerdisco.terminal import escape_line
 
 if TYPE_CHECKING:
     from peerdisco.client.job import Job
@@ -73,7 +73,7 @@ class Output:
             _draw(headers, rows)
         else:
             for row in rows:
-                click.echo("\t".join(tame_line(str(cell)) for cell in row))
+                click.echo("\t".join(escape_line(str(cell)) for cell in row))
 
 
 @contextmanager
@@ -99,7 +99,7 @@ def _draw(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     from rich.table import Column, Table
     from rich.text import Text
 
-    lines = [[tame_line(str(cell)) for cell in row] for row in rows]
+    lines = [[escape_line(str(cell)) for cell in row] for row in rows]
     console = Console()
     gaps = 2 * (len(headers) - 1)
     widths = _widths([headers, *lines], console.width - gaps)

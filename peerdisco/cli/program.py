@@ -19,7 +19,7 @@ from peerdisco.client.submitting.packing import CLASSIC
 from peerdisco.client.submitting.settings import STREAMS
 from peerdisco.disco.imports import install
 from peerdisco.foreign.packs import is_disco_pack
-from peerdisco.terminal import own_terminal
+from peerdisco.terminal import unguarded_terminal
 
 if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
@@ -112,7 +112,7 @@ def _import(path: Path) -> ModuleType:
     module = importlib.util.module_from_spec(spec)
     sys.modules[path.stem] = module
     try:
-        with own_terminal():
+        with unguarded_terminal():
             spec.loader.exec_module(module)
     except Exception as error:
         del sys.modules[path.stem]
@@ -125,7 +125,7 @@ def _import_by_name(name: str, program: str) -> ModuleType:
     sys.path.insert(0, os.getcwd())
     try:
         if name and importlib.util.find_spec(name) is not None:
-            with own_terminal():
+            with unguarded_terminal():
                 return importlib.import_module(name)
     except ModuleNotFoundError as error:
         if not name.startswith(error.name or "?"):

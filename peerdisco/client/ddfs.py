@@ -34,7 +34,7 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import TagLike, istag, parse_tag
 from peerdisco.client.tagging.tags import TagMethods
 from peerdisco.client.transport.remote_file import RemoteFile
-from peerdisco_webui.file_names import file_name, safe_name, spelt_out
+from peerdisco_webui.file_names import file_name, printable_name, safe_name
 from peerdisco_webui.rest.messages import BlobView, TagView
 
 if TYPE_CHECKING:
@@ -354,7 +354,7 @@ def _distinct(sources: Iterable[Source]) -> Iterator[Source]:
         if source.blob_name in seen:
             raise BadInput(
                 f"{seen[source.blob_name]} and {source.name} would both be stored as "
-                f"{spelt_out(source.blob_name)}, and an update compares names: pass "
+                f"{printable_name(source.blob_name)}, and an update compares names: pass "
                 "(file, name) pairs, or push without update"
             )
         if source.blob_name:

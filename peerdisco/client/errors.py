@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from peerdisco.errors import CommError, NoCluster, PeerdiscoError, TimedOut
-from peerdisco.terminal import tame
+from peerdisco.terminal import escape_text
 
 if TYPE_CHECKING:
     from peerdisco_webui.rest.jobs import ErrorView
@@ -32,7 +32,7 @@ class JobError(PeerdiscoError):
 
     def __str__(self) -> str:
         """The message, with the user's traceback from the node, as a terminal may show it."""
-        return tame(self._told())
+        return escape_text(self._told())
 
     def _told(self) -> str:
         heading = f"Job {self.job} failed: {self.message}"
@@ -84,7 +84,7 @@ class Refused(CommError):
 
     def __str__(self) -> str:
         """The node's own words, as a terminal may show them."""
-        return tame(self.message)
+        return escape_text(self.message)
 
 
 class NotFound(Refused):

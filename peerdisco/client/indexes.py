@@ -13,7 +13,7 @@ from peerdisco.addresses import format_address
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound
 from peerdisco.client.names import BLOB_SCHEME, served
-from peerdisco_webui.disco_urls import NO_NAME, blob_of, blob_url
+from peerdisco_webui.disco_urls import NO_NAME, blob_of, disco_blob_url
 from peerdisco_webui.file_names import readable
 
 INDEX_SCHEME = "dir://"
@@ -57,7 +57,7 @@ def over_http(cluster: Cluster, url: str) -> str:
     """Where HTTP has a blob or a file of Disco's; any other URL as it is."""
     if url.startswith(BLOB_SCHEME):
         blob = url.removeprefix(BLOB_SCHEME)
-        url = blob_url("node", blob, blob + NO_NAME)
+        url = disco_blob_url("node", blob, blob + NO_NAME)
     if not (blob_of(url) or _is_own(cluster, url)):
         return served(url)
     scheme = "https" if cluster.session.target.fingerprint else "http"

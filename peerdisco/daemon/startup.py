@@ -29,7 +29,7 @@ from peerdisco.errors import ConfigurationError
 from peerdisco.host.allowance import allowed_cores, allowed_memory
 from peerdisco.host.disk import sync_descriptor, sync_directory
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
-from peerdisco.terminal import tame, tame_line
+from peerdisco.terminal import escape_line, escape_text
 
 logger = logging.getLogger(__name__)
 
@@ -297,11 +297,11 @@ class LineFormatter(logging.Formatter):
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - logging's name
         """The line; what others named cannot begin another one."""
-        return tame_line(super().formatMessage(record))
+        return escape_line(super().formatMessage(record))
 
     def formatException(self, ei: Any) -> str:  # noqa: N802 - logging's name
         """The lines of a traceback below it."""
-        return tame(super().formatException(ei))
+        return escape_text(super().formatException(ei))
 
 
 def set_up_logging(level: str) -> None:

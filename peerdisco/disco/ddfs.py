@@ -19,7 +19,7 @@ from peerdisco.disco.task import input_url
 from peerdisco.disco.util import iterify
 from peerdisco.disco.worker.files import describing
 from peerdisco.worker.streams import chained
-from peerdisco_webui.disco_urls import tag_url
+from peerdisco_webui.disco_urls import disco_tag_url
 
 Entries = list[list[str]]
 
@@ -170,7 +170,7 @@ def relativizetags(tags: Any, parent: Any) -> list[str]:
 
 def _urls(tag: Any) -> list[str]:
     """Where any node has a tag, until its next change."""
-    return [tag_url("localhost", tag)]
+    return [disco_tag_url("localhost", tag)]
 
 
 def _outward(entry: Sequence[str]) -> list[str]:

@@ -7,7 +7,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from peerdisco.client.jobs.progress import Lines
-from peerdisco.terminal import tame_line
+from peerdisco.terminal import escape_line
 
 if TYPE_CHECKING:
     from peerdisco.disco.job import Job
@@ -37,6 +37,6 @@ class EventMonitor:
             if self._is_json:
                 print(json.dumps(event), flush=True)
             else:
-                sys.stderr.write(" ".join(map(tame_line, event)) + "\n")
+                sys.stderr.write(" ".join(map(escape_line, event)) + "\n")
         if not self._is_json:
             self._lines.update(self._job.status())

@@ -11,24 +11,24 @@ import pytest
 
 from peerdisco.client.errors import JobError
 from peerdisco.daemon.startup import SELDOM_S, LineFormatter, Seldom
-from peerdisco.terminal import Screen, own_terminal, tame, tame_line
+from peerdisco.terminal import EscapingStream, escape_line, escape_text, unguarded_terminal
 
 TITLE = "\x1b]0;TITLE\x07"
 
 
 def test_a_text_keeps_its_lines_and_letters():
     text = "first\tcolumn\r\nJosé 北京 👩‍🚀\n"
-    assert tame(text) == text
-    assert tame(f"{TITLE}\x9b2J\rover") == r"\x1b]0;TITLE\x07\x9b2J\rover"
+    assert escape_text(text) == text
+    assert escape_text(f"{TITLE}\x9b2J\rover") == r"\x1b]0;TITLE\x07\x9b2J\rover"
 
 
 def test_a_cell_is_one_line():
-    assert tame_line("me\nforged\tready") == r"me\nforged\tready"
+    assert escape_line("me\nforged\tready") == r"me\nforged\tready"
 
 
 def test_right_to_left_marks_cannot_reverse_a_name():
-    assert tame_line("\u202egpj.exe") == r"\u202egpj.exe"
-    assert tame_line("שלום") == "שלום"
+    assert escape_line("\u202egpj.exe") == r"\u202egpj.exe"
+    assert escape_line("שלום") == "שלום"
 
 
 def test_an_error_keeps_its_original_message():
@@ -66,9 +66,9 @@ def test_a_repeated_event_is_logged_once_a_minute():
 
 def test_programs_may_use_colours(monkeypatch):
     terminal = io.StringIO()
-    monkeypatch.setattr(sys, "stdout", Screen(terminal))
+    monkeypatch.setattr(sys, "stdout", EscapingStream(terminal))
     print("\x1b[1mtheirs")
-    with own_terminal():
+    with unguarded_terminal():
         print("\x1b[1mours")
     print("\x1b[1mtheirs")
     assert terminal.getvalue() == "\\x1b[1mtheirs\n\x1b[1mours\n\\x1b[1mtheirs\n"

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco_webui.disco_urls import blob_url, entry_inward, entry_outward
+from peerdisco_webui.disco_urls import disco_blob_url, entry_inward, entry_outward
 from peerdisco_webui.file_names import (
     FileName,
     Part,
@@ -77,13 +77,15 @@ def test_disco_programs_see_safe_names():
     for name in NAMES:
         stored = entry_inward([f"blob:{BLOB}", file_url(BLOB, name, 1.0)])
         assert stored == (f"blob:{BLOB}", file_url(BLOB, name, 1.0))
-        assert entry_outward("h", stored) == [blob_url("h", BLOB, f"{disco_name(name)}$0-1-0")]
+        assert entry_outward("h", stored) == [
+            disco_blob_url("h", BLOB, f"{disco_name(name)}$0-1-0")
+        ]
     assert file_url(BLOB, "log", 1.0) == f"disco://localhost/ddfs/vol0/blob/{BLOB}/log$0-1-0"
 
 
 def test_a_safe_name_of_an_earlier_release_may_stand_for_another_name():
-    assert file_name([blob_url("h", BLOB, "a_b$1-2-3")]) == FileName("a_b", is_exact=False)
-    assert file_name([blob_url("h", BLOB, "a:b-c$1-2-3")]) == FileName("a:b-c")
+    assert file_name([disco_blob_url("h", BLOB, "a_b$1-2-3")]) == FileName("a_b", is_exact=False)
+    assert file_name([disco_blob_url("h", BLOB, "a:b-c$1-2-3")]) == FileName("a:b-c")
     assert file_name([f"blob:{BLOB}"]) is None
 
 

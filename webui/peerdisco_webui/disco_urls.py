@@ -11,16 +11,17 @@ import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
+from peerdisco_common.urls import BLOB, DISCO, blob_id, blob_url
 from peerdisco_webui.rest.messages import TagView
 
-BLOB = "blob:"
 NO_NAME = "$0-0-0"
 """Ends the name of a blob that was given none."""
 
 VOLUME = "vol0"
 
 ALIAS = re.compile(
-    r"disco://(?P<host>[^/]+)/ddfs/(?P<volume>[^/]+)/blob/(?P<blob>b3-[0-9a-f]{64})/(?P<name>[^/]{1,600})"
+    DISCO + r"(?P<host>[^/]+)/ddfs/(?P<volume>[^/]+)"
+    r"/blob/(?P<blob>b3-[0-9a-f]{64})/(?P<name>[^/]{1,600})"
 )
 
 
@@ -33,7 +34,7 @@ def entry_inward(entry: Sequence[str]) -> tuple[str, ...]:
         if alias is None:
             urls[url] = None
             continue
-        urls[BLOB + alias["blob"]] = None
+        urls[blob_url(alias["blob"])] = None
         if not named and not alias["name"].endswith(NO_NAME):
             urls[url] = None
             named = True
@@ -49,28 +50,28 @@ def entry_outward(host: str, entry: Sequence[str]) -> list[str]:
             names[alias["blob"]] = alias["name"]
     urls = []
     for url in entry:
-        blob = url.removeprefix(BLOB)
+        blob = blob_id(url)
         if url.startswith(BLOB):
-            urls.append(blob_url(host, blob, names.get(blob, blob + NO_NAME)))
+            urls.append(disco_blob_url(host, blob, names.get(blob, blob + NO_NAME)))
         elif ALIAS.fullmatch(url) is None:
             urls.append(url)
     return urls
 
 
-def blob_url(host: str, blob: str, name: str, volume: str = VOLUME) -> str:
+def disco_blob_url(host: str, blob: str, name: str, volume: str = VOLUME) -> str:
     """Where a blob is read, by the name that it was given."""
-    return f"disco://{host}/ddfs/{volume}/blob/{blob}/{name}"
+    return f"{DISCO}{host}/ddfs/{volume}/blob/{blob}/{name}"
 
 
-def tag_url(host: str, tag: TagView) -> str:
+def disco_tag_url(host: str, tag: TagView) -> str:
     """Where this incarnation of a tag is read."""
-    return f"disco://{host}/ddfs/vol0/tag/00/{tag_id(tag)}"
+    return f"{DISCO}{host}/ddfs/vol0/tag/00/{tag_id(tag)}"
 
 
 def blob_of(url: str) -> str | None:
     """The blob's own URL, if this is one of Disco's."""
     alias = ALIAS.fullmatch(url)
-    return BLOB + alias["blob"] if alias is not None else None
+    return blob_url(alias["blob"]) if alias is not None else None
 
 
 def as_disco(tag: TagView) -> dict[str, object]:

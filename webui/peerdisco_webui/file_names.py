@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from urllib.parse import quote, unquote
 
-from peerdisco_webui.disco_urls import ALIAS, VOLUME, blob_of, blob_url, stamp
+from peerdisco_webui.disco_urls import ALIAS, VOLUME, blob_of, disco_blob_url, stamp
 
 DISCO_NAME_MAX = 511
 """Characters of a name that Disco's programs see."""
@@ -71,7 +71,7 @@ class FileName:
 
     def __str__(self) -> str:
         """For people."""
-        return f"{self.part or ''}{spelt_out(self.name)}"
+        return f"{self.part or ''}{printable_name(self.name)}"
 
 
 def file_name(entry: Sequence[str]) -> FileName | None:
@@ -108,13 +108,13 @@ def file_url(blob: str, name: str, now: float) -> str:
     """A URL that contains the name of a file that was stored as a blob."""
     safe = disco_name(name)
     volume = VOLUME if safe == name and "_" not in name else _volume(name)
-    return blob_url(HOST, blob, f"{safe}${stamp(now)}", volume)
+    return disco_blob_url(HOST, blob, f"{safe}${stamp(now)}", volume)
 
 
 def chunk_url(blob: str, name: str, part: Part) -> str:
     """A URL that contains the file name of a chunk, and its position in the file."""
     end = f"{part.unit}-{part.first}-{part.last}" if part.first else part.unit
-    return blob_url(HOST, blob, f"{disco_name(name)}:{end}", _volume(name))
+    return disco_blob_url(HOST, blob, f"{disco_name(name)}:{end}", _volume(name))
 
 
 def safe_name(name: str) -> str:
@@ -127,7 +127,7 @@ def disco_name(name: str) -> str:
     return safe_name(name)[:DISCO_NAME_MAX]
 
 
-def spelt_out(name: str) -> str:
+def printable_name(name: str) -> str:
     """A name for people and messages: invisible characters become numbers."""
     name = name.encode(errors="backslashreplace").decode()
     return _UNSEEN.sub(lambda found: found[0].encode("unicode_escape").decode(), name)
@@ -137,7 +137,7 @@ def _volume(name: str) -> str:
     try:
         return NAMED + _QUOTED.sub(_quoted, name)
     except UnicodeEncodeError:  # half an emoji: no file is called so, but a program may say it
-        return NAMED + _QUOTED.sub(_quoted, spelt_out(name))
+        return NAMED + _QUOTED.sub(_quoted, printable_name(name))
 
 
 @lru_cache(maxsize=1024)

@@ -8,15 +8,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from urllib.parse import quote
 
+from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_webui.errors import ApiError
-from peerdisco_webui.file_names import FileName, file_name, spelt_out
+from peerdisco_webui.file_names import FileName, file_name, printable_name
 from peerdisco_webui.ports import Blobs, Tags
 
 CACHED_MAX = 20_000
 CONCURRENT_MAX = 8
 BLOBS_PER_TAG_MAX = 200
 """Tags with more blobs show no size: asking for each would load the cluster for a table cell."""
-BLOB_SCHEME = "blob:"
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class UrlRow:
     def download(self) -> str:
         """Where a browser gets the blob, and for a whole file its name."""
         name = self.file.name if self.file is not None and not self.file.part else ""
-        query = f"?name={quote(spelt_out(name), safe='')}" if name else ""
+        query = f"?name={quote(printable_name(name), safe='')}" if name else ""
         return f"/api/v1/blobs/{quote(self.blob, safe='')}{query}"
 
 
@@ -86,7 +86,7 @@ class Sizes:
 
     async def _url(self, replicas: Sequence[str]) -> UrlRow:
         url = replicas[0] if replicas else ""
-        blob = url.removeprefix(BLOB_SCHEME) if url.startswith(BLOB_SCHEME) else ""
+        blob = blob_id(url) if url.startswith(BLOB) else ""
         size = await self._blob(blob) if blob else -1
         return UrlRow(url, blob, size, file_name(replicas))
 

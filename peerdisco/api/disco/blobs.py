@@ -14,7 +14,7 @@ from aiohttp import web
 
 from peerdisco.api.blobs import COUNT_MAX, BlobsApi
 from peerdisco_webui.disco_errors import Refused
-from peerdisco_webui.disco_urls import blob_url, stamp, without_port
+from peerdisco_webui.disco_urls import disco_blob_url, stamp, without_port
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import (
@@ -98,7 +98,7 @@ class DiscoBlobs:
             size=request.content_length or 0,
             caller=self._who(request),
         )
-        return json_response(blob_url(without_port(request.host), blob.id, name), status=201)
+        return json_response(disco_blob_url(without_port(request.host), blob.id, name), status=201)
 
     async def get(self, request: web.Request) -> web.StreamResponse:
         """The bytes, or a range of them."""

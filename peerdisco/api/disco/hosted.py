@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from peerdisco.api.failures import translated
+from peerdisco_common.urls import BLOB
 from peerdisco_dht import Denied, NoSuchTag, Storage, key_of_name
 from peerdisco_dht.tags.tags import PREFIX
-from peerdisco_webui.disco_urls import BLOB
 
 PAGE = 1000
 

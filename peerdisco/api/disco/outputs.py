@@ -36,10 +36,11 @@ from peerdisco.coordination.state.kept_outputs import (
 from peerdisco.coordination.state.messages import ResultSource
 from peerdisco.execution.paths import SEGMENTS, job_directory, segment_url, split_segment_url
 from peerdisco.foreign.packs import PackInput
+from peerdisco_common.urls import BLOB
 from peerdisco_dht import Storage
 from peerdisco_webui import errors
 from peerdisco_webui.disco_errors import Refused
-from peerdisco_webui.disco_urls import BLOB, NO_NAME, blob_url, without_port
+from peerdisco_webui.disco_urls import NO_NAME, disco_blob_url, without_port
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 
@@ -281,7 +282,7 @@ def _made(status: JobStatus, host: str) -> list[Made]:
             url,
             f"{home}/{RESULT}/{number}"
             if source.by_url
-            else blob_url(host, url.removeprefix(BLOB), url.removeprefix(BLOB) + NO_NAME),
+            else disco_blob_url(host, url.removeprefix(BLOB), url.removeprefix(BLOB) + NO_NAME),
         )
         for number, (source, (url, *_)) in enumerate(zip(sources, status.results, strict=True))
     ]

@@ -28,9 +28,9 @@ from peerdisco_webui.disco_errors import Refused, existing_tag
 from peerdisco_webui.disco_urls import (
     as_disco,
     calendar,
+    disco_tag_url,
     entry_outward,
     tag_id,
-    tag_url,
     without_port,
 )
 from peerdisco_webui.errors import ApiError, TooLarge
@@ -299,4 +299,4 @@ def _outward(request: web.Request, tag: TagView) -> list[list[str]]:
 
 def _written(request: web.Request, tag: TagView) -> web.Response:
     """Where the new incarnation of the tag is."""
-    return json_response([tag_url(without_port(request.host), tag)])
+    return json_response([disco_tag_url(without_port(request.host), tag)])

@@ -24,7 +24,7 @@ from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import did_you_mean
 from peerdisco_webui.disco_urls import blob_of
-from peerdisco_webui.file_names import Part, file_name, readable, spelt_out
+from peerdisco_webui.file_names import Part, file_name, printable_name, readable
 from peerdisco_webui.rest.messages import BlobView
 
 Input = str | Path | Sequence[str]
@@ -105,7 +105,7 @@ def push_inputs(
     for entry in found:
         if isinstance(entry, Path):
             for blob, part in next(pushed):
-                resolved.append(((blob.url,), f"{part or ''}{spelt_out(str(entry))}"))
+                resolved.append(((blob.url,), f"{part or ''}{printable_name(str(entry))}"))
                 files.append(tuple(entry_of(blob, entry.name, part)))
         else:
             resolved.append((readable(entry), str(file_name(entry) or "")))

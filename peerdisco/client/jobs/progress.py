@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
-from peerdisco.terminal import tame_line
+from peerdisco.terminal import escape_line
 
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
@@ -75,7 +75,7 @@ class Lines:
         for stage in job.stages:
             if stage.total and (stage.running or stage.done or stage.failed):
                 line = (
-                    f"Status: [{tame_line(stage.name)}] {stage.pending} pending, "
+                    f"Status: [{escape_line(stage.name)}] {stage.pending} pending, "
                     f"{stage.waiting} waiting, {stage.running} running, "
                     f"{stage.done} done, {stage.failed} failed"
                 )
@@ -108,13 +108,13 @@ class Bars:
         for stage in job.stages:
             if stage.name not in self._bars:
                 self._bars[stage.name] = self._progress.add_task(
-                    tame_line(stage.name), total=None, note=""
+                    escape_line(stage.name), total=None, note=""
                 )
             note = f"{stage.running} running" if stage.running else ""
             if stage.failed:
                 note += f"{', ' if note else ''}{stage.failed} failed"
             if job.coordinator and not job.state.is_final:
-                note += f"{', ' if note else ''}led by {tame_line(job.coordinator)}"
+                note += f"{', ' if note else ''}led by {escape_line(job.coordinator)}"
             self._progress.update(
                 self._bars[stage.name],
                 total=stage.total or None,
@@ -155,7 +155,7 @@ def _row(stage: StageView) -> str:
     counts = f"{stage.done}/{stage.total}" + f", {stage.running} running" * bool(stage.running)
     counts += f", {stage.failed} failed" * bool(stage.failed)
     return (
-        f"<tr><td>{escape(tame_line(stage.name))}</td><td><progress value={stage.done} "
+        f"<tr><td>{escape(escape_line(stage.name))}</td><td><progress value={stage.done} "
         f"max={stage.total or 1}></progress></td><td>{counts}</td></tr>"
     )
 

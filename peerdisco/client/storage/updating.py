@@ -14,7 +14,7 @@ from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.storage.sources import Source
 from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
-from peerdisco_webui.file_names import disco_name, file_name, spelt_out
+from peerdisco_webui.file_names import disco_name, file_name, printable_name
 from peerdisco_webui.rest.messages import TagView
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ class Update:
         """The sources that the tag does not have. Raises BadInput for an ambiguous name."""
         for source in sources:
             if self._has(source.blob_name):
-                self.left_out.append(spelt_out(source.blob_name))
+                self.left_out.append(printable_name(source.blob_name))
             else:
                 yield source
 
@@ -65,7 +65,7 @@ class Update:
         for source in sources:
             former = former_urls(source) if nameless and source.path is not None else ()
             if former and all(url in nameless for url in former):
-                self.left_out.append(spelt_out(source.blob_name))
+                self.left_out.append(printable_name(source.blob_name))
             else:
                 lacking.append(source)
         return lacking
@@ -171,4 +171,4 @@ class _Known:
 def _names(entries: Iterable[Sequence[str]]) -> dict[str, None]:
     """The files in entries, as people know them."""
     files = map(file_name, entries)
-    return dict.fromkeys(spelt_out(file.name) for file in files if file is not None)
+    return dict.fromkeys(printable_name(file.name) for file in files if file is not None)

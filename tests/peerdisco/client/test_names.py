@@ -11,7 +11,7 @@ import pytest
 from peerdisco.api.tags import TagsApi
 from peerdisco.client import BadInput, Job
 from peerdisco.jobpack import parse
-from peerdisco_webui.disco_urls import blob_url
+from peerdisco_webui.disco_urls import disco_blob_url
 from peerdisco_webui.rest.messages import Append
 
 Write = Callable[[str, str], Path]
@@ -61,7 +61,7 @@ def test_an_update_sends_only_new_files(ddfs, write, puts):
 
 def of_an_earlier_release(ddfs, name, content):
     blob = ddfs.cluster.put_blob(content)
-    ddfs.tag("t", [[blob.url, blob_url("localhost", blob.id, f"{name}$6a-1-2")]])
+    ddfs.tag("t", [[blob.url, disco_blob_url("localhost", blob.id, f"{name}$6a-1-2")]])
 
 
 def test_an_update_recognizes_files_of_an_earlier_release(ddfs, write):
