@@ -24,8 +24,6 @@ from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco.dataflow.texts.line_blocks import blocks_of_lines
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco_dht import TAG_OWNER, Durability, Storage
-from peerdisco_webui.errors import ApiError, BadRequest, NotFound, RangeNotSatisfiable
-from peerdisco_webui.file_names import printable_name
 from peerdisco_webui.http.conditions import byte_range, check_match, not_modified, range_holds
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -40,6 +38,8 @@ from peerdisco_webui.http.wire import (
     stream_body,
 )
 from peerdisco_webui.rest import messages
+from peerdisco_webui.rest.errors import ApiError, BadRequest, NotFound, RangeNotSatisfiable
+from peerdisco_webui.rest.file_names import printable_name
 from peerdisco_webui.rest.messages import UPLOAD_HEADER, BlobView, UploadView
 
 COUNT_MAX = 1 << 53

@@ -26,10 +26,10 @@ from peerdisco.status.promise import fewest_copies, lacking, standing_still
 from peerdisco.status.single_copies import single_copies
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberChanged
-from peerdisco_webui.errors import NotFound, Unavailable
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
+from peerdisco_webui.rest.errors import NotFound, Unavailable
 from peerdisco_webui.rest.messages import (
     ClientString,
     ClusterFacts,

@@ -19,7 +19,7 @@ from peerdisco_dht import (
     StorageFull,
     Unavailable,
 )
-from peerdisco_webui import errors
+from peerdisco_webui.rest import errors
 
 logger = logging.getLogger(__name__)
 

@@ -23,7 +23,6 @@ from peerdisco.coordination.errors import JobLost
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.history import numbered
 from peerdisco.messages import TaskError
-from peerdisco_webui import errors
 from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -35,6 +34,7 @@ from peerdisco_webui.http.wire import (
     query_seconds,
     read_body,
 )
+from peerdisco_webui.rest import errors
 from peerdisco_webui.rest.jobs import (
     AttemptView,
     ErrorView,

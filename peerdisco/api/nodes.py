@@ -8,10 +8,10 @@ from aiohttp import web
 from peerdisco.api.cluster import ClusterApi
 from peerdisco.status.pauses import REASON_BYTES_MAX, Pauses
 from peerdisco.status.slots import Slots
-from peerdisco_webui.errors import BadRequest, NotFound, Unavailable
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
+from peerdisco_webui.rest.errors import BadRequest, NotFound, Unavailable
 from peerdisco_webui.rest.messages import MemberState, MemberView, PauseRequest
 
 BY_HAND = "paused by an operator"

@@ -17,11 +17,11 @@ from peerdisco.coordination.inputs.resolving import BLOB
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.coordination.state.kept_outputs import output_urls
 from peerdisco.execution.segments import SegmentMissing
-from peerdisco_webui import errors
 from peerdisco_webui.http.conditions import byte_range
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, slices
+from peerdisco_webui.rest import errors
 from peerdisco_webui.rest.jobs import OutputList, OutputView
 
 ReadSegment = Callable[[str, int], AsyncGenerator[bytes, None]]

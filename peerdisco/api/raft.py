@@ -8,10 +8,10 @@ import msgspec
 from aiohttp import web
 
 from peerdisco_election import Dropped, Inspector, Look, Overview, describe_recovery
-from peerdisco_webui.errors import BadRequest, Conflict, NotFound
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
+from peerdisco_webui.rest.errors import BadRequest, Conflict, NotFound
 from peerdisco_webui.rest.raft import (
     ElectionView,
     GroupDetail,

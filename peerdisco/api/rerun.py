@@ -23,10 +23,10 @@ from peerdisco.coordination.inputs.resolving import (
 from peerdisco.coordination.state.kept_outputs import SCHEME, output_address
 from peerdisco.messages import JobSpec
 from peerdisco_dht import Caller, Storage, StorageError
-from peerdisco_webui import errors
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import caller_of, json_response
+from peerdisco_webui.rest import errors
 from peerdisco_webui.rest.jobs import Submitted
 
 

@@ -34,10 +34,10 @@ from peerdisco_dht import (
 )
 from peerdisco_dht import Progress as CollectionProgress
 from peerdisco_dht import QuotaKind as StorageQuotaKind
-from peerdisco_webui.errors import BadRequest, Conflict, NotFound
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
+from peerdisco_webui.rest.errors import BadRequest, Conflict, NotFound
 from peerdisco_webui.rest.upkeep import (
     CollectionAction,
     CollectionRequest,

@@ -18,10 +18,10 @@ from peerdisco.messages import INPUTS_MAX, Input, JobSpec, RunOptions
 from peerdisco_common.urls import TAG, split_token
 from peerdisco_dht import Caller as TagCaller
 from peerdisco_dht import Storage, StorageError
-from peerdisco_webui.disco_urls import stamp
-from peerdisco_webui.errors import BadRequest
-from peerdisco_webui.file_names import readable
 from peerdisco_webui.http.wire import Caller, checked_json
+from peerdisco_webui.rest.disco_urls import stamp
+from peerdisco_webui.rest.errors import BadRequest
+from peerdisco_webui.rest.file_names import readable
 
 PREFIX_CHARACTERS_MAX = 100
 FILES_MAX = 10_000

@@ -24,8 +24,6 @@ from peerdisco_dht import (
     Unavailable,
 )
 from peerdisco_dht import Caller as StorageCaller
-from peerdisco_webui.disco_urls import entry_inward
-from peerdisco_webui.errors import BadRequest, Conflict, NotFound, PreconditionFailed, TooLarge
 from peerdisco_webui.http.chunks import LineTooLong, chunks_of_lines
 from peerdisco_webui.http.conditions import check_match, expected_version, not_modified
 from peerdisco_webui.http.routes import Route
@@ -43,6 +41,8 @@ from peerdisco_webui.http.wire import (
     stream_text,
     tag_name,
 )
+from peerdisco_webui.rest.disco_urls import entry_inward
+from peerdisco_webui.rest.errors import BadRequest, Conflict, NotFound, PreconditionFailed, TooLarge
 from peerdisco_webui.rest.messages import (
     Append,
     Attributes,

@@ -17,10 +17,10 @@ from peerdisco.coordination.details.messages import (
 )
 from peerdisco.coordination.details.reader import DetailReader
 from peerdisco.coordination.state.messages import TaskAttempt
-from peerdisco_webui import errors
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int
+from peerdisco_webui.rest import errors
 from peerdisco_webui.rest.tasks import (
     AttemptRecord,
     AttemptState,

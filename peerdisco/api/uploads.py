@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 
 from aiohttp import web
 
-from peerdisco_webui.errors import BadRequest, Conflict, NotFound, TooSlow, Unavailable
 from peerdisco_webui.http.wire import stream_body
+from peerdisco_webui.rest.errors import BadRequest, Conflict, NotFound, TooSlow, Unavailable
 from peerdisco_webui.rest.messages import UPLOAD_HEADER, BlobView
 
 KEPT_S = 180.0

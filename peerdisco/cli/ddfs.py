@@ -477,7 +477,7 @@ def _print_collection(view: CollectionView, output: Output) -> None:
 
 def _indented(entries: list[list[str]], output: Output) -> str:
     """Entries below their tag; for a person those that were files are named as such."""
-    from peerdisco_webui.file_names import file_name
+    from peerdisco_webui.rest.file_names import file_name
 
     names = [file_name(entry) if output.fancy else None for entry in entries]
     shown = (str(name or "\t".join(entry)) for name, entry in zip(names, entries, strict=True))

@@ -104,7 +104,7 @@ def existing(files: DDFS, tags: Iterable[str], *, ignore_missing: bool) -> list[
 
 def print_urls(urls: Sequence[Sequence[str]], output: Output) -> None:
     """One entry a line, its replicas separated by tabs; for a person by the names of files."""
-    from peerdisco_webui.file_names import file_name, readable
+    from peerdisco_webui.rest.file_names import file_name, readable
 
     names = [str(file_name(entry) or "") for entry in urls]
     if output.fancy and any(names):

@@ -208,7 +208,7 @@ def cat(
     from peerdisco.client.errors import BadInput
     from peerdisco.client.results import open_any
     from peerdisco.dataflow.errors import CorruptRecords, NoText
-    from peerdisco_webui.file_names import file_name, is_file
+    from peerdisco_webui.rest.file_names import file_name, is_file
 
     del output
     target = sys.stdout.buffer
@@ -282,7 +282,7 @@ def _entries(
     from peerdisco.cli.job import resolve_job
     from peerdisco.client.job import Job
     from peerdisco.client.names import TAG_SCHEME, has_scheme
-    from peerdisco_webui.disco_urls import blob_of
+    from peerdisco_webui.rest.disco_urls import blob_of
 
     before = ""
     for name in expanded(files, names, prefix=prefix):

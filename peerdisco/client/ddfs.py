@@ -34,7 +34,7 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import TagLike, istag, parse_tag
 from peerdisco.client.tagging.tags import TagMethods
 from peerdisco.client.transport.remote_file import RemoteFile
-from peerdisco_webui.file_names import file_name, printable_name, safe_name
+from peerdisco_webui.rest.file_names import file_name, printable_name, safe_name
 from peerdisco_webui.rest.messages import BlobView, TagView
 
 if TYPE_CHECKING:

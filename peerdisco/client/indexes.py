@@ -13,8 +13,8 @@ from peerdisco.addresses import format_address
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound
 from peerdisco.client.names import BLOB_SCHEME, served
-from peerdisco_webui.disco_urls import NO_NAME, blob_of, disco_blob_url
-from peerdisco_webui.file_names import readable
+from peerdisco_webui.rest.disco_urls import NO_NAME, blob_of, disco_blob_url
+from peerdisco_webui.rest.file_names import readable
 
 INDEX_SCHEME = "dir://"
 INDEX_TIMEOUT_S = 30.0

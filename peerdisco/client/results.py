@@ -22,8 +22,8 @@ from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tagging.walking import expand
 from peerdisco.util import call_reader
-from peerdisco_webui.disco_urls import blob_of
-from peerdisco_webui.file_names import file_name, readable
+from peerdisco_webui.rest.disco_urls import blob_of
+from peerdisco_webui.rest.file_names import file_name, readable
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

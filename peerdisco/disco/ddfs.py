@@ -19,7 +19,7 @@ from peerdisco.disco.task import input_url
 from peerdisco.disco.util import iterify
 from peerdisco.disco.worker.files import describing
 from peerdisco.worker.streams import chained
-from peerdisco_webui.disco_urls import disco_tag_url
+from peerdisco_webui.rest.disco_urls import disco_tag_url
 
 Entries = list[list[str]]
 

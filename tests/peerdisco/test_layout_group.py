@@ -16,7 +16,7 @@ from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.store import StoreFile
 from peerdisco_sim.world.world import World
-from peerdisco_webui.errors import NotFound
+from peerdisco_webui.rest.errors import NotFound
 
 Call = Callable[..., Coroutine[None, None, bytes]]
 

@@ -49,7 +49,7 @@ from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_sim.world.disk import DiskFaults
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.processes import SimProcess
-from peerdisco_webui.errors import StorageFull
+from peerdisco_webui.rest.errors import StorageFull
 from peerdisco_webui.rest.jobs import JobState, JobView
 
 

@@ -10,7 +10,7 @@ from peerdisco_sim.run.daemon import PEER_PORT
 from peerdisco_sim.run.schedule import Place
 from peerdisco_sim.workloads.programs import count_words
 from peerdisco_sim.world.world import World
-from peerdisco_webui import errors
+from peerdisco_webui.rest import errors
 from peerdisco_webui.verdict import judge
 from tests.peerdisco.test_layout_group import Spread
 

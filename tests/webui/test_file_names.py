@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco_webui.disco_urls import disco_blob_url, entry_inward, entry_outward
-from peerdisco_webui.file_names import (
+from peerdisco_webui.rest.disco_urls import disco_blob_url, entry_inward, entry_outward
+from peerdisco_webui.rest.file_names import (
     FileName,
     Part,
     chunk_url,

@@ -16,14 +16,6 @@ from aiohttp import hdrs, web
 from aiohttp.typedefs import Middleware
 
 from peerdisco_webui.disco_errors import in_discos_words
-from peerdisco_webui.errors import (
-    ApiError,
-    Forbidden,
-    NotFound,
-    StorageFull,
-    Unauthorized,
-    Unavailable,
-)
 from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections, listening
 from peerdisco_webui.http.routes import Handler, Route
 from peerdisco_webui.http.security import (
@@ -39,6 +31,14 @@ from peerdisco_webui.http.wire import problem_response
 from peerdisco_webui.logins import Logins
 from peerdisco_webui.pages import Pages
 from peerdisco_webui.ports import Views
+from peerdisco_webui.rest.errors import (
+    ApiError,
+    Forbidden,
+    NotFound,
+    StorageFull,
+    Unauthorized,
+    Unavailable,
+)
 
 CLUSTER_HEADER = "X-Peerdisco-Cluster"
 """Names the cluster in authorized responses, so that clients detect a node of another one."""

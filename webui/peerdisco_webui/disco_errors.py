@@ -11,7 +11,8 @@ from contextlib import contextmanager
 
 from aiohttp import hdrs, web
 
-from peerdisco_webui.errors import (
+from peerdisco_webui.http.wire import CHALLENGES
+from peerdisco_webui.rest.errors import (
     ApiError,
     BadRequest,
     Conflict,
@@ -20,7 +21,6 @@ from peerdisco_webui.errors import (
     Unauthorized,
     Unavailable,
 )
-from peerdisco_webui.http.wire import CHALLENGES
 
 
 class Refused(ApiError):

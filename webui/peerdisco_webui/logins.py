@@ -13,9 +13,9 @@ from dataclasses import dataclass
 
 from aiohttp import web
 
-from peerdisco_webui.errors import Forbidden
 from peerdisco_webui.http.security import session_cookie, token_of
 from peerdisco_webui.http.wire import json_response
+from peerdisco_webui.rest.errors import Forbidden
 from peerdisco_webui.rest.messages import LoginLink
 
 LINK_LIFE_S = 600.0

@@ -13,8 +13,8 @@ from collections.abc import Sequence
 
 import msgspec
 
-from peerdisco_webui.errors import ApiError
 from peerdisco_webui.ports import Jobs
+from peerdisco_webui.rest.errors import ApiError
 from peerdisco_webui.rest.jobs import JobSummary
 
 CACHED_MAX = 1000

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from urllib.parse import quote
 
 from peerdisco_common.urls import BLOB, blob_id
-from peerdisco_webui.errors import ApiError
-from peerdisco_webui.file_names import FileName, file_name, printable_name
 from peerdisco_webui.ports import Blobs, Tags
+from peerdisco_webui.rest.errors import ApiError
+from peerdisco_webui.rest.file_names import FileName, file_name, printable_name
 
 CACHED_MAX = 20_000
 CONCURRENT_MAX = 8

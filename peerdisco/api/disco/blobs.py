@@ -14,7 +14,6 @@ from aiohttp import web
 
 from peerdisco.api.blobs import COUNT_MAX, BlobsApi
 from peerdisco_webui.disco_errors import Refused
-from peerdisco_webui.disco_urls import disco_blob_url, stamp, without_port
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import (
@@ -24,6 +23,7 @@ from peerdisco_webui.http.wire import (
     query_int,
     stream_body,
 )
+from peerdisco_webui.rest.disco_urls import disco_blob_url, stamp, without_port
 from peerdisco_webui.rest.messages import MemberState, MemberView
 from peerdisco_webui.verdict import READ_ONLY
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from peerdisco.api.failures import translated
 from peerdisco.coordination.archive import CLEANED_TAG
 from peerdisco_dht import Storage
-from peerdisco_webui.errors import ApiError
+from peerdisco_webui.rest.errors import ApiError
 
 PAGE = 10_000
 

@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from peerdisco_webui.disco_urls import calendar
+from peerdisco_webui.rest.disco_urls import calendar
 from peerdisco_webui.rest.jobs import EventView
 
 MASTER = "master"

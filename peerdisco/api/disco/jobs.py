@@ -31,13 +31,13 @@ from peerdisco.foreign.packs import BadDiscoPack, DiscoPack, parse_disco
 from peerdisco.messages import LOGGED, Grouping, JobSpec, RunOptions, Stage
 from peerdisco_dht import Storage
 from peerdisco_webui.disco_errors import Refused
-from peerdisco_webui.disco_urls import calendar
-from peerdisco_webui.errors import ApiError
-from peerdisco_webui.file_names import safe_name
 from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import aside, json_response, query_int, read_body
+from peerdisco_webui.rest.disco_urls import calendar
+from peerdisco_webui.rest.errors import ApiError
+from peerdisco_webui.rest.file_names import safe_name
 from peerdisco_webui.rest.jobs import JobState
 
 NEVER = 1 << 53

@@ -23,10 +23,10 @@ from peerdisco.api.storage import StorageApi
 from peerdisco.status.slots import SLOTS_MAX
 from peerdisco_dht import NodeState, Storage
 from peerdisco_webui.disco_errors import Refused
-from peerdisco_webui.errors import ApiError
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
+from peerdisco_webui.rest.errors import ApiError
 from peerdisco_webui.rest.messages import MemberState, MemberView
 from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 

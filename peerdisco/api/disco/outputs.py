@@ -38,11 +38,11 @@ from peerdisco.execution.paths import SEGMENTS, job_directory, segment_url, spli
 from peerdisco.foreign.packs import PackInput
 from peerdisco_common.urls import BLOB
 from peerdisco_dht import Storage
-from peerdisco_webui import errors
 from peerdisco_webui.disco_errors import Refused
-from peerdisco_webui.disco_urls import NO_NAME, disco_blob_url, without_port
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
+from peerdisco_webui.rest import errors
+from peerdisco_webui.rest.disco_urls import NO_NAME, disco_blob_url, without_port
 
 DIGITS_MAX = 9
 RESULT = "result"

@@ -25,7 +25,10 @@ from peerdisco.api.disco.blobs import checked
 from peerdisco.api.storage import StorageApi
 from peerdisco.api.tags import ATTRIBUTE_BYTES_MAX, ATTRIBUTE_NAME_MAX, TagsApi, inward
 from peerdisco_webui.disco_errors import Refused, existing_tag
-from peerdisco_webui.disco_urls import (
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access, is_program
+from peerdisco_webui.http.wire import Caller, caller_of, json_response, read_items
+from peerdisco_webui.rest.disco_urls import (
     as_disco,
     calendar,
     disco_tag_url,
@@ -33,10 +36,7 @@ from peerdisco_webui.disco_urls import (
     tag_id,
     without_port,
 )
-from peerdisco_webui.errors import ApiError, TooLarge
-from peerdisco_webui.http.routes import Route
-from peerdisco_webui.http.security import Access, is_program
-from peerdisco_webui.http.wire import Caller, caller_of, json_response, read_items
+from peerdisco_webui.rest.errors import ApiError, TooLarge
 from peerdisco_webui.rest.messages import Append, Replace, TagTokenKind, TagView
 from peerdisco_webui.rest.upkeep import CollectionAction
 

@@ -33,7 +33,7 @@ from peerdisco.dataflow.segments import Segment
 from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import Input, JobSpec
 from peerdisco.worker.loading import PlainLoader
-from peerdisco_webui.file_names import file_name, readable
+from peerdisco_webui.rest.file_names import file_name, readable
 from peerdisco_webui.rest.jobs import EventView, JobState, JobView, StageView
 from peerdisco_webui.rest.messages import BlobView, TagView
 

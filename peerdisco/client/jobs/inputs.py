@@ -23,8 +23,8 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import did_you_mean
-from peerdisco_webui.disco_urls import blob_of
-from peerdisco_webui.file_names import Part, file_name, printable_name, readable
+from peerdisco_webui.rest.disco_urls import blob_of
+from peerdisco_webui.rest.file_names import Part, file_name, printable_name, readable
 from peerdisco_webui.rest.messages import BlobView
 
 Input = str | Path | Sequence[str]

@@ -32,7 +32,7 @@ from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco.dataflow.texts.lines import LinesStream, is_lines
 from peerdisco.dataflow.texts.streams import buffered, rewound
 from peerdisco.dataflow.texts.texts import HEAD_BYTES, text_in
-from peerdisco_webui.file_names import Part
+from peerdisco_webui.rest.file_names import Part
 from peerdisco_webui.rest.messages import BlobView
 
 UPLOADS_MAX = 4

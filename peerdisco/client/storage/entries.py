@@ -1,11 +1,11 @@
-"""Names that blobs bear in tags. How they are kept there is in `peerdisco_webui.file_names`."""
+"""The names of blobs in tags. `peerdisco_webui.rest.file_names` has their stored form."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Sequence
 
-from peerdisco_webui.file_names import Part, chunk_url, file_url
+from peerdisco_webui.rest.file_names import Part, chunk_url, file_url
 from peerdisco_webui.rest.messages import BlobView
 
 

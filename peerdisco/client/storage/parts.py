@@ -20,7 +20,7 @@ from peerdisco.client.names import BLOB_SCHEME
 from peerdisco.dataflow.errors import CorruptRecords, NoText
 from peerdisco.dataflow.texts.lines import Frames, is_lines
 from peerdisco.dataflow.texts.texts import HEAD_BYTES, RecordsText, is_records
-from peerdisco_webui.file_names import file_name, is_file
+from peerdisco_webui.rest.file_names import file_name, is_file
 
 PARTS_CACHED_MAX = 4096
 

@@ -16,7 +16,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.names import BLOB_SCHEME, has_scheme
 from peerdisco.client.storage.chunks import Piece, whole
-from peerdisco_webui.file_names import file_name
+from peerdisco_webui.rest.file_names import file_name
 
 COPY_BYTES = 1 << 20
 FILES_AT_ONCE = 100

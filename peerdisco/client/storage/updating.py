@@ -14,7 +14,7 @@ from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.storage.sources import Source
 from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
-from peerdisco_webui.file_names import disco_name, file_name, printable_name
+from peerdisco_webui.rest.file_names import disco_name, file_name, printable_name
 from peerdisco_webui.rest.messages import TagView
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from peerdisco.client.names import TAG_SCHEME
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.tagging.tagnames import TagLike, TagRef, default_token, parse_tag
 from peerdisco.client.tagging.walking import Visit, expand, find_tags, walk
-from peerdisco_webui.disco_urls import as_disco
+from peerdisco_webui.rest.disco_urls import as_disco
 from peerdisco_webui.rest.messages import TagHistory, TagTokenKind, TagView
 
 LIST_PAGE = 10_000

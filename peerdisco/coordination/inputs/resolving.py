@@ -16,7 +16,7 @@ from peerdisco.coordination.state.kept_outputs import SCHEME, node_of
 from peerdisco.coordination.state.tasks import SEGMENT
 from peerdisco.messages import INPUTS_MAX, ErrorKind, Input, JobSpec, TaskError
 from peerdisco_common.urls import TAG, split_token
-from peerdisco_webui.file_names import file_name, readable
+from peerdisco_webui.rest.file_names import file_name, readable
 
 BLOB = "blob:"
 INPUTS_BYTES_MAX = 12 << 20

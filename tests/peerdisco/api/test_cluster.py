@@ -15,7 +15,7 @@ from peerdisco_common.codec import encode
 from peerdisco_dht import Layout, NodeState, StorageNode
 from peerdisco_gossip import Member
 from peerdisco_gossip import MemberState as Belief
-from peerdisco_webui.errors import Unavailable
+from peerdisco_webui.rest.errors import Unavailable
 from peerdisco_webui.rest.messages import Level, MemberState
 from peerdisco_webui.verdict import judge
 

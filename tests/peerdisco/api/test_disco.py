@@ -12,7 +12,7 @@ import pytest
 
 from peerdisco_dht import TagPage
 from peerdisco_webui import Access, by_token
-from peerdisco_webui.errors import OverQuota, StorageFull, TooLarge, Unavailable
+from peerdisco_webui.rest.errors import OverQuota, StorageFull, TooLarge, Unavailable
 from peerdisco_webui.rest.messages import MemberState, MemberView
 from tests.whole_node import two_nodes
 

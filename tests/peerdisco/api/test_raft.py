@@ -11,7 +11,7 @@ import pytest
 
 from peerdisco.api.raft import RaftApi
 from peerdisco_election import Group, Inspector, is_damaged
-from peerdisco_webui.errors import BadRequest, Conflict, NotFound
+from peerdisco_webui.rest.errors import BadRequest, Conflict, NotFound
 from peerdisco_webui.rest.raft import GroupState
 from tests.election.nodes import BRISK, Net
 

@@ -20,7 +20,7 @@ from peerdisco_dht import (
     SetState,
     StorageNode,
 )
-from peerdisco_webui.errors import Conflict
+from peerdisco_webui.rest.errors import Conflict
 from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 
 ONE = {"kind": "prefix", "name": "logs:", "bytes": 1000}

@@ -10,8 +10,8 @@ from peerdisco.api.submissions import FILES_MAX, URLS_MAX, Submissions
 from peerdisco.dataflow import read_records
 from peerdisco.foreign.packs import DiscoPack, PackInput
 from peerdisco.messages import INPUTS_MAX, Grouping, RunOptions, Stage
-from peerdisco_webui.errors import BadRequest, TooLarge
 from peerdisco_webui.http.wire import ITEMS_MAX, JSON_BYTES_MAX, Caller
+from peerdisco_webui.rest.errors import BadRequest, TooLarge
 
 ADA = Caller(None, "ada", None)
 

@@ -14,8 +14,8 @@ from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.tags import TagsApi
 from peerdisco_dht import Caller, Quota, QuotaKind, Tag, TagPage, Unavailable
 from peerdisco_dht.capacity.quotas import COUNT_AGE_S
-from peerdisco_webui import errors
 from peerdisco_webui.http.wire import Caller as WebCaller
+from peerdisco_webui.rest import errors
 from peerdisco_webui.rest.messages import Append, Replace, TagView
 
 ANONYMOUS = Caller()

@@ -11,7 +11,7 @@ import pytest
 from peerdisco.api.tags import TagsApi
 from peerdisco.client import BadInput, Job
 from peerdisco.jobpack import parse
-from peerdisco_webui.disco_urls import disco_blob_url
+from peerdisco_webui.rest.disco_urls import disco_blob_url
 from peerdisco_webui.rest.messages import Append
 
 Write = Callable[[str, str], Path]

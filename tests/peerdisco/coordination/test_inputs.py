@@ -16,7 +16,7 @@ from peerdisco.coordination.inputs.resolving import (
     resolve,
 )
 from peerdisco.messages import Input
-from peerdisco_webui.file_names import Part, chunk_url, file_url
+from peerdisco_webui.rest.file_names import Part, chunk_url, file_url
 
 
 class Unavailable(Exception):

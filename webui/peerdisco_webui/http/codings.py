@@ -10,7 +10,7 @@ import asyncio
 import zlib
 from collections.abc import AsyncGenerator, AsyncIterator
 
-from peerdisco_webui.errors import BadRequest, WrongMediaType
+from peerdisco_webui.rest.errors import BadRequest, WrongMediaType
 
 PLAIN = ("", "identity")
 WINDOW_BITS = {

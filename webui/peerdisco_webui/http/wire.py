@@ -18,7 +18,8 @@ from urllib.parse import unquote
 import msgspec
 from aiohttp import HttpVersion11, StreamReader, hdrs, web
 
-from peerdisco_webui.errors import (
+from peerdisco_webui.http.codings import unpacked
+from peerdisco_webui.rest.errors import (
     ApiError,
     BadRequest,
     RangeNotSatisfiable,
@@ -27,7 +28,6 @@ from peerdisco_webui.errors import (
     TooSlow,
     Unauthorized,
 )
-from peerdisco_webui.http.codings import unpacked
 from peerdisco_webui.rest.messages import OPERATION_HEADER, PROOF_HEADER, USER_HEADER, Durability
 
 T = TypeVar("T")

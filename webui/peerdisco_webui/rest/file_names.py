@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from urllib.parse import quote, unquote
 
-from peerdisco_webui.disco_urls import ALIAS, VOLUME, blob_of, disco_blob_url, stamp
+from peerdisco_webui.rest.disco_urls import ALIAS, VOLUME, blob_of, disco_blob_url, stamp
 
 DISCO_NAME_MAX = 511
 """Characters of a name that Disco's programs see."""
