@@ -276,13 +276,13 @@ def undelete(tags: tuple[str, ...], files: DDFS, output: Output) -> None:
 @tag_command
 def stat(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Output) -> None:
     """Show version, entries, owner, tokens and stored size of tags."""
-    from peerdisco.client.names import BLOB_SCHEME
+    from peerdisco_common.urls import BLOB
     from peerdisco_webui.present import size
 
     for name in expanded(files, tags, prefix=prefix):
         found = files.get(name)
-        blobs = [entry[0] for entry in files.blobs_of(found) if entry[0].startswith(BLOB_SCHEME)]
-        total = sum(files.cluster.blob_size(url.removeprefix(BLOB_SCHEME)) for url in blobs)
+        blobs = [entry[0] for entry in files.blobs_of(found) if entry[0].startswith(BLOB)]
+        total = sum(files.cluster.blob_size(url.removeprefix(BLOB)) for url in blobs)
         protected = ["reading"] * found.read_protected + ["writing"] * found.write_protected
         summary: dict[str, Any] = {
             "name": found.name,

@@ -355,9 +355,9 @@ def deref(
     """
     from peerdisco.client.indexes import resolved, unfolded
     from peerdisco.client.job import Job
-    from peerdisco.client.names import has_scheme
     from peerdisco.client.tagging.tagnames import default_token
     from peerdisco.client.tagging.walking import expand
+    from peerdisco_common.urls import has_scheme
 
     if job_mode:
         names = [resolve_job(cluster, name) for name in inputs or sys.stdin.read().split()]

@@ -91,7 +91,7 @@ def expanded(files: DDFS, tags: Iterable[str], *, prefix: bool) -> list[str]:
 
 def entries(urls: Iterable[str]) -> list[list[str]]:
     """Entries of a tag from arguments; one that holds several URLs names the replicas of one."""
-    from peerdisco.client.names import has_scheme
+    from peerdisco_common.urls import has_scheme
 
     split = [(url, url.split()) for url in urls]
     return [parts if all(map(has_scheme, parts)) else [url] for url, parts in split]

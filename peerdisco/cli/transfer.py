@@ -206,7 +206,7 @@ def cat(
     Chunks are written as text; pushed files are written byte for byte.
     """
     from peerdisco.client.errors import BadInput
-    from peerdisco.client.results import open_any
+    from peerdisco.client.opening import open_any
     from peerdisco.dataflow.errors import CorruptRecords, NoText
     from peerdisco_webui.rest.file_names import file_name, is_file
 
@@ -281,7 +281,7 @@ def _entries(
     """Replica lists of everything that the arguments mean."""
     from peerdisco.cli.job import resolve_job
     from peerdisco.client.job import Job
-    from peerdisco.client.names import TAG_SCHEME, has_scheme
+    from peerdisco_common.urls import TAG, has_scheme
     from peerdisco_webui.rest.disco_urls import blob_of
 
     before = ""
@@ -292,7 +292,7 @@ def _entries(
             yield from Job(job, files.cluster).wait(show=False, timeout=0)
         elif last and blob_of(name) == last:
             continue  # `ddfs urls` names a blob by both: a shell hands them over one by one
-        elif has_scheme(name) and not name.startswith(TAG_SCHEME):
+        elif has_scheme(name) and not name.startswith(TAG):
             yield [name]
         elif ignore_missing and not files.exists(name):
             continue

@@ -16,7 +16,6 @@ from typing import IO, TYPE_CHECKING, Self, cast
 
 from peerdisco.client.cluster import check_durability
 from peerdisco.client.errors import BadInput
-from peerdisco.client.names import BLOB_SCHEME
 from peerdisco.client.storage.chunks import CHUNK_BYTES, LINE_BYTES_MAX, Piece
 from peerdisco.client.storage.entries import blob_name, entry_of, name_in
 from peerdisco.client.storage.sources import (
@@ -34,6 +33,7 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import TagLike, istag, parse_tag
 from peerdisco.client.tagging.tags import TagMethods
 from peerdisco.client.transport.remote_file import RemoteFile
+from peerdisco_common.urls import BLOB
 from peerdisco_webui.rest.file_names import file_name, printable_name, safe_name
 from peerdisco_webui.rest.messages import BlobView, TagView
 
@@ -231,8 +231,8 @@ class DDFS(TagMethods):
         """
         proof = self.read_token(parse_tag(tag), token)
         for replicas in self.blobs_of(self.get(tag, proof), token=proof):
-            if replicas[0].startswith(BLOB_SCHEME) and blobfilter(name_in(replicas)):
-                with self.cluster.open_blob(replicas[0].removeprefix(BLOB_SCHEME)) as file:
+            if replicas[0].startswith(BLOB) and blobfilter(name_in(replicas)):
+                with self.cluster.open_blob(replicas[0].removeprefix(BLOB)) as file:
                     known = file_name(replicas)
                     file.name = known.name if known is not None else file.url
                     yield file

@@ -6,37 +6,26 @@ included, so that reading never runs code that came with it. `trusted=True` rebu
 
 from __future__ import annotations
 
-import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing
-from http.client import HTTPException, HTTPResponse
-from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, BinaryIO, cast
-from urllib.parse import unquote, urlsplit
+from typing import IO, TYPE_CHECKING, Any, BinaryIO, Protocol, cast, runtime_checkable
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import BadInput, NotFound, PeerdiscoError
-from peerdisco.client.indexes import over_http, unfolded
-from peerdisco.client.names import BLOB_SCHEME, JOB_SCHEME
+from peerdisco.client.indexes import unfolded
+from peerdisco.client.opening import Reader, read_any
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tagging.walking import expand
-from peerdisco.util import call_reader
-from peerdisco_webui.rest.disco_urls import blob_of
-from peerdisco_webui.rest.file_names import file_name, readable
 
 if TYPE_CHECKING:
-    from _typeshed import WriteableBuffer
-
     from peerdisco.client.job import Job
 
-BUFFER_BYTES = 256 * 1024
-OPEN_TIMEOUT_S = 30.0
-RAW_SCHEME = "raw://"
-"""Of URLs that are their own content."""
 
-Reader = Callable[..., Iterable[Any]]
-"""Like a map_reader: gets a binary file, its size and its URL, and yields records."""
+@runtime_checkable
+class _Waitable(Protocol):
+    """A `Job`, which this module cannot import: jobs read their results through it."""
+
+    def wait(self) -> ResultUrls:
+        """The URLs of the results, once the job has ended."""
 
 
 class Replicas(list[str]):
@@ -84,9 +73,7 @@ def result_iterator(
             that only hold data are rebuilt, and objects of the data classes, named tuples and
             enums that this program has imported or defined.
     """
-    from peerdisco.client.job import Job
-
-    if isinstance(urls, Job):
+    if isinstance(urls, _Waitable):
         urls = urls.wait()
     read = reader or _record_reader(trusted=trusted)
     for entry in [urls] if isinstance(urls, str | Replicas) else urls:
@@ -95,7 +82,7 @@ def result_iterator(
         for replicas in unfolded(cluster, entries):
             if notifier is not None:
                 notifier(replicas)
-            yield from _read_any(cluster, replicas, read)
+            yield from read_any(cluster, replicas, read)
 
 
 def records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
@@ -118,109 +105,6 @@ def records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
         return
     with decompressed(whole, url) as text:
         yield from lines(text)
-
-
-def open_url(cluster: Cluster, url: str) -> tuple[IO[bytes], int]:
-    """A binary file over what a URL names, and its size (0 when it is not known)."""
-    url = blob_of(url) or url
-    if url.startswith("disco://"):
-        url = over_http(cluster, url)
-    if url.startswith(BLOB_SCHEME):
-        blob = cluster.open_blob(url.removeprefix(BLOB_SCHEME))
-        return blob, len(blob)
-    if url.startswith(JOB_SCHEME):
-        output = cluster.open_output(url)
-        return output, len(output)
-    if url.startswith(RAW_SCHEME):
-        data = unquote(url.removeprefix(RAW_SCHEME)).encode()
-        return io.BytesIO(data), len(data)
-    if url.startswith("file://"):
-        path = unquote(urlsplit(url).path)
-        return Path(path).open("rb"), Path(path).stat().st_size
-    if url.startswith(("http://", "https://")):
-        from peerdisco.client.web import open_web
-
-        answer = open_web(url, OPEN_TIMEOUT_S)
-        size = int(answer.headers.get("Content-Length") or 0)
-        return io.BufferedReader(_Download(answer, url), BUFFER_BYTES), size
-    raise BadInput(
-        f"cannot read {url}: results must have blob:, job://, tag://, file://, raw:// or "
-        "http(s):// URLs"
-    )
-
-
-def open_any(cluster: Cluster, replicas: Sequence[str]) -> IO[bytes]:
-    """A binary file over the first replica that can be opened."""
-    failures: list[str] = []
-    replicas = readable(replicas)
-    for url in replicas:
-        try:
-            return open_url(cluster, url)[0]
-        except (OSError, NotFound, ValueError) as error:
-            if url == replicas[-1] and not failures:
-                raise _explain(url, error) from error
-            failures.append(f"{url}: {error}")
-    raise PeerdiscoError("cannot read any replica: " + "; ".join(failures))
-
-
-class _Download(io.RawIOBase):
-    """The body of an answer, which `http.client` itself lets end early without a word."""
-
-    def __init__(self, answer: HTTPResponse, url: str) -> None:
-        self._answer = answer
-        self._url = url
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: WriteableBuffer, /) -> int:
-        try:
-            count = self._answer.readinto(buffer)
-        except HTTPException as error:
-            raise ConnectionResetError(
-                f"the transfer of {self._url} was interrupted: {error}"
-            ) from error
-        if not count and self._answer.length:
-            raise ConnectionResetError(
-                f"the transfer of {self._url} ended {self._answer.length} bytes early"
-            )
-        return count
-
-    def close(self) -> None:
-        self._answer.close()
-        super().close()
-
-
-def _read_any(cluster: Cluster, replicas: Sequence[str], read: Reader) -> Iterator[Any]:
-    """The records of the first replica that works, going on at the next where one fails."""
-    from peerdisco.dataflow.errors import UnsafeRecord
-
-    yielded = 0
-    failures: list[str] = []
-    name = str(file_name(replicas) or "")
-    replicas = readable(replicas)
-    for url in replicas:
-        try:
-            file, size = open_url(cluster, url)
-            with closing(file):
-                for number, record in enumerate(call_reader(read, file, size, name or url, None)):
-                    if number >= yielded:
-                        yield record
-                        yielded += 1
-            return
-        except (OSError, NotFound, ValueError) as error:
-            # All replicas hold the same records.
-            if isinstance(error, UnsafeRecord) or (url == replicas[-1] and not failures):
-                raise _explain(name or url, error) from error
-            failures.append(f"{url}: {error}")
-    raise PeerdiscoError("cannot read any replica of a result: " + "; ".join(failures))
-
-
-def _explain(name: str, error: Exception) -> Exception:
-    if isinstance(error, PeerdiscoError):
-        return error
-    words = str(error)
-    return PeerdiscoError(words if words.startswith(name) else f"cannot read {name}: {words}")
 
 
 def _record_reader(*, trusted: bool) -> Reader:

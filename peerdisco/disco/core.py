@@ -12,7 +12,6 @@ import msgspec
 from peerdisco import __version__, client
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.resolve import connect
-from peerdisco.client.results import RAW_SCHEME
 from peerdisco.disco import util
 from peerdisco.disco.comm import ask, tell
 from peerdisco.disco.ddfs import DDFS
@@ -26,6 +25,7 @@ from peerdisco.disco.worker.classic import func
 from peerdisco.disco.worker.files import describing
 from peerdisco.disco.worker.task_io import chain_reader, entries
 from peerdisco.worker.streams import chained
+from peerdisco_common.urls import RAW
 
 Jobs = Job | str | Iterable[Any]
 
@@ -226,7 +226,7 @@ def result_iterator(
     """
 
     def read(file: Any, size: int, url: str) -> Iterator[Any]:
-        if url.startswith(RAW_SCHEME):  # it is text, as in tasks
+        if url.startswith(RAW):  # it is text, as in tasks
             file = io.StringIO(file.read().decode())
         try:
             if reader is chain_reader and tuple(input_stream) in ((), (func.map_input_stream,)):

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from peerdisco import client
-from peerdisco.client.results import open_any
+from peerdisco.client.opening import open_any
 from peerdisco.client.tagging.tagnames import InvalidTag, canonizetag, istag, relativizetag, tagname
 from peerdisco.client.tagging.tags import TOKENS, URLS
 from peerdisco.disco.settings import DiscoSettings

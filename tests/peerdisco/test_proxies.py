@@ -14,7 +14,7 @@ import pytest
 from aiohttp import web
 from yarl import URL
 
-from peerdisco.client.web import open_web
+from peerdisco.client.transport.web import open_web
 from peerdisco.execution import ExecutionConfig
 from peerdisco.execution.http import NoDocument, fetch_http
 from peerdisco.proxies import proxy_for

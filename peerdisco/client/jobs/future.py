@@ -23,7 +23,8 @@ from peerdisco.client.errors import JobError, NoCluster, PeerdiscoError, StillRu
 from peerdisco.client.jobs.progress import Show
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.jobs.waiting import Waitable
-from peerdisco.client.results import Reader, ResultUrls, result_iterator
+from peerdisco.client.opening import Reader
+from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco_webui.rest.jobs import JobState, JobView
 

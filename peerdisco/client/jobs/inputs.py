@@ -15,14 +15,14 @@ from pathlib import Path
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
-from peerdisco.client.indexes import INDEX_SCHEME, over_http, read_index
-from peerdisco.client.names import BLOB_SCHEME, NODE_SCHEMES, TAG_SCHEME, has_scheme, is_foreign
+from peerdisco.client.indexes import over_http, read_index
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.sources import FILES_AT_ONCE, is_plain, sources_of
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import did_you_mean
+from peerdisco_common.urls import BLOB, DIR, READ_BY_NODES, TAG, has_scheme, is_foreign
 from peerdisco_webui.rest.disco_urls import blob_of
 from peerdisco_webui.rest.file_names import Part, file_name, printable_name, readable
 from peerdisco_webui.rest.messages import BlobView
@@ -155,8 +155,9 @@ def _check_schemes(urls: Mapping[str, str], own: tuple[str, ...]) -> None:
         is_complete = False
     else:
         known, likeness, is_complete = (*own, *available_protocols()), LIKE, True
+    built_in = [prefix.removesuffix("://") for prefix in READ_BY_NODES if prefix != BLOB]
     for scheme, url in urls.items():
-        hint = did_you_mean(scheme, (*NODE_SCHEMES, *known), likeness)
+        hint = did_you_mean(scheme, (*built_in, *known), likeness)
         if scheme not in known and (hint or is_complete):
             raise BadInput(
                 f"cannot read {url}: unknown scheme {scheme}{hint or '; `schemes` can open it'}"
@@ -182,12 +183,12 @@ def _find(cluster: Cluster, entry: Input, protected: Protected) -> list[Found]:
         urls = tuple(entry)
         if not urls or not all(isinstance(url, str) and has_scheme(url) for url in urls):
             raise BadInput(f"a nested input list must contain replica URLs; got {urls!r}")
-        if istag(urls[0]) or urls[0].startswith(INDEX_SCHEME):
+        if istag(urls[0]) or urls[0].startswith(DIR):
             return _find(cluster, urls[0], protected)
         return [tuple(_readable_by_nodes(cluster, url) for url in urls)]
     if istag(entry):
         return _find_tag(cluster, entry, protected)
-    if entry.startswith(INDEX_SCHEME):
+    if entry.startswith(DIR):
         return [(_readable_by_nodes(cluster, url),) for _, url, _ in read_index(cluster, entry)]
     if is_foreign(entry) and "*" in entry:
         return _matching(entry)
@@ -208,7 +209,7 @@ def _find(cluster: Cluster, entry: Input, protected: Protected) -> list[Found]:
 
 def _readable_by_nodes(cluster: Cluster, url: str) -> str:
     """The URL of an input as nodes take it; that of a blob stays, for it contains the file name."""
-    return url if blob_of(url) or url.startswith(BLOB_SCHEME) else over_http(cluster, url)
+    return url if blob_of(url) or url.startswith(BLOB) else over_http(cluster, url)
 
 
 def _matching(pattern: str) -> list[Found]:
@@ -233,9 +234,9 @@ def _find_tag(cluster: Cluster, text: str, protected: Protected) -> list[Found]:
     ref = parse_tag(text)
     token = ref.token if ref.token is not None else default_token(write=False)
     if token is None or not cluster.tag(ref.name, token=token).read_protected:
-        return [(TAG_SCHEME + ref.name,)]
+        return [(TAG + ref.name,)]
     protected(ref.name)
-    return [tuple(entry) for entry in expand(cluster, [TAG_SCHEME + ref.name], token=token)]
+    return [tuple(entry) for entry in expand(cluster, [TAG + ref.name], token=token)]
 
 
 def _local_file(path: Path) -> Path:

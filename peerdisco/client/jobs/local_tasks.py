@@ -17,8 +17,7 @@ from urllib.parse import unquote
 
 from peerdisco import functions as ready
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.names import is_foreign
-from peerdisco.client.results import open_any
+from peerdisco.client.opening import open_any
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment
@@ -30,6 +29,7 @@ from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask
 from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.stages import no_foreign_task, task_for
+from peerdisco_common.urls import is_foreign
 
 MEMORY_BYTES_MAX = 256 << 20
 """What the records held by a task may take; the rest goes to files."""

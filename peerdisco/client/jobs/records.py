@@ -7,7 +7,8 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from peerdisco.client.results import Reader, ResultUrls, result_iterator
+from peerdisco.client.opening import Reader
+from peerdisco.client.results import ResultUrls, result_iterator
 
 if TYPE_CHECKING:
     import pandas as pd

@@ -24,12 +24,12 @@ from urllib.parse import unquote, urlsplit
 
 from peerdisco.client.errors import BadInput
 from peerdisco.client.jobs.records import Records, row_of
-from peerdisco.client.names import has_scheme
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.sources import sources_of
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import istag, parse_tag
+from peerdisco_common.urls import has_scheme
 
 if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster

@@ -16,10 +16,10 @@ from typing import BinaryIO, cast
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
-from peerdisco.client.names import BLOB_SCHEME
 from peerdisco.dataflow.errors import CorruptRecords, NoText
 from peerdisco.dataflow.texts.lines import Frames, is_lines
 from peerdisco.dataflow.texts.texts import HEAD_BYTES, RecordsText, is_records
+from peerdisco_common.urls import BLOB
 from peerdisco_webui.rest.file_names import file_name, is_file
 
 PARTS_CACHED_MAX = 4096
@@ -51,7 +51,7 @@ class Part:
                 with cluster.open_blob(blob) as file:
                     self._frames = RecordsText(cast("BinaryIO", file), self._read_blob)
             except (CorruptRecords, NoText) as error:
-                raise BadInput(f"{BLOB_SCHEME}{blob}: {error}") from error
+                raise BadInput(f"{BLOB}{blob}: {error}") from error
         self.size = stored if self._frames is None else self._frames.size
 
     @cached_property
@@ -104,7 +104,7 @@ class Parts:
                 yield LineEnd()
 
     def _part(self, entry: Sequence[str]) -> Part:
-        blob = next((url for url in entry if url.startswith(BLOB_SCHEME)), None)
+        blob = next((url for url in entry if url.startswith(BLOB)), None)
         if blob is None:
             raise BadInput(
                 f"{entry[0]:.100} is not a blob of the cluster, so it cannot be read as a file"
@@ -112,7 +112,7 @@ class Parts:
         key = (blob, is_file(entry))
         part = self._known.pop(key, None)
         if part is None:
-            part = Part(self._cluster, blob.removeprefix(BLOB_SCHEME), is_file=is_file(entry))
+            part = Part(self._cluster, blob.removeprefix(BLOB), is_file=is_file(entry))
         self._known[key] = part
         return part
 

@@ -14,8 +14,9 @@ from urllib.parse import unquote, urlsplit
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
-from peerdisco.client.names import BLOB_SCHEME, has_scheme
+from peerdisco.client.opening import open_url
 from peerdisco.client.storage.chunks import Piece, whole
+from peerdisco_common.urls import BLOB, has_scheme
 from peerdisco_webui.rest.file_names import file_name
 
 COPY_BYTES = 1 << 20
@@ -71,8 +72,6 @@ class Source:
     def open(self, cluster: Cluster) -> Iterator[BinaryIO]:
         """The bytes as they are. A file that was handed in open stays open."""
         if isinstance(self.file, str) and has_scheme(self.file):
-            from peerdisco.client.results import open_url
-
             with open_url(cluster, self.file)[0] as remote:
                 yield cast("BinaryIO", remote)
         elif isinstance(self.file, str | Path):
@@ -149,10 +148,10 @@ def _source(file: File, blob_name: str | None = None) -> Source:
         # The query of a URL may hold a signature, and names of blobs are public.
         place = urlsplit(name).path if name.startswith(("http://", "https://")) else name
         blob_name = "" if nameless else place.rpartition("/")[2]
-        if name.startswith((BLOB_SCHEME, "disco://")):  # it may contain the file name
+        if name.startswith((BLOB, "disco://")):  # it may contain the file name
             known = file_name([name])
             blob_name = known.name if known is not None else ""
-    if name.startswith(BLOB_SCHEME):
+    if name.startswith(BLOB):
         name = blob_name or name
     local = isinstance(file, Path) or (isinstance(file, str) and not has_scheme(file))
     path = Path(cast("str | Path", file)) if local else None

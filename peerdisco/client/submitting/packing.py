@@ -18,7 +18,7 @@ import msgspec
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.inputs import count_inputs, find_inputs, push_inputs
-from peerdisco.client.names import JOB_SCHEME, input_tag, is_foreign, owner
+from peerdisco.client.names import input_tag, owner
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.options import retried, run_options
 from peerdisco.client.submitting.settings import STREAMS, checked_settings, idle_settings
@@ -28,6 +28,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec, RunOptions, Stage
 from peerdisco.util import argument_count
+from peerdisco_common.urls import JOB, is_foreign
 
 KEEP_S = 3600.0
 """So long another job can go on from the finished stages of one that died."""
@@ -160,7 +161,7 @@ def _labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:
     """Outputs that a job keeps have their labels in the next one, too; files have 0."""
     labels = [0] * len(inputs)
     for number, urls in enumerate(inputs):
-        if urls and urls[0].startswith(JOB_SCHEME):
+        if urls and urls[0].startswith(JOB):
             with suppress(ValueError):  # the task that reads it says what is wrong
                 labels[number] = int(urls[0].rpartition("/")[2])
     return tuple(labels) if any(labels) else ()

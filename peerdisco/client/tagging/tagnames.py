@@ -10,9 +10,8 @@ import os
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from peerdisco.client.names import TAG_SCHEME
 from peerdisco.errors import PeerdiscoError
-from peerdisco_common.urls import split_token
+from peerdisco_common.urls import TAG, split_token
 
 READ_TOKEN_VARIABLE, WRITE_TOKEN_VARIABLE = "DDFS_READ_TOKEN", "DDFS_WRITE_TOKEN"
 
@@ -51,7 +50,7 @@ def parse_tag(tag: TagLike) -> TagRef:
 
 def istag(text: str) -> bool:
     """Whether a text is the URL of a tag."""
-    return text.startswith(TAG_SCHEME)
+    return text.startswith(TAG)
 
 
 def tagname(tag: TagLike) -> str:
@@ -61,7 +60,7 @@ def tagname(tag: TagLike) -> str:
 
 def canonizetag(tag: TagLike) -> str:
     """`tag://name`, without host and token. Raises InvalidTag."""
-    return TAG_SCHEME + parse_tag(tag).name
+    return TAG + parse_tag(tag).name
 
 
 def relativizetag(tag: TagLike, parent: TagLike) -> str:
@@ -85,7 +84,7 @@ def default_token(*, write: bool) -> str | None:
 def _parse(text: str) -> TagRef | None:
     if not istag(text):
         return TagRef(text) if text and "/" not in text and "://" not in text else None
-    place, _, name = text.removeprefix(TAG_SCHEME).rpartition("/")
+    place, _, name = text.removeprefix(TAG).rpartition("/")
     if not name or "/" in place:
         return None
     return TagRef(name, split_token(text)[1])

@@ -12,10 +12,10 @@ from functools import partial
 import msgspec
 
 from peerdisco.client.errors import BadInput, NotFound, TokenNeeded, Unavailable
-from peerdisco.client.names import TAG_SCHEME
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.tagging.tagnames import TagLike, TagRef, default_token, parse_tag
 from peerdisco.client.tagging.walking import Visit, expand, find_tags, walk
+from peerdisco_common.urls import TAG
 from peerdisco_webui.rest.disco_urls import as_disco
 from peerdisco_webui.rest.messages import TagHistory, TagTokenKind, TagView
 
@@ -299,4 +299,4 @@ def _steps(entries: list[list[str]]) -> list[list[list[str]]]:
 
 
 def _public(url: str) -> str:
-    return TAG_SCHEME + parse_tag(url).name if url.startswith(TAG_SCHEME) else url
+    return TAG + parse_tag(url).name if url.startswith(TAG) else url

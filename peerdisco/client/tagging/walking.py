@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound
-from peerdisco.client.names import TAG_SCHEME
 from peerdisco.client.tagging.tagnames import canonizetag, istag, parse_tag
+from peerdisco_common.urls import TAG
 
 Visit = tuple[tuple[str, ...], list[str], list[list[str]]]
 """The tags from the root to this one, the tags that it names, and its other entries."""
@@ -58,14 +58,14 @@ def walk(
     above: tuple[str, ...] = (),
 ) -> Iterator[Visit]:
     """Depth first; a tag is visited once on each way to it. A missing one names nothing."""
-    path = (*above, TAG_SCHEME + tag)
+    path = (*above, TAG + tag)
     tags, blobs = _open(cluster, tag, token, ignore_missing=ignore_missing)
     yield path, tags, blobs
     for inner in tags:
         if inner not in path:
             yield from walk(
                 cluster,
-                inner.removeprefix(TAG_SCHEME),
+                inner.removeprefix(TAG),
                 token=token,
                 ignore_missing=ignore_missing,
                 above=path,
@@ -80,12 +80,12 @@ def find_tags(
     ignore_missing: bool = True,
 ) -> Iterator[tuple[str, list[str], list[list[str]]]]:
     """Breadth first; every tag is visited once: (tag, the tags that it names, its blobs)."""
-    waiting = dict.fromkeys(TAG_SCHEME + tag for tag in tags)
+    waiting = dict.fromkeys(TAG + tag for tag in tags)
     seen = dict(waiting)
     while waiting:
         tag = next(iter(waiting))
         del waiting[tag]
-        name = tag.removeprefix(TAG_SCHEME)
+        name = tag.removeprefix(TAG)
         inner, blobs = _open(cluster, name, token, ignore_missing=ignore_missing)
         yield tag, inner, blobs
         fresh = dict.fromkeys(each for each in inner if each not in seen)

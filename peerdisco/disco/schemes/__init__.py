@@ -17,8 +17,8 @@ REPLACED = {
 
 def open(url: str, task: Any = None) -> IO[bytes]:  # noqa: A001 - Disco's name
     """A binary file over what a URL names. Raises ValueError for a scheme that is not read."""
+    from peerdisco.client.opening import open_url
     from peerdisco.client.resolve import connect
-    from peerdisco.client.results import open_url
 
     del task
     if reason := refusal(url):

@@ -11,7 +11,6 @@ from typing import Any
 from urllib.parse import quote
 
 from peerdisco.client.errors import BadJob
-from peerdisco.client.names import is_foreign
 from peerdisco.client.submitting.settings import IDLE, checked_streams
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.disco.error import RETRIED
@@ -21,6 +20,7 @@ from peerdisco.disco.util import flatten, iterify, listify
 from peerdisco.disco.worker.classic.external import Program
 from peerdisco.disco.worker.files import describing, nothing, opens_inputs
 from peerdisco.jobpack import BYTES
+from peerdisco_common.urls import is_foreign
 
 ELSEWHERE = frozenset({"ext_params", "save_info", "scheduler"})
 """Are taken into account here."""

@@ -2,15 +2,28 @@
 
 from __future__ import annotations
 
+import io
 import urllib.error
 import urllib.request
-from http.client import HTTPResponse
-from typing import Any, cast
+from http.client import HTTPException, HTTPResponse
+from typing import IO, TYPE_CHECKING, Any, cast
 
 from yarl import URL
 
 from peerdisco.connection_errors import reason_of
 from peerdisco.proxies import by_way_of, parsed, proxy_for
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+BUFFER_BYTES = 256 * 1024
+
+
+def download(url: str, timeout_s: float) -> tuple[IO[bytes], int]:
+    """The document at a URL as a binary file, and its size (0 if unknown)."""
+    response = open_web(url, timeout_s)
+    size = int(response.headers.get("Content-Length") or 0)
+    return io.BufferedReader(_Download(response, url), BUFFER_BYTES), size
 
 
 def open_web(url: str, timeout_s: float) -> HTTPResponse:
@@ -24,6 +37,34 @@ def open_web(url: str, timeout_s: float) -> HTTPResponse:
             error.close()
         cause = error if is_answer or isinstance(error.reason, str) else error.reason
         raise OSError(reason_of(cause) + by_way_of(proxy_for(place))) from error
+
+
+class _Download(io.RawIOBase):
+    """The body of an answer, which `http.client` itself lets end early without a word."""
+
+    def __init__(self, answer: HTTPResponse, url: str) -> None:
+        self._answer = answer
+        self._url = url
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        try:
+            count = self._answer.readinto(buffer)
+        except HTTPException as error:
+            raise ConnectionResetError(
+                f"the transfer of {self._url} was interrupted: {error}"
+            ) from error
+        if not count and self._answer.length:
+            raise ConnectionResetError(
+                f"the transfer of {self._url} ended {self._answer.length} bytes early"
+            )
+        return count
+
+    def close(self) -> None:
+        self._answer.close()
+        super().close()
 
 
 class _Proxies(urllib.request.ProxyHandler):
