@@ -36,14 +36,13 @@ from fsspec.implementations.local import LocalFileSystem
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
 from peerdisco.addresses import format_address
-from peerdisco.client.ddfs import DDFS
+from peerdisco.client.ddfs import DDFS, Urls
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.resolve import configured_peer, connect
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.parts import Parts, Whole
 from peerdisco.client.tagging.tag_paths import path_of, tag_of
-from peerdisco.client.tagging.tags import Urls
 from peerdisco_webui.rest.messages import BlobView, TagView
 
 PROTOCOL = "ddfs"

@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 
 from peerdisco import client
+from peerdisco.client.ddfs import TOKENS, URLS
 from peerdisco.client.opening import open_any
 from peerdisco.client.tagging.tagnames import InvalidTag, canonizetag, istag, relativizetag, tagname
-from peerdisco.client.tagging.tags import TOKENS, URLS
 from peerdisco.disco.settings import DiscoSettings
 from peerdisco.disco.task import input_url
 from peerdisco.disco.util import iterify

@@ -18,7 +18,7 @@ from peerdisco_webui.rest.file_names import disco_name, file_name, printable_nam
 from peerdisco_webui.rest.messages import TagView
 
 if TYPE_CHECKING:
-    from peerdisco.client.tagging.tags import TagMethods
+    from peerdisco.client.ddfs import DDFS
 
 TRIES_MAX = 16
 """Number of lost races with other writers after which the node deduplicates instead."""
@@ -31,7 +31,7 @@ class Update:
         left_out: The files that the tag has already, as people know them.
     """
 
-    def __init__(self, files: TagMethods, ref: TagRef, token: str | None) -> None:
+    def __init__(self, files: DDFS, ref: TagRef, token: str | None) -> None:
         self._files = files
         self._ref = ref
         self._token = token

@@ -22,9 +22,9 @@ from peerdisco.client import (
     TokenNeeded,
     result_iterator,
 )
+from peerdisco.client import ddfs as subject
 from peerdisco.client.async_ddfs import _iterated
 from peerdisco.client.jobs.inputs import find_inputs, push_inputs
-from peerdisco.client.tagging import tags
 from peerdisco.client.tagging.tagnames import (
     TagRef,
     canonizetag,
@@ -264,8 +264,8 @@ def test_attributes_are_read_without_the_entries(ddfs, monkeypatch):
 
 
 def test_more_entries_than_fit_into_one_request_keep_their_order(ddfs, monkeypatch):
-    assert tags.STEP_BYTES_MAX < JSON_BYTES_MAX
-    monkeypatch.setattr(tags, "STEP_BYTES_MAX", 1 << 20)
+    assert subject.STEP_BYTES_MAX < JSON_BYTES_MAX
+    monkeypatch.setattr(subject, "STEP_BYTES_MAX", 1 << 20)
     many = [[f"raw://{number}/{'x' * 16_000}"] for number in range(80)]
     assert ddfs.tag("many", ["raw://old"]).version == 1
     assert ddfs.tag("many", many, if_version=1).version == 3
