@@ -1,9 +1,11 @@
-"""Commands about tags, with Disco's verbs; those that move bytes are in `transfer.py`."""
+"""Commands about tags, with Disco's verbs.
+
+Those that upload and download are in `transfer.py`, those for maintenance in `upkeep.py`.
+"""
 
 from __future__ import annotations
 
 import sys
-import time
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -11,7 +13,6 @@ import click
 
 from peerdisco.cli import transfer, upkeep
 from peerdisco.cli.lazy import Group
-from peerdisco.cli.output import client_command
 from peerdisco.cli.tagging import (
     entries,
     existing,
@@ -27,20 +28,8 @@ from peerdisco.cli.tagging import (
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
-    from peerdisco.client.cluster import Cluster
     from peerdisco.client.ddfs import DDFS
     from peerdisco_webui.rest.messages import TagView
-    from peerdisco_webui.rest.upkeep import CollectionView
-
-GC_POLL_S = 0.2
-VERDICTS = {
-    "keep": "kept",
-    "condemn": "moved to the trash",
-    "remove": "deleted",
-    "revive": "restored from the trash",
-    "forget": "deleted long ago",
-}
-"""What a garbage collection does with copies, in words."""
 
 JOBS_TAGS = ("disco:input:", "disco:inputs:", "disco:job:")
 """Each job keeps what it read and made under such tags."""
@@ -412,67 +401,8 @@ def chtok(
     output.value({"changed": chosen or ["read", "write"]})
 
 
-@ddfs.command()
-@click.option("--dry-run", is_flag=True, help="Only list what would be deleted, and why.")
-@click.option(
-    "--hold", "action", flag_value="hold", help="Suspend garbage collection until it is released."
-)
-@click.option("--release", "action", flag_value="release", help="Resume garbage collection.")
-@click.option("--status", "action", flag_value="status", help="Show the latest collection.")
-@client_command
-def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Output) -> None:
-    """Delete blobs that no tag refers to, a day after they were found."""
-    from peerdisco_webui.rest.upkeep import CollectionAction
-
-    if action == "status":
-        _print_collection(cluster.collection(), output)
-        return
-    if action is not None:
-        held = cluster.collect(CollectionAction(action)).held
-        output.value(
-            {"held": held},
-            "garbage collection is on hold" if held else "garbage collection is enabled",
-        )
-        return
-    kind = CollectionAction.DRY_RUN if dry_run else CollectionAction.RUN
-    view = cluster.collect(kind)
-    generation = view.generation
-    while view.running and view.generation == generation:
-        time.sleep(GC_POLL_S)  # noqa: TID251 - a client, not a node
-        view = cluster.collection()
-        if output.fancy:
-            share = 100 * view.partitions // view.partitions_total
-            line = f"{view.phase}: {share} % read, {view.nodes} of {view.participants} nodes"
-            click.echo(f"\r{line:60}", nl=False, err=True)
-    if output.fancy:
-        click.echo(f"\r{'':60}\r", nl=False, err=True)
-    _print_collection(view, output)
-    if view.failed:
-        sys.exit(1)
-
-
 for _command in (*transfer.COMMANDS, *upkeep.COMMANDS):
     ddfs.add_command(_command)
-
-
-def _print_collection(view: CollectionView, output: Output) -> None:
-    from peerdisco_webui.present import size
-
-    lines = [
-        f"generation {view.generation}: {view.phase}{', a dry run' * view.dry_run}",
-        f"{view.references} blobs referenced by {view.registers} tags and other registers",
-    ]
-    for tally in view.tallies:
-        word = VERDICTS.get(tally.verdict, tally.verdict)
-        lines.append(f"{word}: {tally.copies} copies, {size(tally.bytes)}")
-    for one in view.sample:
-        word = VERDICTS.get(one.verdict, one.verdict)
-        lines.append(f"{one.id}\t{size(one.bytes)}\t{word}: {one.reason}")
-    if view.held:
-        lines.append("garbage collection is on hold")
-    if view.failed:
-        lines.append(f"ended early: {view.failed}")
-    output.value(view, "\n".join(lines))
 
 
 def _indented(entries: list[list[str]], output: Output) -> str:

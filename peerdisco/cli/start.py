@@ -15,7 +15,10 @@ COMMANDS = {
         "peerdisco.cli.cluster:status",
         "Show the cluster's health and which failures it can survive.",
     ),
-    "nodes": ("peerdisco.cli.nodes:nodes", "List the nodes of the cluster, pause and resume them."),
+    "nodes": (
+        "peerdisco.cli.cluster:nodes",
+        "List the nodes of the cluster, pause and resume them.",
+    ),
     "job": ("peerdisco.cli.job:job", "Submit, watch and stop jobs."),
     "worker": ("peerdisco.cli.worker:worker", "Run and test workers in other languages."),
     "ddfs": ("peerdisco.cli.ddfs:ddfs", "Store files in the cluster and read them back."),

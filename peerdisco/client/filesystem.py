@@ -2,16 +2,25 @@
 
     fsspec.open("ddfs://logs/2026", "rt")        pandas.read_csv("ddfs://table.csv")
 
-A tag is a file. Its colons are slashes and its @ are dots, since tags have neither of these:
-`ddfs://logs/2026.csv` is the tag `logs:2026@csv`, and `logs` is a directory as long as some tag
-lies in it; the rest is in `tag_paths.py`. There may be a tag `logs` too: then `logs` is a file, and
-what goes through directories finds it and those in it. What a file holds is said in `parts.py`. A
-file that is written replaces its tag when it is closed, not before; one that is closed by an error,
-or never, changes nothing.
+A tag is a file; `storage/parts.py` describes its contents. Writing replaces the tag when the file
+is closed. A file that is closed by an exception, or never closed, changes nothing.
 
-Which cluster: `peer=`, as everywhere; `token=` for tags that have one. A file system stays with the
-cluster that it was made for, also where it is sent, as Dask does: let `PEERDISCO` or `peer` be an
-address that is good there too.
+Each tag has one path, and each path belongs to one tag:
+
+- Colons become slashes and @ become dots, since tag names have neither: `logs:2026@csv` is
+  `logs/2026.csv`. `logs` is a directory as long as it contains a tag. If there is a tag `logs` too,
+  it is also a file, and directory traversal finds both it and the tags below it.
+- Other characters that a tag name cannot have are escaped as @@ and two hexadecimal digits for each
+  byte: `b=x` is the tag `b@@3dx`.
+- A component keeps its @ where dots would name another tag, or would lead out of the folder that
+  files are copied to: `a:@@:b` is `a/@@/b`.
+- A colon next to another one or at either end stays, since no file name is empty: `a::b` is `a/:b`.
+
+A file can be opened by any of these forms, or by the tag's own name.
+
+`peer=` selects the cluster, and `token=` is for protected tags. A file system object stays with its
+cluster when it is sent to another machine, as Dask does, so `PEERDISCO` or `peer` must be an
+address that works there too.
 
 Install `peerdisco[fsspec]`.
 """
@@ -19,6 +28,7 @@ Install `peerdisco[fsspec]`.
 from __future__ import annotations
 
 import os
+import re
 import sys
 import tempfile
 import warnings
@@ -42,11 +52,17 @@ from peerdisco.client.resolve import configured_peer, connect
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.parts import Parts, Whole
-from peerdisco.client.tagging.tag_paths import path_of, tag_of
 from peerdisco_webui.rest.messages import BlobView, TagView
 
 PROTOCOL = "ddfs"
 EXCLUSIVE, WRITE, READ = "xb", "wb", "rb"
+
+_SLASH = re.compile(r"(?<=[^:]):(?=.)")
+_ESCAPES = re.compile(r"(?:@@[0-9a-f]{2})+")
+# Of two dots before what would be a byte the first is escaped too: `1..20` is not `1` and a space.
+_ESCAPED = re.compile(r"[^A-Za-z0-9_\-@:/.]|\.(?=\.[0-9a-f]{2})")
+_TO_TAG = str.maketrans("/.", ":@")
+_NO_NAMES = ("", ".", "..")
 
 
 class _OfOneCluster(type(AbstractFileSystem)):  # type: ignore[misc]  # fsspec has no types
@@ -413,6 +429,33 @@ class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
         self.discard()
         self.closed: bool = True
         warnings.warn(f"{self.path} was not written and is unchanged: {reason}", stacklevel=3)
+
+
+def tag_of(path: str) -> str:
+    """The tag that a path means."""
+    return _ESCAPED.sub(_escape, path).translate(_TO_TAG)
+
+
+def path_of(tag: str) -> str:
+    """The path of a tag."""
+    return "/".join(map(_file_name, _SLASH.split(tag)))
+
+
+def _file_name(part: str) -> str:
+    """What a part of a tag's name is called as a file: the plainest that is safe."""
+    for name in (_ESCAPES.sub(_unescape, part).replace("@", "."), part.replace("@", ".")):
+        is_safe = name not in _NO_NAMES and "\0" not in name and os.sep not in name
+        if is_safe and tag_of(name) == part:
+            return name
+    return part
+
+
+def _escape(character: re.Match[str]) -> str:
+    return "".join(f"@@{byte:02x}" for byte in character[0].encode(errors="surrogateescape"))
+
+
+def _unescape(escapes: re.Match[str]) -> str:
+    return bytes.fromhex(escapes[0].replace("@@", "")).decode(errors="surrogateescape")
 
 
 def _check_distinct(paths: Iterable[str]) -> None:

@@ -16,9 +16,8 @@ from fsspec.core import OpenFile
 
 from peerdisco.api.blobs import BlobsApi
 from peerdisco.client import BadInput, Refused, TokenNeeded
-from peerdisco.client.filesystem import DDFSFileSystem
+from peerdisco.client.filesystem import DDFSFileSystem, tag_of
 from peerdisco.client.storage import parts
-from peerdisco.client.tagging.tag_paths import tag_of
 
 LINES = [f"line {number} {'x' * (number % 60)}\n" for number in range(30_000)]
 TEXT = "".join(LINES).encode()

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from peerdisco.client.tagging.tag_paths import path_of, tag_of
+from peerdisco.client.filesystem import path_of, tag_of
 
 
 def names():
