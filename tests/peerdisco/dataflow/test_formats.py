@@ -1,0 +1,197 @@
+"""Every file format through every entrance by which bytes become records, lines or text."""
+
+import gzip
+import io
+import tarfile
+import warnings
+import zipfile
+from types import SimpleNamespace
+
+import pytest
+
+from peerdisco.client.results import records_or_lines
+from peerdisco.client.storage.chunk_contents import chunking_of
+from peerdisco.client.storage.chunking import store
+from peerdisco.client.storage.sources import Source
+from peerdisco.dataflow import Batch, RecordWriter, chain_reader, read_records
+from peerdisco.dataflow.runs import bare
+from peerdisco.dataflow.texts.csv_rows import csv_reader
+from peerdisco.dataflow.texts.disco_format import DiscoWriter
+from peerdisco.dataflow.texts.lines import LinesWriter
+from peerdisco.dataflow.texts.texts import text_in
+from peerdisco.disco.worker import task_io
+from peerdisco.functions.commands import text_reader
+from peerdisco.worker.entries import Entries
+from peerdisco.worker.messages import InputKind, LocalInput
+from peerdisco.worker.streams import reader_of
+from tests.peerdisco.dataflow.conftest import MemoryFiles
+
+TEXT = b"a\t1\nb\t2\n"
+LINES = ["a\t1\n", "b\t2\n"]
+PAIRS = [("a", "1"), ("b", "2")]
+
+EXPECTED = """
+entrance     plain   gzip    zip     tar     chunk   disco   lines   pairs   table   gzip+lines
+read_records Corrupt Corrupt Corrupt Corrupt lines   lines   lines   pairs   pairs   Corrupt
+text_in      text    stored  stored  stored  text    text    text    NoText  NoText  stored
+map          lines   lines   lines   Unread  lines   lines   lines   pairs   pairs   garbage
+map_bytes    bytes   bytes   bytes   Unread  bytes   bytes   lines   pairs   pairs   garbage
+reader       text    text    text    stored  text    stored  stored  stored  stored  garbage
+chain_reader Corrupt Corrupt Corrupt Corrupt lines   lines   lines   pairs   pairs   Corrupt
+input_stream lines   garbage garbage garbage garbage lines   lines   pairs   pairs   garbage
+xcat         lines   lines   lines   BadInp  lines   lines   lines   pairs   pairs   garbage
+disco_reader bytes   garbage garbage garbage bytes   bytes   lines   pairs   pairs   garbage
+command      pairs   garbage garbage garbage garbage pairs   pairs   pairs   pairs   garbage
+chunk        text    text    text    BadInp  text    text    text    BadInp  BadInp  text
+chunk_reader text    text    text    stored  text    stored  stored  stored  stored  garbage
+csv_reader   rows    rows    rows    Unread  rows    garbage garbage garbage garbage garbage
+"""
+"""`stored` is the file's own bytes, `garbage` any other misreading; a capital begins an error.
+
+In a job, `input_stream` and `command` come after `reader`, which has decompressed for them.
+"""
+
+MEANINGS = {
+    "text": TEXT,
+    "lines": LINES,
+    "bytes": [line.encode() for line in LINES],
+    "pairs": PAIRS,
+    "rows": [list(pair) for pair in PAIRS],
+}
+
+
+def written(make, *items):
+    file = io.BytesIO()
+    writer = make(file)
+    for item in items:
+        writer.write(item)
+    getattr(writer, "finish", writer.close)()
+    return file.getvalue()
+
+
+def zipped():
+    file = io.BytesIO()
+    with zipfile.ZipFile(file, "w") as archive:
+        archive.writestr(zipfile.ZipInfo("text"), TEXT)
+    return file.getvalue()
+
+
+def tarred():
+    file, member = io.BytesIO(), tarfile.TarInfo("text")
+    member.size = len(TEXT)
+    with tarfile.open(fileobj=file, mode="w") as archive:
+        archive.addfile(member, io.BytesIO(TEXT))
+    return file.getvalue()
+
+
+def table():
+    pa = pytest.importorskip("pyarrow")
+    from peerdisco.dataflow.columns.columns import Columns
+    from peerdisco.dataflow.columns.stored import encoded
+    from peerdisco.dataflow.format import TABLES_MAGIC
+
+    columns = Columns(pa.table({"key": ["a", "b"], "value": ["1", "2"]}), "key")
+    return written(lambda file: RecordWriter(file, TABLES_MAGIC), encoded(columns))
+
+
+FILES = {
+    "plain": lambda: TEXT,
+    "gzip": lambda: gzip.compress(TEXT, mtime=0),
+    "zip": zipped,
+    "tar": tarred,
+    "chunk": lambda: written(LinesWriter, TEXT),
+    "disco": lambda: written(DiscoWriter, *io.BytesIO(TEXT)),
+    "lines": lambda: written(RecordWriter, bare(LINES)),
+    "pairs": lambda: written(RecordWriter, Batch(["a", "b"], ["1", "2"], None)),
+    "table": table,
+    "gzip+lines": lambda: gzip.compress(FILES["lines"](), mtime=0),
+}
+
+
+def whole(file, size, url):
+    yield file.read()
+
+
+def mapped(file, reader=None, encoding=None):
+    local = LocalInput("blob:input", InputKind.LINES, data=file.read())
+    return list(Entries(MemoryFiles(), [local], reader, None, encoding).stream)
+
+
+def chunked(file, form, reader=None):
+    blobs = []
+
+    def put_blob(body, **options):
+        with body() as chunk:
+            blobs.append(chunk.read())
+
+    source, chunking = (
+        Source(file, None, "input", ""),
+        chunking_of(form, reader, 1 << 20, 1 << 20, None),
+    )
+    store(SimpleNamespace(put_blob=put_blob), [source], chunking)
+    return b"".join(blobs)
+
+
+def rows(file):
+    """Whether binary data parses as CSV is chance, so an error counts as a misreading too."""
+    try:
+        return list(csv_reader(file, header=False))
+    except ValueError as error:
+        if type(error).__name__ != "BadRow":
+            raise
+        return None
+
+
+ENTRANCES = {
+    "read_records": lambda file: list(read_records(file)),
+    "text_in": lambda file: text_in(file).read(),
+    "map": mapped,
+    "map_bytes": lambda file: mapped(file, encoding="bytes"),
+    "reader": lambda file: mapped(file, whole)[0],
+    "chain_reader": lambda file: mapped(file, chain_reader),
+    "input_stream": lambda file: list(
+        reader_of([lambda file, size, url: file], None)(file, 0, "input", None)
+    ),
+    "xcat": lambda file: list(records_or_lines(file, 0, "input")),
+    "disco_reader": lambda file: list(task_io.entries(file, trusted=True)),
+    "command": lambda file: list(text_reader(file, 0, "input")),
+    "chunk": lambda file: chunked(file, "plain"),
+    "chunk_reader": lambda file: next(read_records(io.BytesIO(chunked(file, "zstd", whole)))),
+    "csv_reader": rows,
+}
+
+
+class Pipe(io.BytesIO):
+    def seekable(self):
+        return False
+
+    def seek(self, *_):
+        raise io.UnsupportedOperation("seek")
+
+
+def outcome(entrance, data, file_type):
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            result = ENTRANCES[entrance](file_type(data))
+    except Exception as error:
+        return type(error).__name__
+    meanings = (name for name, value in MEANINGS.items() if value == result)
+    return next(meanings, "stored" if result == data else "garbage")
+
+
+HEADER, *ROWS = (line.split() for line in EXPECTED.strip().splitlines())
+CELLS = [
+    pytest.param(entrance, name, cell, id=f"{entrance}-{name}")
+    for entrance, *cells in ROWS
+    for name, cell in zip(HEADER[1:], cells, strict=True)
+]
+
+
+@pytest.mark.parametrize(("entrance", "name", "expected"), CELLS)
+def test_an_entrance_reads_a_format_alike_from_a_file_and_from_a_pipe(entrance, name, expected):
+    data = FILES[name]()
+    assert outcome(entrance, data, io.BytesIO).startswith(expected)
+    if (entrance, name) == ("csv_reader", "zip"):
+        expected = "Unread"  # only the client spools an archive that cannot seek
+    assert outcome(entrance, data, Pipe).startswith(expected)
