@@ -10,6 +10,7 @@ from itertools import chain
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.format import MAGIC, read_batches
+from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.texts import decoding, lines
 from peerdisco.dataflow.texts.disco_format import VERSION, read_disco
@@ -37,6 +38,7 @@ def read_records(file: BinaryIO, *, trusted: bool = False, portray: bool = False
     return chain.from_iterable(map(expand, batches))
 
 
+@reads(ReaderKind.STORED)
 def chain_reader(
     fd: BinaryIO,
     size: int = 0,  # noqa: ARG001 - a map_reader has these arguments

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from peerdisco.dataflow.columns import tables_in
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.format import is_record_stream
+from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.functions.streams import utf8_lines
 
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ HEAD_BYTES = 8
 """So much of a file tells what it is."""
 
 
+@reads(ReaderKind.LINES)
 def json_reader(
     fd: BinaryIO,
     size: int = 0,  # noqa: ARG001 - a map_reader has these arguments
@@ -71,6 +73,7 @@ def parquet_reader(
     yield from parquet.ParquetFile(fd).iter_batches(batch_rows, columns=names)
 
 
+@reads(ReaderKind.TABLES)
 def arrow_reader(
     fd: BinaryIO,
     size: int = 0,  # noqa: ARG001 - a map_reader has these arguments

@@ -41,17 +41,16 @@ from peerdisco.dataflow.format import (
     is_record_stream,
     read_batches,
 )
-from peerdisco.dataflow.records import chain_reader
+from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.texts.compression import is_compressed, is_damage, opened, wants_compressed
-from peerdisco.dataflow.texts.csv_rows import csv_reader, header_of
+from peerdisco.dataflow.texts.csv_rows import header_of
 from peerdisco.dataflow.texts.decoding import line_decoder, lines, utf8
 from peerdisco.dataflow.texts.disco_format import is_disco_stream, read_disco
 from peerdisco.dataflow.texts.lines import decoded
 from peerdisco.dataflow.texts.streams import READ_BYTES, joined
 from peerdisco.dataflow.texts.texts import HEAD_BYTES
 from peerdisco.disk_space import NO_ROOM
-from peerdisco.functions.readers import arrow_reader
 from peerdisco.jobpack import BYTES
 from peerdisco.util import call_reader
 from peerdisco.worker.messages import InputKind, LocalInput
@@ -211,7 +210,7 @@ class Entries:
         )
 
     def _entries(self, local: LocalInput, file: BinaryIO) -> Iterator[Any]:
-        reads_results = getattr(self._reader, "func", self._reader) is arrow_reader
+        reads_results = kind_of(self._reader) is ReaderKind.TABLES
         if self._reader is not None and (local.kind is not InputKind.RECORDS or reads_results):
             return self._read_by_user(self._reader, local, file)
         if _is_records(local, file):
@@ -239,9 +238,9 @@ class Entries:
 
         if self._is_raw and local.kind is InputKind.TEXT:
             return read(io.StringIO(local.text), len(local.text))
-        if reader is chain_reader:
+        if kind_of(reader) is ReaderKind.STORED:
             return read(file, local.size)
-        knows_beginnings = getattr(reader, "func", reader) is csv_reader
+        knows_beginnings = kind_of(reader) is ReaderKind.ROWS
         text, size = decoded(file, None if knows_beginnings else partial(self._header_of, name))
         stored = text is not file
         if not stored and is_compressed(head := _head(file), name):

@@ -14,7 +14,8 @@ import msgspec
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.format import Batch, Framed, is_record_stream, read_batches
-from peerdisco.dataflow.records import chain_reader, read_records
+from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
+from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.texts.decoding import line_decoder, lines
@@ -38,8 +39,10 @@ def reader_of(
 ) -> Reader | None:
     """One reader for a chain of input streams and the reader after them."""
     own = [stream for stream in (*streams, reader) if stream not in (None, task_input_stream)]
-    if own in ([], [reader], [chain_reader]):
-        return own[0] if own else None
+    if not own:
+        return None
+    if len(own) == 1 and (own[0] is reader or kind_of(own[0]) is ReaderKind.STORED):
+        return own[0]
 
     def read(file: Any, size: int, url: str, params: Any) -> Iterable[Any]:
         made = chained(own, file, size, url, params)

@@ -231,14 +231,11 @@ def _stages(arguments: Mapping[str, Any]) -> Plan:
 
 def _splits(arguments: Mapping[str, Any]) -> tuple[bool, bool]:
     """Whether the files of a classic job may be cut between lines, or between rows of tables."""
-    from peerdisco.functions import csv_reader, json_reader  # they load what compresses
+    from peerdisco.dataflow.reader_kinds import splits_of  # its package loads zstandard
 
-    reader = arguments.get("map_reader")
-    # A reader that decodes the text by itself has to get it as it is.
-    is_table = getattr(reader, "func", reader) is csv_reader
-    rows = is_table and "encoding" not in getattr(reader, "keywords", {})
+    splits, rows = splits_of(arguments.get("map_reader"))
     reads_files = arguments.get("map") is None or arguments.get("map_input_stream")
-    return not reads_files and (rows or reader in (None, json_reader)), rows
+    return splits and not reads_files, rows
 
 
 def _with_commands(arguments: Mapping[str, Any]) -> Mapping[str, Any]:

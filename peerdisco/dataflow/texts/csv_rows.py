@@ -16,6 +16,7 @@ from itertools import chain, islice
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRow, UnreadableKind
+from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.compression import HEAD_BYTES, is_compressed, opened
 from peerdisco.dataflow.texts.decoding import lines
@@ -46,6 +47,7 @@ _MEANINGS = {
 """What the parser's errors mean."""
 
 
+@reads(ReaderKind.ROWS)
 def csv_reader(
     fd: BinaryIO,
     size: int = 0,  # noqa: ARG001 - a map_reader has these arguments

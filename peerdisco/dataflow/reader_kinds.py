@@ -1,0 +1,64 @@
+"""What a reader needs of its files: in which form it gets them, and where they may be split.
+
+A reader declares its kind with `@reads(...)`; a user's own function has none and gets whole files.
+Job packs name the built-in readers by reference, so a node finds the kind on its own copy of a
+reader, whichever release made the pack.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_ATTRIBUTE = "peerdisco_reads"
+
+
+class ReaderKind(enum.StrEnum):
+    """What a reader reads.
+
+    Attributes:
+        FILES: Whole files, decompressed.
+        LINES: Independent lines, so a file may be split at any line end.
+        ROWS: CSV rows, so a file may be split at row ends. The reader finds the header of a later
+            chunk by itself; for other readers it is repeated at the start of each chunk.
+        STORED: Whole files as they are stored, neither decompressed nor transcoded.
+        TABLES: Whole files like FILES, and also the record streams of the previous stage.
+    """
+
+    FILES = "files"
+    LINES = "lines"
+    ROWS = "rows"
+    STORED = "stored"
+    TABLES = "tables"
+
+
+def reads(kind: ReaderKind) -> Callable[[F], F]:
+    """A decorator that declares the kind of a reader."""
+
+    def declare(reader: F) -> F:
+        # A plain string: `functools.wraps` copies it to wrappers, which are pickled by value.
+        setattr(reader, _ATTRIBUTE, kind.value)
+        return reader
+
+    return declare
+
+
+def kind_of(reader: object) -> ReaderKind:
+    """The kind of a reader, or of a `partial` of one. Without a reader, a job reads lines."""
+    if reader is None:
+        return ReaderKind.LINES
+    function = getattr(reader, "func", reader)
+    if hasattr(function, "__wrapped__"):  # a wrapper may do anything with its file
+        return ReaderKind.FILES
+    return ReaderKind(getattr(function, _ATTRIBUTE, ReaderKind.FILES))
+
+
+def splits_of(reader: object) -> tuple[bool, bool]:
+    """Whether the files of a reader may be split, and whether only at the ends of CSV rows."""
+    kind = kind_of(reader)
+    # Splitting converts to UTF-8, but a reader with its own encoding needs the original bytes.
+    rows = kind is ReaderKind.ROWS and "encoding" not in getattr(reader, "keywords", {})
+    return rows or kind is ReaderKind.LINES, rows
