@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from peerdisco.node import Node
+from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht import StorageConfig
 from peerdisco_dht.blobs.acknowledgement import Targets
 from peerdisco_dht.blobs.blob_store import BlobStore
@@ -20,7 +21,7 @@ from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import Role, Verdict, Where
 from peerdisco_dht.blobs.pins import Pins, owner_of
 from peerdisco_dht.capacity.space import Space, SpaceState
-from peerdisco_dht.tags.tags import BLOB, Tags
+from peerdisco_dht.tags.tags import Tags
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.checkers.lost_disks import LostDisks
 from peerdisco_sim.rules.blobs import BlobRules
@@ -267,4 +268,4 @@ class BlobChecker:
 
 
 def _blobs_in(urls: Sequence[Sequence[str]]) -> list[str]:
-    return [url[len(BLOB) :] for entry in urls for url in entry if url.startswith(BLOB)]
+    return [blob_id(url) for entry in urls for url in entry if url.startswith(BLOB)]

@@ -13,7 +13,6 @@ from functools import partial
 
 from peerdisco.coordination import JobPhase, NoSuchJob
 from peerdisco.coordination.errors import JobUnreachable
-from peerdisco.coordination.inputs.resolving import BLOB
 from peerdisco.coordination.job_records import PREFIX
 from peerdisco.coordination.jobs import JobList
 from peerdisco.coordination.replica import JobReplica
@@ -41,6 +40,7 @@ from peerdisco.messages import Assignment, Finished, InputsLost, MoreInputs, Out
 from peerdisco.node import Node
 from peerdisco.worker.messages import RunTask
 from peerdisco_common.codec import decode
+from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.putting import BlobInfo, PutOptions
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.rules.histories import JobHistory
@@ -212,7 +212,7 @@ class JobChecker:
                 self.marks["job.failed"] += event.phase is JobPhase.DEAD
                 cause = event.error.message if event.error is not None else ""
                 urls = (url for url, *_ in event.results if url.startswith(BLOB))
-                blobs = [url.removeprefix(BLOB) for url in urls]
+                blobs = [blob_id(url) for url in urls]
                 rules.ended(job, event.phase.value, cause, self._arena.world.now, blobs)
                 self._note(job, event.phase.value)
 

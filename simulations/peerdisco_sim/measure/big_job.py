@@ -21,6 +21,7 @@ from peerdisco.joining.identity import save_secret
 from peerdisco.messages import Finished, Grouping, JobSpec, Stage
 from peerdisco.node import Node, run_node
 from peerdisco.worker.messages import Completed, encode
+from peerdisco_common.urls import raw_url
 from peerdisco_sim.measure.meter import Callback, Meter
 from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT, SECRET, Ready
 from peerdisco_sim.world.cluster import Cluster
@@ -125,7 +126,7 @@ def measure(plan: Plan, meter: Meter) -> Measured:
         began = world.now
         world.after(plan.killed_at, lambda: _kill(cluster, ready, plan.killed))
         submission = ready.nodes["n1"].coordination.jobs.submit(
-            pack_of(f"raw://{number}" for number in range(plan.tasks))
+            pack_of(raw_url(str(number)) for number in range(plan.tasks))
         )
         world.run_until_done(cluster.node("n1").spawn(submission), JOB_S_MAX)
         following = cluster.node("n2").spawn(follow(ready.nodes["n2"]))

@@ -9,6 +9,7 @@ import msgspec
 
 from peerdisco.coordination.state.messages import JobStatus
 from peerdisco.node import Node
+from peerdisco_common.urls import blob_url, tag_url
 from peerdisco_sim.measure.big_job import JOB, JOB_S_MAX, Plan, pack_of, started
 from peerdisco_sim.measure.meter import Callback, Meter
 from peerdisco_sim.world.world import World
@@ -41,7 +42,7 @@ def measure(inputs: int, meter: Meter) -> Begun:
         world.run_until_done(filling, JOB_S_MAX)
         meter.start(world)
         began = world.now
-        submission = ready.nodes["n1"].coordination.jobs.submit(pack_of([f"tag://{TAG}"]))
+        submission = ready.nodes["n1"].coordination.jobs.submit(pack_of([tag_url(TAG)]))
         world.run_until_done(cluster.node("n1").spawn(submission), JOB_S_MAX)
         times: dict[str, float] = {}
         version = -1
@@ -63,7 +64,7 @@ async def _fill(node: Node, inputs: int) -> None:
     """Make the tag."""
     storage = node.storage
     blobs = [
-        f"blob:{(await storage.blobs.put_bytes(b'%d' % number)).id}" for number in range(BLOBS)
+        blob_url((await storage.blobs.put_bytes(b"%d" % number)).id) for number in range(BLOBS)
     ]
     for start in range(0, inputs, BLOBS):
         await storage.tags.append(TAG, [(url,) for url in blobs[: inputs - start]])

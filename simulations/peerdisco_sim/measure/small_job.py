@@ -11,6 +11,7 @@ from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import Grouping, JobSpec, Stage
 from peerdisco.worker.service import Service
+from peerdisco_common.urls import RAW
 from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, started
 from peerdisco_sim.run.daemon import Ready
 from peerdisco_sim.world.cluster import Cluster
@@ -64,7 +65,7 @@ def small_pack(name: str) -> bytes:
         name=name,
         owner="measured",
         stages=(Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_ALL)),
-        inputs=(("raw://one two",), ("raw://two",)),
+        inputs=((f"{RAW}one two",), (f"{RAW}two",)),
         partitions=0,
         python=PYTHON,
     )

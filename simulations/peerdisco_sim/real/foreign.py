@@ -13,6 +13,7 @@ from pathlib import Path
 from peerdisco.client import Job, result_iterator
 from peerdisco.client.cluster import Cluster as Rest
 from peerdisco.client.results import ResultUrls, records_or_lines
+from peerdisco_common.urls import tag_url
 
 COUNTER = r"""#!/bin/sh
 export LC_ALL=C
@@ -56,7 +57,7 @@ def submit_foreign(rest: Rest, tag: str) -> Job:
     with tempfile.TemporaryDirectory(prefix="pdsim-worker-") as directory:
         program = Path(directory, "counter.sh")
         program.write_text(COUNTER)
-        return Job("foreign", peer=rest).run_worker(program, input=[f"tag://{tag}"])
+        return Job("foreign", peer=rest).run_worker(program, input=[tag_url(tag)])
 
 
 def foreign_counts(urls: ResultUrls) -> Counter[str]:

@@ -30,6 +30,7 @@ from peerdisco.client import (
 from peerdisco.client.cluster import Cluster as Rest
 from peerdisco.client.results import ResultUrls
 from peerdisco.functions import this_partition
+from peerdisco_common.urls import raw_url, tag_url
 from peerdisco_sim.real.foreign import foreign_counts, submit_foreign
 from peerdisco_sim.rules.histories import AppendHistory
 from peerdisco_sim.rules.linearizability import NEVER
@@ -210,7 +211,7 @@ class Clients:
         while not self._stopping.is_set():
             turn += 1
             name = f"real:list-{turn // APPENDS_PER_TAG}-{draws.randrange(TAGS)}"
-            self._one_operation(rest, name, f"raw://{number}-{turn}", draws.random() < 0.3)
+            self._one_operation(rest, name, raw_url(f"{number}-{turn}"), draws.random() < 0.3)
             self._stopping.wait(PAUSE_S)
 
     def _one_operation(self, rest: Rest, name: str, value: str, is_read: bool) -> None:
@@ -358,7 +359,7 @@ def _chunk(rest: Rest, tag: str, text: str) -> str:
 
 def _submit(rest: Rest, tag: str, *, is_burden: bool, scatters: bool) -> Job:
     return Job("count", peer=rest).run(
-        input=[f"tag://{tag}"],
+        input=[tag_url(tag)],
         map=scatter if scatters else count,
         reduce=gather if scatters else add,
         partitions=2 * PARTITIONS if scatters else PARTITIONS,

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, TypeVar
 import aiohttp
 import msgspec
 
+from peerdisco_common.backoff import Backoff
 from peerdisco_sim.run.daemon import HTTP_PORT
 
 if TYPE_CHECKING:
@@ -147,7 +148,7 @@ class Client:
         """
         repeatable = method in _READS if repeatable is None else repeatable
         deadline = asyncio.get_running_loop().time() + patience_s
-        pause = PAUSE_MIN_S
+        backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
         unknown: Unknown | None = None
         while True:
             last: ClientError = Unavailable("there is no node")
@@ -167,8 +168,7 @@ class Client:
                     return response
                 if asyncio.get_running_loop().time() > deadline:
                     raise unknown or last
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, PAUSE_MAX_S)
+            await asyncio.sleep(backoff.next())
 
     async def call(
         self,

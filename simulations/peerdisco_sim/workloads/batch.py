@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping
 
+from peerdisco_common.urls import raw_url, tag_url
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
@@ -75,7 +76,7 @@ class IngestWork(BatchWork):
         truth = Counter(Counter(text.split()).items())
         functions = {"map": programs.count_words, "reduce": programs.add_up}
         program = Program(functions, (), draws.choice((1, 4)), truth=truth)
-        await JobRunner(self, client).run(job, program, inputs=((f"tag://{tag}",),))
+        await JobRunner(self, client).run(job, program, inputs=((tag_url(tag),),))
 
 
 class PipelineWork(BatchWork):
@@ -110,7 +111,7 @@ class PageRankWork(BatchWork):
         """A chain of rounds; it ends when one of them fails for a valid reason."""
         texts, ranks = programs.graph(draws)
         reader: Callable[..., object] = programs.read_graph
-        inputs: tuple[tuple[str, ...], ...] = tuple((programs.raw(text),) for text in texts)
+        inputs: tuple[tuple[str, ...], ...] = tuple((raw_url(text),) for text in texts)
         for number in range(ROUNDS):
             ranks = programs.next_ranks(ranks)
             functions = {"map": reader, "reduce": programs.gather_rank}

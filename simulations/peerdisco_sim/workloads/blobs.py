@@ -12,6 +12,7 @@ import hashlib
 from collections.abc import Mapping
 from contextlib import suppress
 
+from peerdisco_common.urls import blob_id, blob_url
 from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_dht.blobs.replica_sets import ATTRIBUTE
 from peerdisco_sim.run.client import Client, ClientError, Refused
@@ -92,7 +93,7 @@ class BlobsWork(Work):
 
     async def _name(self, client: Client, blob: str) -> bool:
         """Append a blob to the tag; whether that was acknowledged."""
-        url = f"blob:{blob}"
+        url = blob_url(blob)
         body = Append(urls=((url,),), session=f"{self.name}-{blob[3:13]}", sequence=1)
         try:
             await client.call(
@@ -186,6 +187,6 @@ class BlobsWork(Work):
         lost = [url for url in self._named if url not in there]
         if lost:
             self.wrong("B5 append lost", f"{len(lost)} of {len(self._named)}: {lost[0][:20]}")
-        dangling = [url for url in there if url.removeprefix("blob:") not in self.contents]
+        dangling = [url for url in there if blob_id(url) not in self.contents]
         if dangling:
             self.wrong("B3 phantom entry", f"{dangling[0][:20]} was never acknowledged")

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 from collections.abc import Mapping
 
-from peerdisco.coordination.inputs.resolving import BLOB
+from peerdisco_common.urls import blob_id
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.run.stored import lacks_claim
@@ -87,7 +87,7 @@ class CrowdWork(Work):
         twin = await runner.run(f"{job}-twin", program)
         # A replica that missed the first put may drop its copy, and gets another one by repair.
         machines = map(self.arena.cluster.node, self.arena.cluster.names)
-        blobs = [url.removeprefix(BLOB) for url in first.urls]
+        blobs = [blob_id(url) for url in first.urls]
         if twin is None or any(lacks_claim(one, blob, job) for one in machines for blob in blobs):
             return
         if await runner.end(twin.view.name, purge=True):

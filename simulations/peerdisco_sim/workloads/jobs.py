@@ -15,16 +15,16 @@ from io import BytesIO
 from typing import Any
 from urllib.parse import quote
 
-from peerdisco.coordination.state.kept_outputs import SCHEME
 from peerdisco.dataflow import read_records
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import WIRE, Grouping, JobSpec, Stage
+from peerdisco_common.urls import JOB, blob_id, raw_url
 from peerdisco_sim.rules.histories import JobHistory
 from peerdisco_sim.rules.job_model import ACTIVE, UNKNOWN, Kill, Look, Purge, Submit
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.workloads.excuses import destroys_data, hides_data, is_excused, says_changed
-from peerdisco_sim.workloads.programs import Program, raw
+from peerdisco_sim.workloads.programs import Program
 from peerdisco_sim.workloads.work import API, Work
 from peerdisco_webui.rest.jobs import JobState, JobView, OutputView, Submitted
 
@@ -221,7 +221,7 @@ class JobRunner:
     async def _blob(self, job: str, url: str) -> bytes | None:
         """A result of a ready job. It is asked for again only if faults explain the failure."""
         end = self._work.now + RESULT_PATIENCE_S
-        arena, is_kept = self._work.arena, url.startswith(SCHEME)
+        arena, is_kept = self._work.arena, url.startswith(JOB)
         while True:
             # A kept output has one copy, which any fault since it was made may have taken.
             since = self.history(job).known()[0].call if is_kept else self._work.now
@@ -248,8 +248,8 @@ class JobRunner:
 
     async def _read(self, url: str) -> bytes:
         """Raises ClientError; at once if a node says that there is no such result."""
-        path = f"{API}/blobs/{url.removeprefix('blob:')}"
-        if url.startswith(SCHEME):  # it may have moved
+        path = f"{API}/blobs/{blob_id(url)}"
+        if url.startswith(JOB):  # it may have moved
             found = f"{API}/outputs?url={quote(url, safe='')}"
             path = (await self._client.call("GET", found, OutputView, patience_s=READ_S)).path
         return (await self._client.request("GET", path, patience_s=READ_S)).body
@@ -264,7 +264,7 @@ class JobRunner:
 
     def _is_on(self, machines: Sequence[str], url: str) -> bool:
         """Whether the disk of one of the machines has an intact copy of a blob."""
-        cluster, blob = self._work.arena.cluster, url.removeprefix("blob:")
+        cluster, blob = self._work.arena.cluster, blob_id(url)
         return any(has_intact(cluster.node(name), blob) for name in machines)
 
     # -- judging -----------------------------------------------------------------------------
@@ -320,10 +320,10 @@ def _pack(name: str, program: Program, inputs: tuple[tuple[str, ...], ...]) -> b
         name=name,
         owner=OWNER,
         stages=tuple(stages),
-        inputs=inputs or tuple((raw(text),) for text in program.texts),
+        inputs=inputs or tuple((raw_url(text),) for text in program.texts),
         partitions=program.partitions,
         python=PYTHON,
-        wire=WIRE if program.stages or any(one.startswith(SCHEME) for one, *_ in inputs) else 1,
+        wire=WIRE if program.stages or any(one.startswith(JOB) for one, *_ in inputs) else 1,
         temporary=program.temporary,
         options=program.options,
     )

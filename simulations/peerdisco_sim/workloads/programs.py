@@ -2,6 +2,12 @@
 
 Functions travel to the workers by reference, as this package is installed there. Inputs are made
 from a random stream; `truth` computes in one process what the cluster computes in many.
+
+This file is part of what a run sends, and therefore of its digest:
+
+- Job packs contain the names of the functions and exceptions that they use.
+- The status of a failed job contains a traceback, with the line numbers of the failing function.
+  Only its file name is replaced by a constant, so that the path of a checkout does not matter.
 """
 
 from __future__ import annotations
@@ -10,7 +16,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
-from urllib.parse import quote
 
 from peerdisco import messages
 from peerdisco.client.submitting.packing import planned
@@ -54,11 +59,6 @@ class Program:
     options: messages.RunOptions = field(default_factory=messages.RunOptions)
     side_results: Mapping[str, bytes] = field(default_factory=dict)
     temporary: bool = False
-
-
-def raw(text: str) -> str:
-    """A text as a URL."""
-    return "raw://" + quote(text, safe="")
 
 
 # -- word count -----------------------------------------------------------------------------

@@ -11,6 +11,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Mapping
 
+from peerdisco_common.urls import raw_text, raw_url
 from peerdisco_dht.tags.head import TAIL_MAX
 from peerdisco_sim.rules.histories import AppendHistory, TagHistory
 from peerdisco_sim.rules.linearizability import NEVER
@@ -283,9 +284,9 @@ class _Program:
 
 def entries_of(values: tuple[str, ...]) -> tuple[tuple[str, ...], ...]:
     """Values, oldest first, as the entries of a request, newest first."""
-    return tuple((f"raw://{value}",) for value in reversed(values))
+    return tuple((raw_url(value),) for value in reversed(values))
 
 
 def values_of(view: TagView) -> tuple[str, ...]:
     """The entries of a tag as values, oldest first."""
-    return tuple(urls[0].removeprefix("raw://") for urls in reversed(view.urls))
+    return tuple(raw_text(urls[0]) for urls in reversed(view.urls))

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 
+from peerdisco_common.urls import blob_id, blob_url
 from peerdisco_sim.run.client import Client, ClientError
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
@@ -40,7 +41,7 @@ class TurnoverWork(BlobsWork):
 
     def lasting(self) -> list[str]:
         """Blobs that the growing tag certainly names."""
-        return [url.removeprefix("blob:") for url in self._named]
+        return [blob_id(url) for url in self._named]
 
     async def _put(self, client: Client, draws: Stream) -> None:
         blob = await self._upload(client, self._content(draws))
@@ -50,7 +51,7 @@ class TurnoverWork(BlobsWork):
         if draws.random() < KEPT:
             await self._name(client, blob)
             return
-        body = Replace(urls=((f"blob:{blob}",),))
+        body = Replace(urls=((blob_url(blob),),))
         with suppress(ClientError):
             await client.call(
                 "PUT", f"{API}/tags/{NEWEST}", TagView, value=body, patience_s=PATIENCE_S
