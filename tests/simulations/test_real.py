@@ -24,16 +24,14 @@ from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_sim.real.abilities import Abilities, find_abilities
 from peerdisco_sim.real.cluster import RealCluster
 from peerdisco_sim.real.command import real
-from peerdisco_sim.real.corruption import is_good
 from peerdisco_sim.real.daemons import Daemon
 from peerdisco_sim.real.draw import WORKER_WEIGHTS, draw_schedule
 from peerdisco_sim.real.execute import RealReport, left_out
-from peerdisco_sim.real.inflict import IMPOSSIBLE, KINDS, Injector
+from peerdisco_sim.real.inflict import IMPOSSIBLE, KINDS, Injector, is_good
 from peerdisco_sim.real.namespaces import PREFIX, Switch, Wire, run_inside, sweep
 from peerdisco_sim.real.power import PowerDisk
 from peerdisco_sim.real.shell import ToolFailed, call
-from peerdisco_sim.real.skipping import NotNow, Skipped
-from peerdisco_sim.real.targets import Targets
+from peerdisco_sim.real.targets import NotNow, Skipped, Targets
 from peerdisco_sim.run.faults import FAULTS
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 

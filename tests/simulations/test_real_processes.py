@@ -22,8 +22,7 @@ from peerdisco_sim.real.daemons import PLAY, Daemon
 from peerdisco_sim.real.descendants import Descendant, descendants, end_marked, marked, send
 from peerdisco_sim.real.draw import WORKER_WEIGHTS, draw_schedule
 from peerdisco_sim.real.inflict import Injector
-from peerdisco_sim.real.skipping import NotNow
-from peerdisco_sim.real.targets import Targets
+from peerdisco_sim.real.targets import NotNow, Targets
 from peerdisco_sim.real.workload import Clients
 from peerdisco_sim.run.schedule import Fault
 

@@ -30,8 +30,7 @@ from peerdisco_sim.run.trust import Trust
 from peerdisco_sim.scenarios import SCRIPTS
 from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_sim.world.failures import Failure
-from peerdisco_sim.world.logs import recorded
-from peerdisco_sim.world.recorder import TimedEvent
+from peerdisco_sim.world.recorder import TimedEvent, recorded
 from peerdisco_sim.world.world import World
 
 BOOT_S_MAX = 90.0

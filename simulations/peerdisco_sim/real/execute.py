@@ -23,8 +23,7 @@ from peerdisco_sim.real.cluster import RealCluster, open_cluster
 from peerdisco_sim.real.inflict import Injector
 from peerdisco_sim.real.namespaces import run_inside
 from peerdisco_sim.real.shell import ToolFailed
-from peerdisco_sim.real.skipping import NotNow, Skipped
-from peerdisco_sim.real.targets import Targets
+from peerdisco_sim.real.targets import NotNow, Skipped, Targets
 from peerdisco_sim.real.workload import TASK, Clients
 from peerdisco_sim.run.schedule import Fault, Schedule
 from peerdisco_sim.version import code_version

@@ -9,16 +9,17 @@ import collections
 import random
 import signal
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 
+from peerdisco_dht.blobs.blob_store import BLOBS, file_path
+from peerdisco_dht.blobs.identity import CHUNK_BYTES, Chunker
 from peerdisco_sim.real.abilities import Abilities
 from peerdisco_sim.real.cluster import RealCluster
-from peerdisco_sim.real.corruption import Corruption
 from peerdisco_sim.real.daemons import Daemon
 from peerdisco_sim.real.descendants import Descendant, send
 from peerdisco_sim.real.namespaces import Wire
-from peerdisco_sim.real.skipping import NotNow, Skipped
-from peerdisco_sim.real.targets import Targets
+from peerdisco_sim.real.targets import NotNow, Skipped, Targets
 from peerdisco_sim.run.faults import FAULTS
 from peerdisco_sim.run.schedule import Fault, Value
 from peerdisco_sim.world.disk import TROUBLE_S
@@ -56,6 +57,10 @@ TASK_DEPTH_MAX = 3
 """Further below a daemon are only programs that tasks started."""
 NODES_MORE_MAX = 2
 SUPERVISOR_S = 1.0
+
+GOOD_ELSEWHERE_MIN = 2
+SETTLED_S = 5.0
+"""A file that is younger may have no row in the index yet, and go with a crash."""
 
 
 class Injector:
@@ -353,3 +358,55 @@ KINDS: Mapping[str, Callable[[Injector, list[Daemon], Params], str | None]] = {
     "worker_hang": Injector._worker_hang,
 }
 """The faults for real processes."""
+
+
+class Corruption:
+    """Silent corruption on real disks: flips one bit in the file of a blob.
+
+    A blob is corrupted at most once, and only while two other machines have had good copies for a
+    while: replication could not repair more.
+    """
+
+    def __init__(self, draws: random.Random) -> None:
+        self._draws = draws
+        self._spoilt: dict[str, None] = {}
+
+    def spoil(self, disk: Path, others: Sequence[Path], count: int) -> int:
+        """Change a byte in so many files below a data directory, if `others` allow; how many."""
+        names = sorted(path.name for path in (disk / BLOBS).glob("*/b3-*"))
+        done = 0
+        for blob in self._draws.sample(names, len(names)):
+            if done == count:
+                break
+            good = sum(is_good(other, blob) for other in others)
+            if blob in self._spoilt or good < GOOD_ELSEWHERE_MIN or not is_good(disk, blob):
+                continue
+            self._spoilt[blob] = None
+            self._change(disk / file_path(blob))
+            done += 1
+        return done
+
+    def _change(self, path: Path) -> None:
+        with path.open("r+b", buffering=0) as file:
+            at = self._draws.randrange(path.stat().st_size)
+            file.seek(at)
+            before = file.read(1)
+            file.seek(at)
+            file.write(bytes([before[0] ^ 1 << self._draws.randrange(8)]))
+
+
+def is_good(disk: Path, blob: str) -> bool:
+    """Whether a data directory has an intact file of the blob, and has had it for a while."""
+    path = disk / file_path(blob)
+    chunker = Chunker()
+    try:
+        if time.time() - path.stat().st_mtime < SETTLED_S:
+            return False
+        with path.open("rb") as file:
+            while piece := file.read(CHUNK_BYTES):
+                for _ in chunker.push(piece):
+                    pass
+    except OSError:
+        return False
+    chunker.finish()
+    return chunker.chunk_list().id == blob

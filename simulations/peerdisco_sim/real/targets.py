@@ -11,12 +11,19 @@ import time
 from collections.abc import Callable, Mapping
 
 from peerdisco_sim.real.cluster import RealCluster
-from peerdisco_sim.real.skipping import NotNow, Skipped
 from peerdisco_webui.rest.jobs import JobView
 
 NEW_S = 15.0
 ASKED_MAX = 3
 """So many nodes are asked about a job: the fault phase cannot wait for all of them to time out."""
+
+
+class Skipped(Exception):
+    """This fault cannot be inflicted here or now; the message says why."""
+
+
+class NotNow(Skipped):
+    """No node matches the target at the moment; a little later one may."""
 
 
 class Targets:

@@ -19,8 +19,8 @@ from peerdisco.execution.paths import SEGMENTS
 from peerdisco.output_index import INDEX
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_sim.network.network import Conditions
-from peerdisco_sim.run.atlas import blobs_in_files, is_last_copy, last_copies
 from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.run.stored import blobs_in_files, is_last_copy, last_copies
 from peerdisco_sim.world.disk import DiskFaults, SimDisk
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.node import SimNode

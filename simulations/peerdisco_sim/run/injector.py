@@ -17,9 +17,9 @@ import msgspec
 
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.run.arena import Arena
-from peerdisco_sim.run.atlas import blobs_in_files, is_last_copy
 from peerdisco_sim.run.faults import FAULTS, Moot, Undo
 from peerdisco_sim.run.schedule import BadSchedule, Fault, Value, check_params
+from peerdisco_sim.run.stored import blobs_in_files, is_last_copy
 from peerdisco_sim.run.targets import Targets, Terms, check_target
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.world.disk import DiskFaults

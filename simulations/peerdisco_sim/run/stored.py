@@ -1,11 +1,14 @@
 """The copies of a blob on the disks of the world's machines, as a power cut now would leave them.
 
-Checkers read the disks instead of asking nodes, which could be wrong about their copies.
+Checkers read the disks instead of asking nodes, which could be wrong about their copies. Faults
+that corrupt or destroy data read them too, so that no run destroys the last copy of a blob without
+recording it: otherwise "no acknowledged blob is lost" could not be checked.
 """
 
 from __future__ import annotations
 
 from peerdisco_common.codec import decode
+from peerdisco_dht import NodeState
 from peerdisco_dht.blobs.blob_store import INLINE, ROWS, file_path
 from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_dht.blobs.messages import BlobRow, Role, Where
@@ -13,12 +16,17 @@ from peerdisco_dht.blobs.pins import owner_of
 from peerdisco_dht.collection.participant import GENERATION_ROW
 from peerdisco_dht.layout.cache import LAYOUT_ROW
 from peerdisco_dht.layout.layout import Layout
+from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.filesystem import Inode
+from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.store import StoreFile
 
 INDEX = "store index"
+
+BLOBS = "dht/blobs"
 
 
 def index_of(machine: SimNode) -> StoreFile | None:
@@ -96,3 +104,47 @@ def has_intact(machine: SimNode, blob: str) -> bool:
     """Whether the machine has a durable copy with the right bytes."""
     data = durable_copy(machine, blob)
     return data is not None and chunk_list_of(data).id == blob
+
+
+def blobs_in_files(cluster: Cluster, name: str) -> list[str]:
+    """Blobs that a machine stores in files; small ones are in its index."""
+    return [path.rpartition("/")[2] for path in disk_of(cluster.node(name)).files.paths(BLOBS)]
+
+
+def last_copies(arena: Arena, name: str) -> list[str]:
+    """Blobs, small ones included, that would be gone with a machine's disk."""
+    return [
+        blob
+        for blob, row in blob_rows(arena.cluster.node(name))
+        if row.where is not Where.NOWHERE and row.trashed is None
+        if is_last_copy(arena, name, blob)
+    ]
+
+
+def is_last_copy(arena: Arena, name: str, blob: str) -> bool:
+    """Whether no other machine has a good and durable copy that it will keep."""
+    leaving = _leaving(arena)
+    others = [arena.cluster.node(n) for n in arena.cluster.names if n not in (name, *leaving)]
+    return not any(
+        has_intact(each, blob) and not is_in_trash(each, blob) and not is_cache(each, blob)
+        for each in others
+    )
+
+
+def corrupt_copies(arena: Arena) -> dict[str, None]:
+    """Blobs of which a machine has a corrupt copy that it may not have found yet."""
+    machines = map(arena.cluster.node, arena.cluster.names)
+    return {
+        blob: None
+        for machine in machines
+        for blob, row in blob_rows(machine)
+        if row.where is Where.FILE and not has_intact(machine, blob)
+    }
+
+
+def _leaving(arena: Arena) -> list[str]:
+    """Machines that delete their copies, by the newest layout on any disk."""
+    names = arena.cluster.names
+    newest = max((layout_of(arena.cluster.node(n)) for n in names), key=lambda each: each.epoch)
+    entries = {name: newest.node(arena.id_of(name)) for name in names}
+    return [name for name, entry in entries.items() if entry and entry.state is not NodeState.UP]

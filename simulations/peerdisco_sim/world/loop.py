@@ -15,7 +15,7 @@ import math
 import socket
 import ssl as ssl_module
 from asyncio import base_events, sslproto
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine, Generator
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from peerdisco_sim.network import addresses
@@ -24,7 +24,6 @@ from peerdisco_sim.network.sockets import SimSocket
 from peerdisco_sim.network.tcp_transport import TcpTransport
 from peerdisco_sim.network.udp import UdpTransport
 from peerdisco_sim.world.failures import describe
-from peerdisco_sim.world.tasks import AnyCoroutine, SimFuture, SimTask
 
 if TYPE_CHECKING:
     from peerdisco_sim.network.tcp import End
@@ -32,6 +31,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _EXECUTOR_S_MIN, _EXECUTOR_S_MAX = 50e-6, 500e-6
+
+AnyCoroutine = Generator[Any, None, T] | Coroutine[Any, Any, T]
 
 
 class NodeLoop(base_events.BaseEventLoop):
@@ -353,3 +354,45 @@ _NOT_SIMULATED = (
 )
 for _name in _NOT_SIMULATED.split():
     setattr(NodeLoop, _name, _escape)
+
+
+class SimTask(asyncio.Task[T]):
+    """A task that hashes to its serial number within the world.
+
+    `TaskGroup`, `all_tasks` and `asyncio.wait` keep tasks in sets, and a set's order follows the
+    hashes. By default those are memory addresses, which differ from process to process.
+    """
+
+    __slots__ = ("_order",)
+
+    def __init__(
+        self,
+        coroutine: AnyCoroutine[T],
+        *,
+        order: int,
+        loop: asyncio.AbstractEventLoop,
+        name: str,
+        context: contextvars.Context | None,
+    ) -> None:
+        self._order = order  # before Task registers itself, which hashes it
+        super().__init__(coroutine, loop=loop, name=name, context=context)
+
+    def __hash__(self) -> int:
+        return self._order
+
+
+class SimFuture(asyncio.Future[T]):
+    """A future that hashes to a serial number within the world.
+
+    It gets one when it is asked for, which is seldom: few futures are ever put into a set.
+    """
+
+    __slots__ = ("_order",)
+
+    def __hash__(self) -> int:
+        try:
+            return self._order
+        except AttributeError:
+            loop: NodeLoop = self.get_loop()  # type: ignore[assignment]  # made by that loop alone
+            self._order: int = loop.world.next_order()
+            return self._order

@@ -23,8 +23,8 @@ import sys
 import warnings
 import weakref
 from array import array
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Coroutine, Generator, Iterator
+from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar
 
@@ -34,7 +34,6 @@ from peerdisco_sim.network.network import LAN, Conditions, Network
 from peerdisco_sim.network.sockets import SimSocket
 from peerdisco_sim.streams import Stream, stream
 from peerdisco_sim.world.failures import Failure
-from peerdisco_sim.world.teardown import tear_down
 
 if TYPE_CHECKING:
     from peerdisco_sim.world.loop import NodeLoop
@@ -52,6 +51,9 @@ _CANCELLED_TIMERS_MIN = 1_000
 _WIRE_BYTES_MAX = 256 * 1024
 _DELIVERY = struct.Struct("<BdQHHI")
 _set_running_loop = asyncio_events._set_running_loop
+
+_ROUNDS_S = (120.0, 120.0, *(5.0 for _ in range(30)))
+_CLOSES_MAX = 10
 
 
 class World:
@@ -405,3 +407,61 @@ def _change_places(loop: NodeLoop, handle: asyncio.Handle) -> asyncio.Handle:
     while (first := loop.held.popleft())._cancelled:
         pass
     return first
+
+
+def tear_down(world: World, run: Callable[[float], None]) -> None:
+    """End every task quietly, including those of crashed nodes.
+
+    Otherwise the garbage collector would close suspended coroutines at some later time, and their
+    `finally` blocks would raise errors during another test. So dead loops are revived, every task
+    is cancelled, and the world runs on for a limited time. A revived loop has lost its timers, so a
+    `finally` block may wait forever: each further round of cancellation ends one such wait. Tasks
+    that still remain are closed by force. Nothing is checked or recorded any more.
+    """
+    loops = [node.loop for node in world.nodes.values() if node.loop is not None]
+    buried = [grave for grave in world.graveyard if isinstance(grave, tuple)]
+    loops += [loop for loop, _ in buried if loop not in loops]
+    for loop in loops:
+        loop.dead = False
+        loop.busy_until = loop.cost_s = 0.0
+    for seconds in _ROUNDS_S:
+        tasks = _tasks(world, loops)
+        if not tasks and not gc.collect():
+            break
+        for task in tasks:
+            task.cancel()
+        run(world.now + seconds)
+    for task in _tasks(world, loops):
+        _close(task)
+    for loop in loops:
+        loop.dead = True
+
+
+def _tasks(world: World, loops: list[NodeLoop]) -> list[asyncio.Task[Any]]:
+    """Those that are not done, loop by loop, the oldest first.
+
+    Last come those of processes that were started since the end began, as by a scheduled restart.
+    """
+    rank: dict[object, int] = {loop: number for number, loop in enumerate(loops)}
+    left = [
+        (rank.get(task.get_loop(), len(rank)), hash(task), task)
+        for task in world.tasks
+        if not task.done()
+    ]
+    return [task for _, _, task in sorted(left)]
+
+
+def _close(task: asyncio.Task[Any]) -> None:
+    """Close the coroutine and all that it awaits, again and again while closing makes it wait."""
+    task._log_destroy_pending = False  # type: ignore[attr-defined]  # private to asyncio
+    chain: list[Coroutine[Any, Any, Any]] = []
+    link: Any = task.get_coro()
+    while link is not None:
+        if isinstance(link, Coroutine | Generator):
+            chain.append(link)  # type: ignore[arg-type]  # both can be closed
+        link = getattr(link, "cr_await", None) or getattr(link, "gi_yieldfrom", None)
+    for coroutine in reversed(chain):
+        for _ in range(_CLOSES_MAX):
+            with suppress(BaseException):
+                coroutine.close()
+                break
