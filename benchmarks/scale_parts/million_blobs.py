@@ -143,11 +143,10 @@ class Node:
         self.storage = Storage(site, datagrams=None)
 
     def alive(self) -> list[str]:
-        """See Members."""
         return self.cluster.up
 
     def address_of(self, node: str) -> None:
-        """See Members."""
+        pass
 
     async def call(self, peer: str, method: str, body: bytes, *, timeout: float) -> bytes:
         """See Rpc. Each end has callbacks of its own."""
@@ -164,7 +163,6 @@ class Node:
     async def fetch(
         self, peer: str, method: str, body: bytes, *, timeout: float
     ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """See Rpc."""
         del timeout
         yield self.cluster.nodes[peer].handlers[method](self.name, body)
 
@@ -178,7 +176,6 @@ class Node:
         timeout: float,
         size: int | None = None,
     ) -> bytes:
-        """See Rpc."""
         del timeout, size
         answer: bytes = await self.cluster.nodes[peer].handlers[method](self.name, body, source)
         return answer

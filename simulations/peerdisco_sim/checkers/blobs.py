@@ -45,7 +45,6 @@ class BlobChecker:
     name = "blobs"
 
     def begin(self, arena: Arena) -> None:
-        """See Checker."""
         self._arena = arena
         lease_s = float(arena.schedule.knobs.get("storage.lease_s", StorageConfig().lease_s))
         self.rules = BlobRules(arena.fail, lambda: arena.world.now, lease_s)

@@ -29,7 +29,6 @@ class FullnessChecker:
     name = "fullness"
 
     def begin(self, arena: Arena) -> None:
-        """See Checker."""
         self._arena = arena
         arena.recorder.subscribe(self._happened)
 

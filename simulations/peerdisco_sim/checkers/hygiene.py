@@ -34,7 +34,6 @@ class HygieneChecker:
     name = "hygiene"
 
     def begin(self, arena: Arena) -> None:
-        """See Checker."""
         self._arena = arena
         arena.recorder.subscribe(self._happened)
         arena.world.after(INTERVAL_S, self._look)

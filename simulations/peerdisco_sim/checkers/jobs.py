@@ -71,7 +71,6 @@ class JobChecker:
     name = "jobs"
 
     def begin(self, arena: Arena) -> None:
-        """See Checker."""
         self._arena = arena
         self.rules = JobRules(self._fail)
         self.marks: Counter[str] = Counter()

@@ -26,7 +26,6 @@ class LookupChecker:
     name = "lookups"
 
     def begin(self, arena: Arena) -> None:
-        """See Checker."""
         self._arena = arena
         self._sent: dict[str, int] = {}
         self._key = b""

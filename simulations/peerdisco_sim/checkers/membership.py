@@ -57,7 +57,6 @@ class MembershipChecker:
     name = "membership"
 
     def begin(self, arena: Arena) -> None:
-        """See Checker."""
         self._arena = arena
         self._disturbances = Disturbances(arena)
         self.rules = MembershipRules(self._fail)

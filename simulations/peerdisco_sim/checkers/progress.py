@@ -35,7 +35,6 @@ class ProgressChecker:
     name = "progress"
 
     def begin(self, arena: Arena) -> None:
-        """See Checker."""
         self._arena = arena
         self._done = 0
         self._trouble = ""

@@ -70,7 +70,6 @@ class RaftChecker:
     name = "raft"
 
     def begin(self, arena: Arena) -> None:
-        """See Checker."""
         self._arena = arena
         self.rules = RaftRules(arena.fail)
         self.marks: Counter[str] = Counter()

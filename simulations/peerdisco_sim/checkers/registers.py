@@ -18,7 +18,6 @@ class RegisterChecker:
     name = "registers"
 
     def begin(self, arena: Arena) -> None:
-        """See Checker."""
         self._arena = arena
         self.rules = AcceptorRules(self._fail)
         self.marks: Counter[str] = Counter()

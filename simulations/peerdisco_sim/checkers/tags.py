@@ -29,7 +29,6 @@ class TagChecker:
     name = "tags"
 
     def begin(self, arena: Arena) -> None:
-        """See Checker."""
         self._arena = arena
         self.histories = self.undecided = 0
 

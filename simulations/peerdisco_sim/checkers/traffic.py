@@ -21,7 +21,6 @@ class TrafficChecker:
     name = "traffic"
 
     def begin(self, arena: Arena) -> None:
-        """See Checker."""
         self._arena = arena
         self.datagrams = Rate(arena.fail, "M6 too many datagrams", DATAGRAMS_PER_S)
         self.bytes = Rate(arena.fail, "M6 too many bytes", DATAGRAM_BYTES_PER_S)

@@ -52,7 +52,6 @@ class JobModel:
         return ABSENT
 
     def step(self, state: Hashable, operation: Operation) -> Hashable | None:
-        """See Model."""
         match operation.action:
             case Submit():
                 return ACTIVE if state == ABSENT else state

@@ -83,7 +83,6 @@ class TagModel:
         return (_ABSENT, 0, _ABSENT)
 
     def step(self, state: Hashable, operation: Operation) -> Hashable | None:
-        """See Model."""
         assert isinstance(state, tuple)
         here, version, deleted = state
         action, result = operation.action, operation.result

@@ -161,7 +161,6 @@ class RaftNode:
     # Links.
 
     def send(self, peer: str, frame: bytes) -> bool:
-        """See Links."""
         link = self._outgoing.get(peer)
         if link is None:
             if self._tasks is None or self._ended:

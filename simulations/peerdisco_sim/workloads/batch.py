@@ -32,7 +32,6 @@ class BatchWork(Work):
         super().__init__(name, params, DEFAULTS)
 
     async def work(self) -> None:
-        """See Work."""
         draws = self.draws()
         client = self.client()
         for number in range(self.number("jobs_max")):

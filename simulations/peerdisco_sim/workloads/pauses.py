@@ -31,7 +31,6 @@ class PausedWork(BatchWork):
         """When each node that is paused now was asked to be."""
 
     async def work(self) -> None:
-        """See Work."""
         for name in self.arena.up:
             if (node := self.arena.node(name)) is not None:
                 self._observe(name, node)

@@ -57,7 +57,6 @@ class Work:
         return float(self.params[key])
 
     async def run(self, arena: Arena) -> None:
-        """See Workload."""
         self._arena = arena
         await self.work()
         self.done = True

@@ -81,7 +81,6 @@ class SimDisk:
     # -- the interface -----------------------------------------------------------------------
 
     async def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
-        """See Disk."""
 
         def read() -> bytes:
             data = self.files.open(path).data
@@ -90,33 +89,26 @@ class SimDisk:
         return await self.call(_after(("read", check_path(path), size or 0), read))
 
     async def write(self, path: str, data: bytes) -> None:
-        """See Disk."""
         await self.call(self._write(check_path(path), data))
 
     async def create(self, path: str, *, lasting: bool = False, cached: bool = True) -> SimWriter:
-        """See Disk."""
         del lasting, cached  # no hurry, and all reading costs the same
         step = ("create", check_path(path), 0)
         return SimWriter(self, path, await self.call(_after(step, lambda: self.files.create(path))))
 
     async def sync(self, path: str) -> None:
-        """See Disk."""
         await self.call(sync(self.files.open(check_path(path)), path))
 
     async def rename(self, source: str, target: str) -> None:
-        """See Disk."""
         await self.call(self._rename(check_path(source), check_path(target)))
 
     async def remove(self, path: str) -> None:
-        """See Disk."""
         await self.call(_after(("remove", check_path(path), 0), lambda: self.files.remove(path)))
 
     async def remove_tree(self, path: str) -> None:
-        """See Disk."""
         await self.remove(path)
 
     async def size(self, path: str) -> int | None:
-        """See Disk."""
 
         def size() -> int | None:
             inode = self.files.file(path)
@@ -125,12 +117,10 @@ class SimDisk:
         return await self.call(_after(("stat", check_path(path), 0), size))
 
     async def list(self, directory: str) -> list[str]:
-        """See Disk."""
         step = ("stat", check_path(directory), 0)
         return await self.call(_after(step, lambda: self.files.list(directory)))
 
     async def space(self) -> Space:
-        """See Disk."""
         files = self.files
         step = ("stat", "", 0)
         return await self.call(_after(step, lambda: Space(files.free_bytes, files.capacity_bytes)))
@@ -279,7 +269,6 @@ class SimWriter:
         self._closed = False
 
     async def write(self, chunks: Sequence[bytes]) -> None:
-        """See Writer."""
         self._check()
         await self._disk.call(self._disk.append(self._inode, self._path, b"".join(chunks)))
 
@@ -289,7 +278,6 @@ class SimWriter:
         await self._disk.call(sync(self._inode, self._path))
 
     async def close(self) -> None:
-        """See Writer."""
         self._closed = True
 
     def _check(self) -> None:

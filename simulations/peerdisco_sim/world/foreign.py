@@ -44,7 +44,6 @@ class SimForeignTask(Task):
         self._given: list[LocalInput] = []
 
     def run(self) -> Generator[None, None, list[Segment]]:
-        """See Task."""
         assignment, segments = self._assignment, list[Segment]()
 
         def take(output: ForeignOutput) -> None:

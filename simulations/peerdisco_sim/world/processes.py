@@ -102,16 +102,15 @@ class SimProcesses:
         self._next_pid = _FIRST_PID
 
     async def prepare(self) -> None:
-        """See Processes."""
+        pass
 
     def forget(self, pack: str) -> None:
-        """See Processes."""
+        pass
 
     async def close(self) -> None:
         """See Processes. The pool has ended them."""
 
     async def start_worker(self, pack: str, path: str) -> SimProcess:
-        """See Processes."""
         del pack, path
         await asyncio.sleep(self._jittered(self.costs.start_s))
         self._next_pid += 1
@@ -182,7 +181,6 @@ class SimProcess:
         return self._pid
 
     async def send(self, frame: bytes, output: Output) -> None:
-        """See Process."""
         self._check_alive()
         self._printed.output = output
         self._inbox.append(bytes(frame))
@@ -192,7 +190,6 @@ class SimProcess:
         self._check_alive()
 
     async def receive(self) -> bytes | None:
-        """See Process."""
         while not self._outbox and not self._status.done():
             await self._wait_for_change()
         if not self._outbox:
@@ -202,15 +199,12 @@ class SimProcess:
         return frame
 
     def kill(self) -> None:
-        """See Process."""
         self._end(-signal.SIGKILL)
 
     async def wait(self) -> int:
-        """See Process."""
         return await asyncio.shield(self._status)
 
     def ran_out_of_memory(self) -> bool:
-        """See Process."""
         return self._leaked >= 1.0
 
     # -- faults ------------------------------------------------------------------------------

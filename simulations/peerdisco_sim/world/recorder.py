@@ -71,7 +71,6 @@ class _ToRecord(logging.Handler):
         self._recorder = recorder
 
     def emit(self, record: logging.LogRecord) -> None:
-        """See logging.Handler."""
         current = self._world.current
         detail = record.getMessage()
         if record.exc_info and record.exc_info[1] is not None:

@@ -124,23 +124,19 @@ class SimStore:
 
     @property
     def failure(self) -> OSError | None:
-        """See Store."""
         return self._failure
 
     def get(self, key: bytes) -> bytes | None:
-        """See Store."""
         self._check_readable()
         return self._file.get(key)
 
     def scan(
         self, start: bytes, end: bytes, *, limit: int = 1000, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        """See Store."""
         self._check_readable()
         return self._file.scan(start, end, limit, reverse)
 
     async def commit(self, writes: Sequence[Write]) -> None:
-        """See Store."""
         if self._failure is not None:
             self._file.disk.count_error()
             raise OSError(errno.EIO, f"refused after an earlier failure: {self._failure}")
@@ -154,7 +150,6 @@ class SimStore:
         await done  # a cancelled caller stops waiting; the writes go on
 
     async def close(self) -> None:
-        """See Store."""
         if self.is_closed:
             return
         self.is_closed = True
