@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import IO, Any
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.disco.schemes import open as open_url
+from peerdisco.disco.opening import open_input
+
+
+def open_url(url: str, task: Any = None) -> IO[bytes]:
+    """Open a URL as a binary file. Raises ValueError for a scheme that is not supported."""
+    del task
+    return open_input(url)
+
 
 open_remote = open_url
 

@@ -16,9 +16,9 @@ from peerdisco.disco import util
 from peerdisco.disco.comm import ask, tell
 from peerdisco.disco.ddfs import DDFS
 from peerdisco.disco.error import CommError, DataError, DiscoError
-from peerdisco.disco.job import Continue, Job, JobChain, JobError, JobPack, SimpleJob, peer_of
+from peerdisco.disco.job import Continue, Job, JobChain, JobError, JobPack, SimpleJob
 from peerdisco.disco.jobpack import referred_job
-from peerdisco.disco.settings import DiscoSettings
+from peerdisco.disco.settings import DiscoSettings, peer_of
 from peerdisco.disco.settings import master as master_of
 from peerdisco.disco.worker import Params
 from peerdisco.disco.worker.classic import func

@@ -14,8 +14,8 @@ from peerdisco import client
 from peerdisco.client.ddfs import TOKENS, URLS
 from peerdisco.client.opening import open_any
 from peerdisco.client.tagging.tagnames import InvalidTag, canonizetag, istag, relativizetag, tagname
-from peerdisco.disco.settings import DiscoSettings
-from peerdisco.disco.task import input_url
+from peerdisco.disco.opening import input_url
+from peerdisco.disco.settings import DiscoSettings, peer_of
 from peerdisco.disco.util import iterify
 from peerdisco.disco.worker.files import describing
 from peerdisco.worker.streams import chained
@@ -50,8 +50,6 @@ class DDFS:
     def __init__(
         self, master: Any = None, proxy: Any = None, settings: DiscoSettings | None = None
     ) -> None:
-        from peerdisco.disco.job import peer_of
-
         del proxy
         self._files = client.DDFS(peer_of(master, settings))
 

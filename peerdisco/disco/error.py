@@ -3,18 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NoReturn
+from typing import Any, NoReturn
 
+from peerdisco import client
 from peerdisco.errors import CommError, DataError, PeerdiscoError
-
-if TYPE_CHECKING:
-    from peerdisco.disco.job import JobError
 
 DiscoError = PeerdiscoError
 
 
 RETRIED = (DataError, OSError, MemoryError)
 """A task that raises one of these is tried again. Any other exception ends its job."""
+
+
+class JobError(client.JobError):
+    """A job died, or did not end in time.
+
+    Attributes:
+        job: The job itself.
+    """
+
+    __module__ = "peerdisco.disco.job"  # where pickles of earlier releases look for it
+
+    def __init__(self, job: Any, message: str, error: Any = None) -> None:
+        self._name = getattr(job, "name", str(job))
+        super().__init__(self._name, message, error)
+        self.job = job
+
+    def __str__(self) -> str:
+        """As any failed job is described."""
+        return str(client.JobError(self._name, self.message, self.error))
 
 
 def refused(name: str, instead: str) -> Callable[..., NoReturn]:
@@ -24,17 +41,6 @@ def refused(name: str, instead: str) -> Callable[..., NoReturn]:
         raise DiscoError(f"{name} is not supported: {instead}")
 
     return refuse
-
-
-if not TYPE_CHECKING:
-
-    def __getattr__(name: str) -> object:
-        """Load clients only where they are needed: tasks use this module, too."""
-        if name != "JobError":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from peerdisco.disco.job import JobError
-
-        return JobError
 
 
 __all__ = ["DiscoError", "JobError", "DataError", "CommError"]

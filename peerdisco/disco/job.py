@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from importlib import import_module
 from inspect import signature
 from types import FunctionType, MappingProxyType
 from typing import Any, Self, cast
@@ -12,16 +13,15 @@ from typing import Any, Self, cast
 from peerdisco import client
 from peerdisco.client.errors import NotFound, TimedOut
 from peerdisco.client.jobs.future import VERSION_NEVER
-from peerdisco.client.resolve import Peer
 from peerdisco.client.submitting.packing import FUNCTIONS_OF_STAGES
 from peerdisco.client.warnings import warn
-from peerdisco.disco import JOBPACK_VERSION1, JOBPACK_VERSION2, worker
+from peerdisco.disco import JOBPACK_VERSION1, JOBPACK_VERSION2, oob, worker
 from peerdisco.disco.comm import ask
-from peerdisco.disco.error import CommError
+from peerdisco.disco.error import CommError, JobError
 from peerdisco.disco.eventmonitor import EventMonitor
 from peerdisco.disco.fileutils import unzipped
-from peerdisco.disco.jobpack import REFERENCE, JobPack
-from peerdisco.disco.settings import DiscoSettings
+from peerdisco.disco.jobpack import JobPack, reference_pack
+from peerdisco.disco.settings import DiscoSettings, peer_of
 from peerdisco.disco.stageless import is_stageless, listed, listing
 from peerdisco.disco.util import iterify
 from peerdisco.disco.worker import simple
@@ -40,30 +40,6 @@ ODD = re.compile(r"[^A-Za-z0-9_\-]")
 POLL_S = 2.0
 """Between two looks at the events of a job."""
 TIME = "%Y/%m/%d %H:%M:%S"
-
-
-def peer_of(master: Any, settings: DiscoSettings | None = None) -> Peer:
-    """What peerdisco's clients take for a master: its URL, or a client of it."""
-    if settings is not None:
-        master = master or settings.get("DISCO_MASTER")
-    return cast("Peer", getattr(master, "peer", master) or None)
-
-
-class JobError(client.JobError):
-    """A job died, or did not end in time.
-
-    Attributes:
-        job: The job itself.
-    """
-
-    def __init__(self, job: Any, message: str, error: Any = None) -> None:
-        self._name = getattr(job, "name", str(job))
-        super().__init__(self._name, message, error)
-        self.job = job
-
-    def __str__(self) -> str:
-        """As any failed job is described."""
-        return str(client.JobError(self._name, self.message, self.error))
 
 
 class Continue(Exception):
@@ -110,9 +86,8 @@ class Job(client.Job):
     @property
     def disco(self) -> Any:
         """The cluster, as a `Disco`."""
-        from peerdisco.disco.core import Disco
-
-        return Disco(self.cluster, self.settings)
+        # Disco's interface is circular here: a `Disco` makes jobs, and a job has its `Disco`.
+        return import_module("peerdisco.disco.core").Disco(self.cluster, self.settings)
 
     def run(self, **jobargs: Any) -> Self:
         """Submit the job; what Disco did not know either is ignored with a warning."""
@@ -258,35 +233,15 @@ class Job(client.Job):
 
     def jobpack(self) -> JobPack:
         """What describes the job. Its functions stay in the cluster, and the pack names them."""
-        from peerdisco.jobpack import parse  # it loads cloudpickle
-
-        job = self.jobinfo()
-        spec = parse(self.cluster.job_pack(self.name)).spec
-        stages = [[stage.name, stage.grouping.value, stage.concurrent] for stage in spec.stages]
-        prefix = self.name.partition("@")[0]
-        jobdict = {
-            "prefix": prefix,
-            "pipeline": stages,
-            **{key: job[key] for key in ("owner", "worker", "inputs")},
-            "scheduler": {"max_cores": spec.options.max_cores} if spec.options.max_cores else {},
-            "save_results": spec.save_results,
-        }
-        return JobPack(JOBPACK_VERSION2, jobdict, {}, b"", REFERENCE + self.name.encode())
+        return reference_pack(self.cluster, self.name)
 
     def oob_list(self) -> list[str]:
         """The keys of what tasks have `put`, and of what programs kept with `save_oob`."""
-        files = self.disco.ddfs
-        saved = [files.blob_name(urls[0]) for urls in files.blobs(files.job_oob(self.name))]
-        return list(dict.fromkeys([*saved, *super().oob_list()]))
+        return oob.keys(self)
 
     def oob_get(self, key: str) -> bytes | None:  # type: ignore[override]
         """The side result under a key; None when there is none."""
-        files = self.disco.ddfs
-        name, tag = files.safe_name(key), files.job_oob(self.name)
-        if files.blobs(tag):
-            for file in files.pull(tag, lambda blob: blob == name):
-                return bytes(file.read())
-        return super().oob_get(key) if key in super().oob_list() else None
+        return oob.load(self, key)
 
     def profile_stats(self, mode: str = "", stream: Any = None) -> Any:
         """What the functions spent their time on; `stream` is where it is printed to."""

@@ -8,6 +8,9 @@ from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from typing import Any, BinaryIO, Self
 
+from peerdisco.client.cluster import Cluster
+from peerdisco.disco import JOBPACK_VERSION2
+from peerdisco.disco.comm import ask
 from peerdisco.disco.error import DiscoError
 
 HEADER = struct.Struct("!HHIIII")
@@ -73,6 +76,24 @@ class JobPack:
             data[begin:end] for begin, end in pairwise([*offsets, len(data)])
         )
         return cls(version, json.loads(described), json.loads(envs), home, rest)
+
+
+def reference_pack(cluster: Cluster, name: str) -> JobPack:
+    """The pack that describes a job in the cluster and refers to its functions there."""
+    from peerdisco.jobpack import parse  # it loads cloudpickle
+
+    job = ask(cluster, "jobinfo", name=name)
+    spec = parse(cluster.job_pack(name)).spec
+    stages = [[stage.name, stage.grouping.value, stage.concurrent] for stage in spec.stages]
+    prefix = name.partition("@")[0]
+    jobdict = {
+        "prefix": prefix,
+        "pipeline": stages,
+        **{key: job[key] for key in ("owner", "worker", "inputs")},
+        "scheduler": {"max_cores": spec.options.max_cores} if spec.options.max_cores else {},
+        "save_results": spec.save_results,
+    }
+    return JobPack(JOBPACK_VERSION2, jobdict, {}, b"", REFERENCE + name.encode())
 
 
 def referred_job(data: bytes) -> str:

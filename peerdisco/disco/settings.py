@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import socket
-from typing import Any
+from typing import Any, cast
 
 from peerdisco.addresses import format_address
 from peerdisco.client.names import owner
-from peerdisco.client.resolve import configured_peer, connect
+from peerdisco.client.resolve import Peer, configured_peer, connect
 from peerdisco.client.target import DEFAULT_PORT
 
 DEFAULTS = {
@@ -68,6 +68,13 @@ def master(peer: Any = None) -> str:
     if text := peer if isinstance(peer, str) else configured_peer():
         return text
     return f"http://{format_address(connect(peer).session.addresses[0])}"
+
+
+def peer_of(master: Any, settings: DiscoSettings | None = None) -> Peer:
+    """What peerdisco's clients take for a master: its URL, or a client of it."""
+    if settings is not None:
+        master = master or settings.get("DISCO_MASTER")
+    return cast("Peer", getattr(master, "peer", master) or None)
 
 
 def _own_name() -> str:

@@ -5,6 +5,9 @@ from __future__ import annotations
 import os
 from typing import Any
 
+from peerdisco.client.resolve import connect
+from peerdisco.disco.jobpack import JobPack, reference_pack
+from peerdisco.disco.settings import DiscoSettings, master
 from peerdisco.functions import Task as RunningTask
 from peerdisco.functions import get
 from peerdisco.functions import put as put_bytes
@@ -38,25 +41,19 @@ class DiscoTask:
     @property
     def master(self) -> str:
         """What a client in this task needs to reach the cluster."""
-        from peerdisco.disco.settings import master
-
         return master()
 
     @property
     def disco_port(self) -> int:
         """The port of the nodes, by the settings."""
-        from peerdisco.disco.settings import DiscoSettings
-
         return int(DiscoSettings()["DISCO_PORT"])
 
     put_port = disco_port
 
     @property
-    def jobpack(self) -> Any:
+    def jobpack(self) -> JobPack:
         """What describes the job; the cluster is asked each time."""
-        from peerdisco.disco.job import Job
-
-        return Job(self.jobname, self.master).jobpack()
+        return reference_pack(connect(self.master), self.jobname)
 
     @property
     def grouping(self) -> str:
@@ -108,13 +105,6 @@ class DiscoTask:
 
 
 Task = DiscoTask()
-
-
-def input_url(name: str) -> str:
-    """Where an input of the running task is, whose reader got just its name; else the name."""
-    names, urls = (getattr(RunningTask, one, ()) for one in ("inputs", "urls"))
-    found: str = dict(zip(names, urls, strict=True)).get(name, name)
-    return found
 
 
 def this_master() -> str:

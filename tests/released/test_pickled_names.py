@@ -21,7 +21,12 @@ PLACES = {
     "peerdisco.dataflow.columns.columns": ["Columns"],
     "peerdisco.dataflow.records": ["chain_reader", "read_records"],
     "peerdisco.dataflow.texts.csv_rows": ["csv_reader"],
-    "peerdisco.disco.job": ["Job"],
+    "peerdisco.disco.job": ["Job", "JobError"],
+    "peerdisco.disco.nodes": ["prepare"],
+    "peerdisco.disco.stageless": ["_nothing", "_write"],
+    "peerdisco.disco.worker.classic.external": ["Program"],
+    "peerdisco.disco.worker.files": ["described_stream", "nothing"],
+    "peerdisco.disco.worker.stages": ["_done", "_init", "_process", "_run"],
     "peerdisco.functions.commands": [
         "Command",
         "MapCommand",

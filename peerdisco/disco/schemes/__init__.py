@@ -5,31 +5,15 @@ from __future__ import annotations
 import sys
 from typing import IO, Any
 
-from peerdisco.disco.task import input_url
+from peerdisco.disco.opening import open_input
 from peerdisco.disco.worker.task_io import chain_reader
 from peerdisco.disco.worker.task_io import task_input_stream as input_stream
-
-REPLACED = {
-    "discodb": "an index is a job's results, partitioned and sorted by key",
-    "redis": "let the functions of the job connect to it",
-}
 
 
 def open(url: str, task: Any = None) -> IO[bytes]:  # noqa: A001 - Disco's name
     """A binary file over what a URL names. Raises ValueError for a scheme that is not read."""
-    from peerdisco.client.opening import open_url
-    from peerdisco.client.resolve import connect
-
     del task
-    if reason := refusal(url):
-        raise ValueError(reason)
-    return open_url(connect(), input_url(url))[0]
-
-
-def refusal(url: object) -> str:
-    """Why a URL cannot be read, and what to do instead; empty for all others."""
-    scheme = str(url).partition("://")[0]
-    return f"{scheme}:// is not supported: {REPLACED[scheme]}" if scheme in REPLACED else ""
+    return open_input(url)
 
 
 def open_chain(url: str, task: Any = None) -> Any:

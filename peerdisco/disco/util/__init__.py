@@ -1,4 +1,4 @@
-"""Disco's helper functions. Tasks use them, too, so clients are loaded only where one is needed."""
+"""Disco's helper functions."""
 
 from __future__ import annotations
 
@@ -7,10 +7,17 @@ import random
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial as partially
 from importlib import import_module
-from io import BytesIO
+from pathlib import Path
 from typing import Any
 
+from peerdisco.client import Job, indexes
+from peerdisco.client.resolve import connect
+from peerdisco.client.tagging.tagnames import default_token
+from peerdisco.client.tagging.walking import expand
+from peerdisco.disco import oob
+from peerdisco.disco.compat import str_to_bytes
 from peerdisco.disco.error import DataError, DiscoError
+from peerdisco.disco.settings import peer_of
 from peerdisco.disco.util.sorting import (
     decode,
     disk_sort,
@@ -29,6 +36,9 @@ from peerdisco.disco.util.urls import (
     urltoken,
 )
 from peerdisco.util import argcount, chainify, flatten, ilen, isiterable, iskv, key, kvgroup
+
+EXTERNAL_PROGRAM = "op"
+"""The name of an external program among its files."""
 
 
 def identity(value: Any) -> Any:
@@ -114,17 +124,15 @@ def data_err(message: str, url: str) -> None:
 
 def external(files: Iterable[str]) -> dict[str, bytes]:
     """A program as `map` or `reduce`: the first file, which may need the others."""
-    from peerdisco.disco.worker.classic.external import package
-
-    return package(files)
+    program, *others = map(Path, files)
+    return {
+        EXTERNAL_PROGRAM: program.read_bytes(),
+        **{one.name: one.read_bytes() for one in others},
+    }
 
 
 def inputlist(inputs: Iterable[Any], **_: Any) -> list[Any]:
     """The URLs of inputs, each with its replicas; tags are expanded."""
-    from peerdisco.client.resolve import connect
-    from peerdisco.client.tagging.tagnames import default_token
-    from peerdisco.client.tagging.walking import expand
-
     return list(expand(connect(), inputs, token=default_token(write=False)))
 
 
@@ -135,19 +143,13 @@ def inputexpand(input: Any, **_: Any) -> list[Any]:  # noqa: A002 - Disco's name
 
 def deref(inputs: Iterable[Any], resolve: bool = False) -> Iterator[list[str]]:
     """The URLs of the replicas of each input, with `resolve` as HTTP has them."""
-    from peerdisco.client.indexes import resolved, unfolded
-    from peerdisco.client.resolve import connect
-
     cluster = connect()
-    for replicas in unfolded(cluster, inputlist(inputs)):
-        yield resolved(cluster, replicas) if resolve else replicas
+    for replicas in indexes.unfolded(cluster, inputlist(inputs)):
+        yield indexes.resolved(cluster, replicas) if resolve else replicas
 
 
 def read_index(dir: str) -> Iterator[tuple[int, str, int]]:  # noqa: A002 - Disco's name
     """(label, URL, size) of each file that a `dir://` URL names."""
-    from peerdisco.client import indexes
-    from peerdisco.client.resolve import connect
-
     yield from indexes.read_index(connect(), dir)
 
 
@@ -184,17 +186,12 @@ def jobname(url: Any) -> str:
 
 def save_oob(host: Any, name: str, key: str, value: str | bytes, ddfs_token: Any = None) -> None:
     """Keep a value among the side results of a job, until the job is purged."""
-    from peerdisco.disco.ddfs import DDFS
-
-    file = BytesIO(value.encode() if isinstance(value, str) else value)
-    DDFS(host).push(DDFS.job_oob(name), [(file, key)], delayed=True, token=ddfs_token)
+    oob.save(peer_of(host), name, key, str_to_bytes(value), ddfs_token)
 
 
 def load_oob(host: Any, name: str, key: str) -> bytes | None:
     """A side result of a job, which may be another one than the present; None without one."""
-    from peerdisco.disco.job import Job
-
-    return Job(name, host).oob_get(key)
+    return oob.load(Job(name, peer_of(host)), key)
 
 
 __all__ = [

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from typing import Any, Self
 
+from peerdisco.disco.settings import master as any_node
+
 DISCO_PORT = "8989"
 
 
@@ -73,8 +75,6 @@ def urlresolve(url: str, master: str | None = None) -> str:
     """The URL by which HTTP reaches the same thing."""
     scheme, place, path = urlsplit(url)
     if scheme == "tag":
-        from peerdisco.disco.settings import master as any_node
-
         node = f"http://{place}" if place else master or any_node()
         return urlresolve(f"{node}/ddfs/tag/{path}")
     return urljoin((scheme, place, path))

@@ -116,6 +116,7 @@ class Worker(dict[str, Any]):
 
     def get_modules(self, job: Any, **jobargs: Any) -> list[Any]:
         """The modules that the job's functions name; see `required_modules`."""
+        # Importing a subpackage runs this module first, so this cannot be at the top.
         from peerdisco.disco.worker.classic.modutil import find_modules
 
         return find_modules(filter(callable, (self.getitem(key, job, jobargs) for key in self)))

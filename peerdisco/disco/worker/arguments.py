@@ -15,7 +15,7 @@ from peerdisco.client.submitting.settings import IDLE, checked_streams
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.disco.error import RETRIED
 from peerdisco.disco.nodes import Surroundings, named_modules
-from peerdisco.disco.schemes import refusal
+from peerdisco.disco.opening import refusal
 from peerdisco.disco.util import flatten, iterify, listify
 from peerdisco.disco.worker.classic.external import Program
 from peerdisco.disco.worker.files import describing, nothing, opens_inputs

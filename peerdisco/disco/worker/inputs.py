@@ -8,7 +8,9 @@ from itertools import chain, islice, zip_longest
 from typing import Any
 
 from peerdisco.disco.error import DataError
+from peerdisco.disco.opening import open_input
 from peerdisco.disco.util import iterify
+from peerdisco.disco.worker.task_io import chain_reader
 
 MISSING = object()
 
@@ -25,13 +27,11 @@ def InputIter(  # noqa: N802 - Disco's name
     start: int = 0,
 ) -> Iterator[Any]:
     """The entries of an input from number `start` on. See Input."""
-    from peerdisco.disco.schemes import open_chain
-
     del task
     failure = None
     for url in ReplicaIter(input):
         try:
-            for entry in islice((open or open_chain)(url), start, None):
+            for entry in islice((open or _records)(url), start, None):
                 start += 1
                 yield entry
         except (DataError, OSError, ValueError) as error:
@@ -71,3 +71,7 @@ def ParallelInput(inputs: Iterable[Any], **more: Any) -> Iterator[Any]:  # noqa:
 def MergedInput(inputs: Iterable[Any], **more: Any) -> Iterator[Any]:  # noqa: N802 - Disco's name
     """The entries of some inputs, each of which is in order, in order."""
     return heapq.merge(*(Input(one, **more) for one in inputs))
+
+
+def _records(url: str) -> Iterator[Any]:
+    return chain_reader(open_input(url), None, url)  # type: ignore[arg-type]  # any binary file

@@ -12,6 +12,7 @@ from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.texts.disco_format import is_disco_stream, read_disco
 from peerdisco.dataflow.texts.streams import rewound
 from peerdisco.dataflow.texts.texts import HEAD_BYTES, text_in
+from peerdisco.disco.opening import open_input
 from peerdisco.errors import DataError
 from peerdisco.functions import (
     default_stream,
@@ -134,7 +135,7 @@ class StreamCombiner:
     ) -> None:
         streams = tuple(streams)
         if fd is None:
-            fd = _created(url) if task_output_stream in streams else _opened(url)
+            fd = _created(url) if task_output_stream in streams else open_input(url)
         size = getattr(fd, "size", 0) if size is None else size
         self.fds = [fd, chained(streams, fd, size, url, params)]
 
@@ -154,12 +155,6 @@ class StreamCombiner:
 
 def _created(path: str) -> BinaryIO:
     return open(path, "wb")
-
-
-def _opened(url: str) -> Any:
-    from peerdisco.disco.schemes import open as open_url  # it needs this module
-
-    return open_url(url)
 
 
 DiscoPlainOut = PlainStream

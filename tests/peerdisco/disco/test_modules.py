@@ -62,6 +62,17 @@ except ModuleNotFoundError as error:
     assert (done.stdout, done.stderr) == ("No module named 'disco.nothing'\n", "")
 
 
+def test_any_module_may_be_imported_first():
+    code = f"""
+import importlib, sys
+for name in {MODULES.replace("schemes.scheme_http", "nodes").split()!r}:
+    for loaded in [one for one in sys.modules if one.startswith("peerdisco.disco")]:
+        del sys.modules[loaded]
+    importlib.import_module("peerdisco.disco." + name)
+"""
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
 def test_urls_are_taken_apart_as_in_disco():
     assert ("http", ("host", "8989"), "path") == util.urlsplit("disco://host/path")
     assert ("tag", ("", ""), "t") == util.urlsplit("tag://t")

@@ -19,21 +19,19 @@ from typing import IO, Any
 
 from peerdisco.disco.compat import str_to_bytes
 from peerdisco.disco.error import DiscoError
+from peerdisco.disco.util import EXTERNAL_PROGRAM, external
 
 NUMBER = struct.Struct("<I")
 ITEM_BYTES_MAX = 1 << 30
 LAST_WORDS_S = 5.0
 """So long the reason of a failure is waited for: something else may hold standard error open."""
-OPERATION = "op"
-"""The name of the program among its files."""
 
 Record = tuple[bytes, bytes]
 
 
 def package(files: Iterable[str]) -> dict[str, bytes]:
     """The files of a program by their names; the first is the program."""
-    program, *others = map(Path, files)
-    return {OPERATION: program.read_bytes(), **{file.name: file.read_bytes() for file in others}}
+    return external(files)
 
 
 class Program:
@@ -87,7 +85,7 @@ class Program:
 
     def _started(self, stdin: Any) -> Popen[bytes]:
         folder = Path(f"ext.{self._role}").resolve()
-        program = folder / OPERATION
+        program = folder / EXTERNAL_PROGRAM
         program.chmod(0o700)
         # Disco's manual has the program start among its files; its code starts it above them.
         with suppress(FileExistsError):

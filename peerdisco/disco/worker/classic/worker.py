@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from peerdisco.disco import worker
+from peerdisco.disco.opening import open_input
 from peerdisco.disco.task import Task, put, this_master
 from peerdisco.disco.util import argcount, data_err, err, msg
 from peerdisco.disco.worker import Params
@@ -80,10 +81,8 @@ class Worker(worker.Worker):
             raise ValueError("only inputs can be opened: tasks write to `output`")
 
         def open_entries(url: str) -> Iterator[Any]:
-            from peerdisco.disco.schemes import open as open_url
-
             streams = (*self[f"{stage}_input_stream"], self[f"{stage}_reader"])
-            with open_url(url) as file:
+            with open_input(url) as file:
                 yield from chained(streams, file, getattr(file, "size", 0), url, params)
 
         return open_entries

@@ -1,0 +1,29 @@
+"""Out-of-band results: the side results that tasks `put`, and those that programs save in a tag."""
+
+from __future__ import annotations
+
+from io import BytesIO
+
+from peerdisco.client import DDFS, Job
+from peerdisco.client.resolve import Peer
+from peerdisco.client.storage.entries import name_in
+
+
+def save(peer: Peer, job: str, key: str, value: bytes, token: str | None = None) -> None:
+    """Save a value in the job's tag, which is deleted when the job is purged."""
+    DDFS(peer).push(DDFS.job_oob(job), [(BytesIO(value), key)], delayed=True, token=token)
+
+
+def keys(job: Job) -> list[str]:
+    """The keys of both kinds, saved ones first."""
+    saved = map(name_in, DDFS(job.cluster).blobs(DDFS.job_oob(job.name)))
+    return list(dict.fromkeys([*saved, *Job.oob_list(job)]))
+
+
+def load(job: Job, key: str) -> bytes | None:
+    """The value of a key, or None. A saved value hides one that a task has put."""
+    files, tag, name = DDFS(job.cluster), DDFS.job_oob(job.name), DDFS.safe_name(key)
+    if files.blobs(tag):
+        for file in files.pull(tag, lambda blob: blob == name):
+            return bytes(file.read())
+    return Job.oob_get(job, key) if key in Job.oob_list(job) else None

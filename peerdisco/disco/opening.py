@@ -1,0 +1,37 @@
+"""Opens inputs by URL or by name: the layer below `schemes`, `comm` and the workers' readers."""
+
+from __future__ import annotations
+
+from typing import IO
+
+from peerdisco.client.opening import open_url
+from peerdisco.client.resolve import connect
+from peerdisco.functions import Task
+
+REPLACED = {
+    "discodb": "an index is a job's results, partitioned and sorted by key",
+    "redis": "let the functions of the job connect to it",
+}
+
+
+def open_input(url: str) -> IO[bytes]:
+    """Open a URL, or an input of the running task by its name, as a binary file.
+
+    Raises ValueError for a scheme that is not supported.
+    """
+    if reason := refusal(url):
+        raise ValueError(reason)
+    return open_url(connect(), input_url(url))[0]
+
+
+def refusal(url: object) -> str:
+    """Why a URL cannot be read, and what to do instead; empty for all others."""
+    scheme = str(url).partition("://")[0]
+    return f"{scheme}:// is not supported: {REPLACED[scheme]}" if scheme in REPLACED else ""
+
+
+def input_url(name: str) -> str:
+    """Where an input of the running task is, whose reader got just its name; else the name."""
+    names, urls = (getattr(Task, one, ()) for one in ("inputs", "urls"))
+    found: str = dict(zip(names, urls, strict=True)).get(name, name)
+    return found
