@@ -451,6 +451,6 @@ def _value(name: str, text: str) -> Any:
         return literal_eval(text)
     except (SyntaxError, ValueError):
         from peerdisco.cli.program import load_function
-        from peerdisco.client.submitting.packing import FUNCTIONS_OF_STAGES
+        from peerdisco.client.jobs.packing import FUNCTIONS_OF_STAGES
 
         return load_function(text) if name in FUNCTIONS_OF_STAGES else text

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from peerdisco.client.errors import BadInput, BadJob
 from peerdisco.client.job import Job
-from peerdisco.client.submitting.packing import CLASSIC
+from peerdisco.client.jobs.packing import CLASSIC
 from peerdisco.client.submitting.settings import STREAMS
 from peerdisco.disco.imports import install
 from peerdisco.foreign.packs import is_disco_pack

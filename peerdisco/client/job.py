@@ -29,12 +29,12 @@ from peerdisco.client.errors import (
 from peerdisco.client.jobs.arguments import or_attributes
 from peerdisco.client.jobs.future import VERSION_NEVER, Future
 from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.jobs.packing import packed
 from peerdisco.client.jobs.progress import Show, display
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.names import input_tag, unique_job_name
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import Replicas, ResultUrls, result_iterator
-from peerdisco.client.submitting.packing import packed
 from peerdisco.client.submitting.stages import Pipeline
 from peerdisco.foreign import DISCO_PACK
 from peerdisco_webui.rest.jobs import JobState, JobView
@@ -368,7 +368,7 @@ class Job(Future):
 
         Raises NotFound: No task has left a profile.
         """
-        from peerdisco.client.submitting.profiles import merged
+        from peerdisco.client.jobs.profiles import merged
 
         stage = re.compile(rf"profile-{re.escape(mode) or '.*'}-\d+")
         keys = [key for key in self.oob_list() if stage.fullmatch(key)]

@@ -13,7 +13,7 @@ from typing import Any, Self, cast
 from peerdisco import client
 from peerdisco.client.errors import NotFound, TimedOut
 from peerdisco.client.jobs.future import VERSION_NEVER
-from peerdisco.client.submitting.packing import FUNCTIONS_OF_STAGES
+from peerdisco.client.jobs.packing import FUNCTIONS_OF_STAGES
 from peerdisco.client.warnings import warn
 from peerdisco.disco import JOBPACK_VERSION1, JOBPACK_VERSION2, oob, worker
 from peerdisco.disco.comm import ask

@@ -12,8 +12,8 @@ from typing import Any
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.jobs.inputs import find_inputs
+from peerdisco.client.jobs.packing import CLASSIC
 from peerdisco.client.results import ResultUrls, result_iterator
-from peerdisco.client.submitting.packing import CLASSIC
 from peerdisco.client.submitting.settings import STREAMS
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.client.tagging.tagnames import default_token

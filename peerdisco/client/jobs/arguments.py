@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from functools import wraps
 from typing import Any, ParamSpec, TypeVar
 
+from peerdisco.client.jobs.packing import CLASSIC
 from peerdisco.client.submitting.options import PARAMETERS
-from peerdisco.client.submitting.packing import CLASSIC
 from peerdisco.client.submitting.settings import STREAMS
 from peerdisco.client.warnings import did_you_mean
 

@@ -18,10 +18,10 @@ from typing import Any
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound
 from peerdisco.client.jobs.local_tasks import LocalTasks
+from peerdisco.client.jobs.packing import packed, planned
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.storage.chunks import size_for
-from peerdisco.client.submitting.packing import packed, planned
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.transport.connection import Body

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any
 
-from peerdisco.client.submitting.packing import CLASSIC
+from peerdisco.client.jobs.packing import CLASSIC
 from peerdisco.client.submitting.settings import STREAMS
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.disco import JOBPACK_VERSION1

@@ -19,7 +19,7 @@ from peerdisco.client.errors import BadInput
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.arguments import arguments_of
 from peerdisco.client.jobs.inputs import Input
-from peerdisco.client.submitting.packing import planned
+from peerdisco.client.jobs.packing import planned
 from peerdisco.client.target import LOCAL, Target
 from peerdisco.client.transport.session import Session
 from peerdisco.messages import RunOptions, Stage

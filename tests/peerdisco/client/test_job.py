@@ -36,10 +36,10 @@ from peerdisco.client import (
     result_iterator,
 )
 from peerdisco.client import job as subject
+from peerdisco.client.jobs import packing
+from peerdisco.client.jobs.packing import planned
 from peerdisco.client.names import unique_job_name
 from peerdisco.client.results import ResultUrls
-from peerdisco.client.submitting import packing
-from peerdisco.client.submitting.packing import planned
 from peerdisco.coordination import JobRefused
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.dataflow import UnsafeRecord
