@@ -28,7 +28,8 @@ import msgspec
 
 from peerdisco import limits
 from peerdisco.foreign import DISCO_PACK
-from peerdisco.messages import INPUTS_MAX, WIRE, Grouping, JobSpec, Stage
+from peerdisco.job_options import Destination, sent_to, wire_version
+from peerdisco.messages import INPUTS_MAX, WIRE, Grouping, JobSpec, RunOptions, Stage
 from peerdisco.program_modules import imported_modules, own_modules_by_value
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.urls import split_token
@@ -61,9 +62,6 @@ STAGES = "stages"
 
 READY = "peerdisco.functions"
 """Nodes of the first release do not have these."""
-
-BYTES = "bytes"
-"""As a job's encoding: lines of files stay bytes."""
 
 HINTED = "hinted"
 """Under this name classes travel that only type hints mention."""
@@ -138,6 +136,24 @@ def classic_stages(*, maps: bool, reduces: bool, partitions: int) -> tuple[Stage
         many = maps and partitions > 1
         stages.append(Stage("reduce", Grouping.GROUP_LABEL if many else Grouping.GROUP_ALL))
     return tuple(stages)
+
+
+def new_spec(
+    name: str, stages: tuple[Stage, ...], values: Mapping[str, Any], **fields: Any
+) -> JobSpec:
+    """The spec of a new job with these checked option values.
+
+    `fields` are further fields of the spec, such as its inputs; a `wire` among them is a minimum.
+    """
+    derived = {
+        "owner": "",
+        "inputs": (),
+        "partitions": 0,
+        **sent_to(Destination.SPEC, values),
+        "options": RunOptions(**sent_to(Destination.RUN_OPTIONS, values)),
+    }
+    wire = max(wire_version(values), fields.pop("wire", 1))
+    return JobSpec(name=name, stages=stages, python=PYTHON, wire=wire, **(derived | fields))
 
 
 def build(spec: JobSpec, functions: Mapping[str, Any]) -> bytes:

@@ -25,6 +25,7 @@ from peerdisco.coordination import CoordinationConfig
 from peerdisco.daemon.settings import known_settings
 from peerdisco.execution import ExecutionConfig
 from peerdisco.functions.task import TaskFacts
+from peerdisco.job_options import OPTIONS, Option
 from peerdisco_dht import PlannerConfig, StorageConfig
 from peerdisco_election import RaftConfig
 from peerdisco_gossip import GossipConfig
@@ -224,21 +225,26 @@ def _shown(default: object) -> object:
 
 def job_options() -> Blocks:
     """The arguments of `Job.run`."""
-    text = _doc(peerdisco.Job.run)
-    meanings = _entries(text, "Args")
-    before, _, after = text.partition("Args:\n")
     yield "# Job options"
     yield "The keyword arguments of `Job.run`; the [guide to jobs](../jobs.md) has examples."
-    yield _markdown(before)
+    yield _markdown(_doc(peerdisco.Job.run).partition("Args:\n")[0])
+    yield (
+        "The column *also from* says where else an option can be set: by an attribute of the job "
+        "(*class*), by a global of a file that has no Job class (*module*), or by a flag of "
+        "[`peerdisco job submit`](commands.md#peerdisco-job-submit)."
+    )
     yield _table(
-        ("option", "default", "meaning"),
+        ("option", "default", "also from", "meaning"),
         (
-            (f"`{name}`", f"`{one.default!r}`", _described(name, meanings.get(name)))
-            for name, one in inspect.signature(peerdisco.Job.run).parameters.items()
-            if name != "self"
+            (f"`{one.name}`", f"`{one.default!r}`", _sources(one), one.help)
+            for one in OPTIONS.values()
         ),
     )
-    yield _markdown(after.partition("\n\n")[2])
+
+
+def _sources(option: Option) -> str:
+    flag = [f"`--{option.name.replace('_', '-')}`"] if option.flag else []
+    return ", ".join([*(str(source.name).lower() for source in option.sources), *flag])
 
 
 def settings() -> Blocks:

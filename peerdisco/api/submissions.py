@@ -14,6 +14,7 @@ from peerdisco.api.failures import translated
 from peerdisco.coordination.inputs.resolving import Unresolvable, names_tag, resolve
 from peerdisco.foreign.packs import DiscoPack, PackInput
 from peerdisco.functions.commands import Command, command_functions
+from peerdisco.job_options import Destination, sent_to
 from peerdisco.messages import INPUTS_MAX, Input, JobSpec, RunOptions
 from peerdisco_common.urls import TAG, split_token
 from peerdisco_dht import Caller as TagCaller
@@ -95,17 +96,14 @@ class Submissions:
         if not pack.stages:
             raise BadRequest("Invalid job pipeline: it has no stages")
         _check_count(len(inputs), sum(len(one.urls) for one in inputs))
-        return JobSpec(
-            name=self.unique_name(pack.prefix),
-            owner=pack.owner,
-            stages=pack.stages,
+        return jobpack.new_spec(
+            self.unique_name(pack.prefix),
+            pack.stages,
+            {"owner": pack.owner, "save_results": pack.save_results},
             inputs=tuple(readable(one.urls) for one in inputs),
-            partitions=0,
-            python=jobpack.PYTHON,
-            submitted_at=self._wall_time(),
-            save_results=pack.save_results,
-            wire=WIRE,
             labels=tuple(one.label for one in inputs),
+            submitted_at=self._wall_time(),
+            wire=WIRE,
             options=options,
             worker=pack.worker,
         )
@@ -125,24 +123,27 @@ class Submissions:
         commands = {"map": job.map, "reduce": job.reduce}
         functions = {key: Command(line, job.ok_exit) for key, line in commands.items() if line}
         inputs, protected = await self._inputs(map(_replicas, job.input), caller.token)
-        spec = JobSpec(
-            name=self.unique_name(job.name),
-            owner=job.owner or caller.user,
-            stages=jobpack.classic_stages(
+        values = {
+            **command_functions(functions),
+            **({"required_files": job.files} if job.files else {}),
+            "owner": job.owner or caller.user,
+            "partitions": job.partitions,
+            "save_results": job.save_results,
+        }
+        spec = jobpack.new_spec(
+            self.unique_name(job.name),
+            jobpack.classic_stages(
                 maps=bool(job.map), reduces=bool(job.reduce), partitions=job.partitions
             ),
+            values,
             inputs=tuple(one.urls for one in inputs),
-            partitions=job.partitions,
-            python=jobpack.PYTHON,
-            submitted_at=self._wall_time(),
-            save_results=job.save_results,
             origins=tuple(one.origin for one in inputs) if protected else (),
-            wire=WIRE,
             protected_tags=tuple(protected),
+            submitted_at=self._wall_time(),
+            wire=WIRE,
         )
-        files = {"required_files": job.files} if job.files else {}
         try:
-            return jobpack.build(spec, {**command_functions(functions), **files})
+            return jobpack.build(spec, sent_to(Destination.WORKER, values))
         except jobpack.BadPack as error:
             raise BadRequest(str(error)) from None
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from ast import literal_eval
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -12,6 +13,7 @@ import click
 from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, warnings_printed
 from peerdisco.cli.stream import stream
+from peerdisco.job_options import FUNCTION_OPTIONS, OPTIONS
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -35,19 +37,25 @@ def _function(_context: click.Context, _option: click.Parameter, text: str | Non
     return None if text is None else load_function(text)
 
 
+def _job_flags(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the flags in the table of job options to a command."""
+    for option in reversed(OPTIONS.values()):
+        if (flag := option.flag) is not None:
+            command = click.option(
+                *filter(None, [flag.short, "--" + option.name.replace("_", "-")]),
+                type=flag.kind if flag.minimum is None else click.IntRange(flag.minimum),
+                metavar=flag.metavar,
+                callback=_function if option.is_function else None,
+                help=flag.help,
+            )(command)
+    return command
+
+
 @job.command()
 @click.argument("program", metavar="[PROGRAM]", default="-")
 @click.argument("inputs", nargs=-1, metavar="[INPUT]...")
 @click.option("-n", "--name", help="Prefix of the job's name.")
-@click.option(
-    "-m", "--map", metavar="MODULE:FUNCTION", callback=_function, help="The map function."
-)
-@click.option(
-    "-r", "--reduce", metavar="MODULE:FUNCTION", callback=_function, help="The reduce function."
-)
-@click.option("--partitions", type=click.IntRange(0), help="Number of reduce tasks.")
-@click.option("--save", type=bool, help="Keep the results under a tag.")
-@click.option("--profile", type=bool, help="Profile the functions, for `pstats`.")
+@_job_flags
 @click.option("-S", "scheduler", type=(str, str), multiple=True, hidden=True)  # as Disco's
 @click.option(
     "-P",
@@ -57,14 +65,6 @@ def _function(_context: click.Context, _option: click.Parameter, text: str | Non
     metavar="NAME VALUE",
     help="An argument of the job, as in `-P params VALUE`; repeatable.",
 )
-@click.option("--retries", type=int, help="Retries of a failed task.")
-@click.option("--timeout", type=float, help="Time limit of a task, in seconds.")
-@click.option("--memory", metavar="SIZE", help="Memory limit of a task, such as 2G.")
-@click.option(
-    "--max-failed-inputs", type=float, help="Tolerated share of failed inputs, such as 0.01."
-)
-@click.option("--max-cores", type=int, help="Maximum number of tasks at a time.")
-@click.option("--priority", type=int, help="Priority of the job; higher ones go first [0].")
 @click.option("--wait", is_flag=True, help="Show progress, and print the result URLs.")
 @client_command
 def submit(
@@ -451,6 +451,5 @@ def _value(name: str, text: str) -> Any:
         return literal_eval(text)
     except (SyntaxError, ValueError):
         from peerdisco.cli.program import load_function
-        from peerdisco.client.jobs.packing import FUNCTIONS_OF_STAGES
 
-        return load_function(text) if name in FUNCTIONS_OF_STAGES else text
+        return load_function(text) if name in FUNCTION_OPTIONS else text

@@ -15,29 +15,13 @@ from typing import TYPE_CHECKING, Any
 
 from peerdisco.client.errors import BadInput, BadJob
 from peerdisco.client.job import Job
-from peerdisco.client.jobs.packing import CLASSIC
-from peerdisco.client.submitting.settings import STREAMS
 from peerdisco.disco.imports import install
 from peerdisco.foreign.packs import is_disco_pack
+from peerdisco.job_options import OPTIONS, Source
 from peerdisco.terminal import unguarded_terminal
 
 if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
-
-_SETTINGS = (
-    *CLASSIC,
-    *STREAMS,
-    "input",
-    "partitions",
-    "params",
-    "save_results",
-    "encoding",
-    "isolated",
-    "pipeline",
-    "required_files",
-    "required_modules",
-)
-"""Arguments of `run` that are looked for in a module without a Job class."""
 
 
 def load(program: str, name: str | None, cluster: Cluster) -> tuple[Job, dict[str, Any]]:
@@ -149,9 +133,10 @@ def _told(error: Exception, module: ModuleType) -> str:
 def _from_functions(
     module: ModuleType, name: str | None, cluster: Cluster
 ) -> tuple[Job, dict[str, Any]]:
-    found = {key: getattr(module, key) for key in _SETTINGS if hasattr(module, key)}
+    keys = [key for key, option in OPTIONS.items() if Source.MODULE in option.sources]
+    found = {key: getattr(module, key) for key in keys if hasattr(module, key)}
     if not {"map", "reduce", "pipeline"} & found.keys():
         raise BadJob(f"{module.__file__} has neither a Job class nor functions map and reduce")
     if "pipeline" in found:  # map and reduce may be functions of its stages
-        found = {key: one for key, one in found.items() if key not in (*CLASSIC, *STREAMS)}
+        found = {key: one for key, one in found.items() if not OPTIONS[key].stage}
     return Job(name or module.__name__.replace(".", "_"), cluster), found

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import (
-    BadJob,
     JobError,
     NoCluster,
     NotFound,
@@ -26,10 +25,10 @@ from peerdisco.client.errors import (
     StillRunning,
     Unavailable,
 )
-from peerdisco.client.jobs.arguments import or_attributes
 from peerdisco.client.jobs.future import VERSION_NEVER, Future
 from peerdisco.client.jobs.inputs import Input
-from peerdisco.client.jobs.packing import packed
+from peerdisco.client.jobs.packing import packed, worker_pack
+from peerdisco.client.jobs.planning import planned, takes_job_options
 from peerdisco.client.jobs.progress import Show, display
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.names import input_tag, unique_job_name
@@ -87,7 +86,7 @@ class Job(Future):
         self._peer = connect(self._peer)
         return self._peer
 
-    @or_attributes
+    @takes_job_options
     def run(  # noqa: PLR0913, RUF100 - the parameters of a Disco job
         self,
         *,
@@ -130,64 +129,7 @@ class Job(Future):
     ) -> Self:
         """Submit the job under a new unique name; returns when it is safe in the cluster.
 
-        A parameter that is not given is taken from the attribute of that name, if there is one.
-        Attributes are not read for `encoding`, `isolated`, `temporary`, `schemes`, `runner`,
-        `retries` and the parameters after it.
-
-        Args:
-            input: Files of this machine, tags, URLs, or lists of URLs of replicas.
-            map: `map(entry, params)` yields (key, value) pairs.
-            reduce: `reduce(iter, params)` yields pairs, or `reduce(iter, out, params)` adds them.
-            partitions: Number of partitions of the map output, and so of reduce tasks.
-            params: Passed to every function; each task has its own copy. Default: an empty
-                `Params`.
-            combiner: `combiner(key, value, buffer, done, params)` combines the output of a map task
-                before it is written.
-            partition: `partition(key, partitions, params)` returns the number of a partition.
-            sort: Whether reduce sees its input sorted by key.
-            map_reader: `map_reader(file, size, url, params)` yields entries; files stay whole.
-            map_init: `map_init(iter, params)`, once before the entries of a task.
-            reduce_reader: Like `map_reader`, for a job without a map.
-            reduce_init: Like `map_init`, for reduce tasks.
-            save_results: Keep the results under the tag `disco:results:<job>`.
-            save: Another name for `save_results`.
-            owner: Displayed owner of the job; `user@host` when left out.
-            encoding: Encoding of the text in the inputs. Default: UTF-8, or as a byte order mark
-                says. With `bytes`, lines are not decoded.
-            isolated: Whether each task, however short, has a process of its own.
-            pipeline: The stages of a job that is more than a map and a reduce: a list of
-                (grouping, Stage) pairs.
-            map_input_stream: Functions `(stream, size, url, params)`, applied in order, that turn
-                an input file into what `map_reader` gets, or into entries.
-            map_output_stream: Functions `(stream, label, url, params)` that turn an output file
-                into an object with `add(key, value)` and `close()`.
-            reduce_input_stream: Like `map_input_stream`, for reduce tasks.
-            reduce_output_stream: Like `map_output_stream`, for reduce tasks.
-            required_files: Files that each task finds in `lib/` of its working directory, or a
-                mapping from paths in that directory to contents.
-            required_modules: Your own modules that are imported by a computed name; all others are
-                found and sent.
-            profile: Whether to profile the functions; `job.profile_stats().print_stats(20)` shows
-                the result.
-            status_interval: A task reports its progress after this many entries.
-            temporary: Whether the results stay on the nodes that made them, for jobs that read them
-                next. Lost ones are recomputed until the job is killed or purged.
-            schemes: Functions that open inputs: `{"db": open_row}` for `db://...`, where
-                `open_row(url)` returns a binary file. fsspec opens all others that nodes do not.
-            runner: With `inline` all tasks run in this process, one after the other, for a
-                debugger: exceptions come from here. There are at least two maps, if the input can
-                be split, and two reduces; `partitions=None` keeps to one.
-            retries: How often a task is retried after a transient failure.
-            retry_on: Exceptions of the functions that count as transient, in addition to system
-                errors.
-            timeout: Time limit of a task in seconds, after which it is ended and retried;
-                `math.inf` for none.
-            memory: Memory limit of a task's process, in bytes or such as `'2G'`. On Linux, more
-                raises `MemoryError`.
-            max_failed_inputs: The share of the inputs that may fail permanently without ending the
-                job. The results lack them, and an event names each.
-            max_cores: Maximum number of tasks at a time.
-            priority: Jobs with a higher priority get free slots first. Default: 0.
+        An option that Disco had is taken from the job's attribute of that name if it is not given.
 
         The defaults of `retries`, `timeout`, `memory` and `max_failed_inputs` are the settings
         `coordination.job.*` of the node that accepts the job.
@@ -220,24 +162,20 @@ class Job(Future):
 
         Raises what `run` raises.
         """
-        from peerdisco.client.submitting.programs import worker_pack
-
         pack = worker_pack(program, stages, files, environment)
-        given = {"input": input, "save_results": save_results, DISCO_PACK: pack}
-        return self._submit({**given, **dict.fromkeys(("owner", "save", "temporary", "encoding"))})
+        return self._submit({"input": input, "save_results": save_results, DISCO_PACK: pack})
 
     def _submit(self, arguments: dict[str, Any]) -> Self:
         """Submit a job with all the arguments of `run`."""
         name = unique_job_name(self.name.partition("@")[0])
-        runner, self._inline = arguments.pop("runner", None), None
-        if runner is not None:
-            if runner != "inline":
-                raise BadJob(f"runner must be 'inline' or None; got {runner!r:.100}")
+        self._inline = None
+        if arguments.get("runner") == "inline":
             from peerdisco.client.jobs.inline import run_inline  # loads what runs tasks
 
             self._inline, self.name = run_inline(self._peer, name, arguments), name
             return self
-        pack, pushed = packed(self.cluster, name, arguments)
+        plan = planned(arguments)
+        pack, pushed = packed(self.cluster, name, plan)
         is_sent = False
         try:
             if pushed:

@@ -13,7 +13,6 @@ from typing import Any, Self, cast
 from peerdisco import client
 from peerdisco.client.errors import NotFound, TimedOut
 from peerdisco.client.jobs.future import VERSION_NEVER
-from peerdisco.client.jobs.packing import FUNCTIONS_OF_STAGES
 from peerdisco.client.warnings import warn
 from peerdisco.disco import JOBPACK_VERSION1, JOBPACK_VERSION2, oob, worker
 from peerdisco.disco.comm import ask
@@ -28,9 +27,10 @@ from peerdisco.disco.worker import simple
 from peerdisco.disco.worker.arguments import ELSEWHERE, WITHOUT_EFFECT, adapted, up_to_stage
 from peerdisco.disco.worker.classic import worker as classic
 from peerdisco.disco.worker.stages import as_pipeline, chosen, overridden
+from peerdisco.job_options import FUNCTION_OPTIONS, OPTIONS
 from peerdisco_webui.rest.jobs import JobState, JobView
 
-PARAMETERS = frozenset(signature(client.Job.run).parameters) - {"self"}
+PARAMETERS = frozenset(OPTIONS)
 """Of `run` that have an effect."""
 TOLD = ("input", "owner", "scheduler", "save_results")
 """What the worker's `jobdict` says of the job, beside its name."""
@@ -65,7 +65,7 @@ class Job(client.Job):
     def __init_subclass__(cls, **more: Any) -> None:
         """Functions of the job may stand in the class as they are, without `self`."""
         super().__init_subclass__(**more)
-        for name in FUNCTIONS_OF_STAGES:
+        for name in FUNCTION_OPTIONS:
             function = vars(cls).get(name)
             if isinstance(function, FunctionType):
                 first = next(iter(signature(function).parameters), "self")

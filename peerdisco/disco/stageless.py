@@ -12,12 +12,11 @@ from typing import Any
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.jobs.inputs import find_inputs
-from peerdisco.client.jobs.packing import CLASSIC
 from peerdisco.client.results import ResultUrls, result_iterator
-from peerdisco.client.submitting.settings import STREAMS
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tagging.walking import expand
+from peerdisco.job_options import CLASSIC_OPTIONS
 from peerdisco_webui.rest.jobs import JobView
 
 STAGE = "inputs-as-results"
@@ -33,7 +32,7 @@ def listing(cluster: Cluster, arguments: Mapping[str, Any]) -> dict[str, Any]:
     found = find_inputs(cluster, arguments["input"], arguments["schemes"] or ())
     entries = [[one.absolute().as_uri()] if isinstance(one, Path) else one for one in found]
     urls = [list(entry) for entry in expand(cluster, entries, token=default_token(write=False))]
-    unused = (*CLASSIC, *STREAMS, "partitions", "save", "save_results", "max_failed_inputs")
+    unused = (*CLASSIC_OPTIONS, "save", "save_results", "max_failed_inputs")
     return {
         **arguments,
         **dict.fromkeys(unused),

@@ -24,7 +24,7 @@ from peerdisco.dataflow.texts.streams import rewound
 from peerdisco.dataflow.texts.texts import HEAD_BYTES
 from peerdisco.functions.ready import nop_map
 from peerdisco.functions.task import Task
-from peerdisco.jobpack import BYTES
+from peerdisco.job_options import BYTES
 
 BLOCK_BYTES = 1 << 16
 BLOCK_LINES = 1024

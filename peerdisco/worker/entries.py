@@ -51,7 +51,7 @@ from peerdisco.dataflow.texts.lines import decoded
 from peerdisco.dataflow.texts.streams import READ_BYTES, joined
 from peerdisco.dataflow.texts.texts import HEAD_BYTES
 from peerdisco.disk_space import NO_ROOM
-from peerdisco.jobpack import BYTES
+from peerdisco.job_options import BYTES
 from peerdisco.util import call_reader
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.remote_inputs import RemoteInputs

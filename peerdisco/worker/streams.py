@@ -23,7 +23,8 @@ from peerdisco.dataflow.texts.disco_format import is_disco_stream, read_disco
 from peerdisco.dataflow.texts.streams import rewound
 from peerdisco.dataflow.texts.texts import HEAD_BYTES
 from peerdisco.functions.streams import task_input_stream, task_output_stream
-from peerdisco.jobpack import BYTES, STAGES
+from peerdisco.job_options import BYTES
+from peerdisco.jobpack import STAGES
 from peerdisco.util import argument_count, call_reader
 from peerdisco.worker.loading import BadFunctions, Functions
 from peerdisco.worker.messages import InputKind, LocalInput

@@ -2,9 +2,9 @@
 
 import pytest
 
-from peerdisco.client.submitting.options import run_options
 from peerdisco.daemon.settings import known_settings, parse_settings, setting_lookup
 from peerdisco.errors import ConfigurationError
+from peerdisco.job_options import checked
 from peerdisco.overrides import with_overrides
 from peerdisco_dht import StorageConfig
 
@@ -27,7 +27,7 @@ def test_settings_change_only_their_fields():
 
 @pytest.mark.parametrize("text", ["1.5G", "1.5g", "1536MB", "1.5 GiB"])
 def test_sizes_are_written_as_for_the_memory_of_a_job(text):
-    size = run_options({"memory": text}).memory_bytes
+    size = checked({"memory": text})["memory"]
     names = ("coordination.job.memory_bytes", "storage.repair_bytes_per_s")
     assert [3 << 29] * 3 == [size, *parse_settings([f"{name}={text}" for name in names]).values()]
 

@@ -18,7 +18,8 @@ from typing import Any
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound
 from peerdisco.client.jobs.local_tasks import LocalTasks
-from peerdisco.client.jobs.packing import packed, planned
+from peerdisco.client.jobs.packing import packed
+from peerdisco.client.jobs.planning import planned
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.storage.chunks import size_for
@@ -45,9 +46,9 @@ def run_inline(peer: Peer, name: str, arguments: dict[str, Any]) -> InlineCluste
     """Run a job with these arguments of `Job.run`; the cluster that knows its results."""
     if arguments["partitions"] == 1 and arguments["reduce"] is not None:
         arguments = arguments | {"partitions": TASKS_MIN}
-    cluster = InlineCluster(peer)
-    pack, _ = packed(cluster, name, arguments)  # what could not be sent is refused here too
-    cluster.run(parse(pack).spec, planned(arguments).functions)
+    cluster, plan = InlineCluster(peer), planned(arguments)
+    pack, _ = packed(cluster, name, plan)  # what could not be sent is refused here too
+    cluster.run(parse(pack).spec, plan.functions)
     return cluster
 
 

@@ -22,6 +22,7 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import did_you_mean
+from peerdisco.job_options import BYTES
 from peerdisco_common.urls import BLOB, DIR, READ_BY_NODES, TAG, has_scheme, is_foreign
 from peerdisco_webui.rest.disco_urls import blob_of
 from peerdisco_webui.rest.file_names import Part, file_name, printable_name, readable
@@ -132,7 +133,6 @@ def _chunked(
 ) -> Pushed:
     from peerdisco.client.storage.chunk_contents import Chunking  # these load what compresses
     from peerdisco.client.storage.chunking import store
-    from peerdisco.jobpack import BYTES
 
     total = sum(path.stat().st_size for path in paths)
     chunking = Chunking(

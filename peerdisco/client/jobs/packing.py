@@ -1,132 +1,55 @@
-"""The job pack for what `Job.run` is asked for, and the files that are pushed for it.
+"""Builds the job pack for a `Plan`, and uploads the job's local input files.
 
-What cannot be packed, or would not be taken, is refused before any file is pushed.
+A job that cannot be pickled, or that the nodes would refuse, is refused before any upload.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Mapping, Sized
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from types import FunctionType
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.inputs import count_inputs, find_inputs, push_inputs
+from peerdisco.client.jobs.planning import Plan
 from peerdisco.client.names import input_tag, owner
 from peerdisco.client.results import ResultUrls
-from peerdisco.client.submitting.options import retried, run_options
-from peerdisco.client.submitting.settings import STREAMS, checked_settings, idle_settings
-from peerdisco.client.submitting.stages import described_stages, takes
 from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.client.warnings import warn
-from peerdisco.foreign import DISCO_PACK
-from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec, RunOptions, Stage
-from peerdisco.util import argument_count
+from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec
 from peerdisco_common.urls import JOB, is_foreign
 
 KEEP_S = 3600.0
-"""So long another job can go on from the finished stages of one that died."""
+"""How long the outputs of a failed job's finished stages stay, for another job to read."""
 
 _PICKLING = ModuleLock()
-"""Which modules travel is registered with cloudpickle for all threads of a program alike."""
-
-CLASSIC = (
-    "map",
-    "reduce",
-    "combiner",
-    "partition",
-    "map_init",
-    "reduce_init",
-    "map_reader",
-    "reduce_reader",
-    "sort",
-)
-"""The functions and settings of a classic job's two stages."""
-FUNCTIONS_OF_STAGES = tuple(name for name in CLASSIC if name != "sort")
-
-FUNCTIONS = (*CLASSIC, "params", "encoding", "isolated", "surroundings")
-"""Parameters that travel to the workers. The last prepare the process where they are unpickled;
-only jobs of `peerdisco.disco` have some."""
-
-SINCE_WIRE_2 = (
-    "pipeline",
-    "encoding",
-    "isolated",
-    "required_files",
-    "required_modules",
-    "profile",
-    "status_interval",
-    "temporary",
-    DISCO_PACK,
-    "schemes",
-    "retry_on",
-    *STREAMS,
-)
-"""Nodes of the first release would ignore these, so they refuse such a job, or are left out."""
+"""The modules to be pickled by value are registered with cloudpickle for all threads at once."""
 
 
-class Plan(NamedTuple):
-    """What a job is, apart from its inputs.
+def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[str, ...], ...]]:
+    """The job pack, and the URLs of the files that were uploaded for it."""
+    from peerdisco import jobpack  # programs that only look at jobs do not need it
 
-    Attributes:
-        stages: As the coordinator knows them.
-        functions: What travels to the workers, by name.
-        partitions: How many labels the map of a classic job writes.
-        splits: Whether the first stage reads lines or rows, so that a file may be cut between them.
-        rows: Whether it reads the rows of tables.
-        options: About failures and resources.
-        worker: The program in another language, for people.
-    """
-
-    stages: tuple[Stage, ...]
-    functions: dict[str, Any]
-    partitions: int
-    splits: bool
-    rows: bool = False
-    options: RunOptions = RunOptions()
-    worker: str = ""
-
-
-def packed(
-    cluster: Cluster, name: str, arguments: dict[str, Any]
-) -> tuple[bytes, tuple[tuple[str, ...], ...]]:
-    """The job pack, and the files that were pushed for it.
-
-    What cannot be packed, or would not be taken, is refused before any file is pushed.
-    """
-    # Packing loads cloudpickle; programs that only look at jobs do without.
-    from peerdisco import jobpack
-
-    plan = planned(arguments)
-    saves = bool(arguments["save_results"] or arguments["save"])
-    if saves and arguments["temporary"]:
-        raise BadJob("temporary results cannot be saved under a tag: choose one of the two")
-    if not isinstance(arguments["owner"] or "", str):
-        raise BadJob(f"owner must be a text; got {arguments['owner']!r:.100}")
-    spec = JobSpec(
-        name=name,
-        owner=arguments["owner"] or os.environ.get("DISCO_JOB_OWNER") or owner(),
-        stages=plan.stages,
-        inputs=(),
-        partitions=plan.partitions,
-        python=jobpack.PYTHON,
+    default_owner = os.environ.get("DISCO_JOB_OWNER") or owner()
+    spec = jobpack.new_spec(
+        name,
+        plan.stages,
+        {"owner": default_owner, **plan.values},
         submitted_at=time.time_ns() / 1e9,
-        save_results=saves,
-        wire=2 if plan.options != RunOptions() or any(map(arguments.get, SINCE_WIRE_2)) else 1,
-        temporary=bool(arguments["temporary"]),
         keep_s=KEEP_S,
-        options=plan.options,
         worker=plan.worker,
     )
+    if spec.save_results and spec.temporary:
+        raise BadJob("temporary results cannot be saved under a tag: choose one of the two")
     protected: list[str] = []
-    schemes = arguments.get("schemes") or ()
-    found = find_inputs(cluster, arguments["input"], schemes, protected.append)
+    inputs: Any = plan.values.get("input")
+    found = find_inputs(cluster, inputs, plan.values.get("schemes", ()), protected.append)
     try:
         if any(isinstance(entry, Path) for entry in found):
             pack = _build(spec, plan.functions)
@@ -137,14 +60,15 @@ def packed(
             found,
             split=plan.splits,
             rows=plan.rows,
-            encoding=arguments["encoding"],
+            encoding=plan.values.get("encoding"),
         )
+        has_foreign_input = any(is_foreign(url) for urls in pushed.inputs for url in urls)
         spec = msgspec.structs.replace(
             spec,
             inputs=pushed.inputs,
-            wire=2 if any(is_foreign(url) for urls in pushed.inputs for url in urls) else spec.wire,
+            wire=max(2, spec.wire) if has_foreign_input else spec.wire,
             origins=pushed.origins,
-            labels=_labels(pushed.inputs) if arguments.get("pipeline") else (),
+            labels=_labels(pushed.inputs) if "pipeline" in plan.values else (),
             temporary_tag=input_tag(name) if pushed.pushed else "",
             protected_tags=tuple(dict.fromkeys(protected)),
         )
@@ -152,7 +76,7 @@ def packed(
     except (jobpack.Unpicklable, jobpack.BadPack) as error:
         raise BadJob(str(error)) from error
     is_read = plan.stages[0].grouping is Grouping.SPLIT  # a task of `group_all` runs without input
-    if is_read and not found and not isinstance(arguments["input"], ResultUrls):
+    if is_read and not found and not isinstance(inputs, ResultUrls):
         warn("the job has no input")
     return pack, pushed.pushed
 
@@ -189,118 +113,31 @@ def _build(spec: JobSpec, functions: dict[str, Any]) -> bytes:
         return jobpack.build(spec, functions)
 
 
-def planned(arguments: Mapping[str, Any]) -> Plan:
-    """The stages of a job with their functions. Raises BadJob."""
-    plan = _stages(arguments)._replace(options=run_options(arguments))
-    if plan.options.max_failed_inputs and plan.stages[0].grouping is not Grouping.SPLIT:
-        raise BadJob(
-            "max_failed_inputs needs a map, or a first stage with the grouping 'split': other "
-            "tasks read all inputs"
-        )
-    return plan
+def worker_pack(
+    program: str | Path,
+    stages: Mapping[str, str],
+    files: Iterable[str | Path],
+    environment: Mapping[str, str],
+) -> bytes:
+    """One of Disco's job packs with a program and the files that it needs. Raises BadJob."""
+    from peerdisco.foreign.packs import BadDiscoPack, build_disco, parse_disco
 
-
-def _stages(arguments: Mapping[str, Any]) -> Plan:
-    if (pack := arguments.get(DISCO_PACK)) is not None:
-        from peerdisco.foreign.packs import parse_disco
-
-        parsed = parse_disco(pack)
-        functions = {DISCO_PACK: pack}
-        return Plan(parsed.stages, functions, 0, splits=True, worker=parsed.worker)
-    splits, rows = _splits(arguments)
-    arguments = _with_commands(arguments)
-    get = arguments.get
-    _check_encoding(get("encoding"))
-    functions = {key: arguments[key] for key in FUNCTIONS if get(key) is not None}
-    functions |= checked_settings(arguments)
-    if get("retry_on"):
-        functions["retry_on"] = retried(get("retry_on"))
-    if get("pipeline") is None:
-        if idle := idle_settings(arguments):
-            functions["warnings"] = idle
-        return Plan(_classic(arguments), functions, _partitions(get("partitions")), splits, rows)
-    if classic := [key for key in (*CLASSIC, *STREAMS, "partitions") if get(key) not in (None, ())]:
-        raise BadJob(
-            f"a job with a pipeline cannot have {' and '.join(classic)}: its stages have the "
-            "functions"
-        )
-    stages, functions["stages"] = described_stages(arguments["pipeline"])
-    first = functions["stages"][stages[0].name]
-    return Plan(stages, functions, 0, splits="input_stream" not in first)
-
-
-def _splits(arguments: Mapping[str, Any]) -> tuple[bool, bool]:
-    """Whether the files of a classic job may be cut between lines, or between rows of tables."""
-    from peerdisco.dataflow.reader_kinds import splits_of  # its package loads zstandard
-
-    splits, rows = splits_of(arguments.get("map_reader"))
-    reads_files = arguments.get("map") is None or arguments.get("map_input_stream")
-    return splits and not reads_files, rows
-
-
-def _with_commands(arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The arguments with functions in place of commands."""
-    from peerdisco.functions.commands import command_functions  # it loads what compresses
-
-    functions = command_functions(arguments)
-    for name in functions.keys() - {"map", "reduce", "sort"}:
-        if arguments.get(name):
-            raise BadJob(f"a Command reads and writes lines: it cannot have a {name}")
-    return {**arguments, **functions}
-
-
-def _classic(arguments: Mapping[str, Any]) -> tuple[Stage, ...]:
-    """The stages of a classic job. Raises BadJob."""
-    from peerdisco import jobpack
-
-    for name in FUNCTIONS_OF_STAGES:
-        if arguments.get(name) is not None and not callable(arguments[name]):
-            raise BadJob(f"{name} must be a function; got {arguments[name]!r:.100}")
-    mapping, reducing = (arguments.get(name) is not None for name in ("map", "reduce"))
-    if not mapping and not reducing:
-        raise BadJob("a job needs a map or a reduce function, or a pipeline")
-    inputs = arguments.get("input")
-    if not isinstance(inputs, Sized) or len(inputs):  # without any, they need not be called
-        _check_calls(arguments.get("map"), arguments.get("reduce"))
-    partitions = _partitions(arguments.get("partitions"))
-    return jobpack.classic_stages(maps=mapping, reduces=reducing, partitions=partitions)
-
-
-def _check_calls(mapper: Any, reducer: Any) -> None:
-    """Raises BadJob for a function that is sure to fail as tasks call it."""
-    if _is_plain(mapper) and not takes(mapper, ("entry", "params")):
-        raise BadJob(f"map must take (entry, params){_about_self(mapper)}")
-    if _is_plain(reducer):
-        out = ("out",) if argument_count(reducer) > 2 else ()
-        if not takes(reducer, ("iter", *out, "params")):
-            forms = "(iter, params) or (iter, out, params)"
-            raise BadJob(f"reduce must take {forms}{_about_self(reducer)}")
-
-
-def _is_plain(function: Any) -> bool:
-    """Whether its signature is that of its code; other callables may take more than they say."""
-    function = getattr(function, "__func__", function)
-    return isinstance(function, FunctionType) and not hasattr(function, "__signature__")
-
-
-def _about_self(function: Callable[..., Any]) -> str:
-    return " after self, or be a @staticmethod" if hasattr(function, "__self__") else ""
-
-
-def _check_encoding(name: object) -> None:
-    from peerdisco.jobpack import BYTES
-
+    paths = [Path(program), *map(Path, files)]
+    jobdict = {
+        "prefix": "job",
+        "owner": owner(),
+        "worker": f"./{paths[0].name}",
+        "pipeline": [[name, grouping, False] for name, grouping in stages.items()],
+        "inputs": [],
+    }
     try:
-        if name in (None, BYTES) or (isinstance(name, str) and "".encode(name) is not None):
-            return
-    except LookupError:
-        pass
-    raise BadJob(f"unknown text encoding {name!r}: use one that Python supports, such as 'latin-1'")
-
-
-def _partitions(value: object) -> int:
-    if value is None:
-        return 0
-    if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        raise BadJob(f"partitions must be an integer or None; got {value!r}")
-    return value
+        contents = {path.name: path.read_bytes() for path in paths}
+        pack = build_disco(jobdict, contents, environment)
+        parse_disco(pack)
+    except OSError as error:
+        raise BadJob(f"cannot read {error.filename}: {error.strerror}") from None
+    except BadDiscoPack as error:
+        raise BadJob(str(error)) from None
+    if len(contents) < len(set(paths)):
+        raise BadJob("two files of the worker have the same name")
+    return pack

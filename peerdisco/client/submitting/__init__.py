@@ -1,1 +1,1 @@
-"""From what a program asks for to the job pack that the cluster gets."""
+"""Holds only `stages.py`, which cannot move to `../jobs/` because job packs name it."""

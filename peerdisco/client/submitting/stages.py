@@ -9,7 +9,7 @@ from typing import Any
 
 from peerdisco import messages
 from peerdisco.client.errors import BadJob
-from peerdisco.client.submitting.settings import checked_streams
+from peerdisco.job_options import stream_chain
 from peerdisco.messages import Grouping
 
 FUNCTIONS = {
@@ -65,7 +65,10 @@ StageFunctions = dict[str, dict[str, Any]]
 def described_stages(
     pipeline: Pipeline,
 ) -> tuple[tuple[messages.Stage, ...], dict[str, dict[str, Any]]]:
-    """The stages as the coordinator knows them, and their functions by name. Raises BadJob."""
+    """The stages as the coordinator knows them, and their functions by name.
+
+    Raises BadJob and BadOption.
+    """
     if isinstance(pipeline, str) or not isinstance(pipeline, Iterable):
         raise BadJob(f"pipeline must be a list of (grouping, Stage) pairs; got {pipeline!r:.100}")
     stages: list[messages.Stage] = []
@@ -106,7 +109,7 @@ def _functions(name: str, stage: Stage) -> dict[str, Any]:
     for key, arguments in FUNCTIONS.items():
         if given[key] is not None and not callable(given[key]):
             raise BadJob(f"{key} of stage {name!r} must be a function; got {given[key]!r:.100}")
-        if given[key] is not None and not takes(given[key], arguments):
+        if given[key] is not None and not accepts(given[key], arguments):
             raise BadJob(f"{key} of stage {name!r} must take ({', '.join(arguments)})")
         if key != "input_hook" and isgeneratorfunction(given[key]):
             raise BadJob(
@@ -116,11 +119,11 @@ def _functions(name: str, stage: Stage) -> dict[str, Any]:
     if stage.process is None:
         raise BadJob(f"stage {name!r} has no process function")
     for key, sent in STREAMS.items():
-        given[sent] = checked_streams(f"{key} of stage {name!r}", getattr(stage, key))
+        given[sent] = stream_chain(f"{key} of stage {name!r}", getattr(stage, key))
     return {key: value for key, value in given.items() if value}
 
 
-def takes(function: Callable[..., Any], arguments: Sequence[str]) -> bool:
+def accepts(function: Callable[..., Any], arguments: Sequence[str]) -> bool:
     """Whether a function can be called with so many arguments, as far as it tells."""
     try:
         signature(function, follow_wrapped=False).bind(*arguments)

@@ -13,7 +13,6 @@ from itertools import chain
 from typing import Any, ClassVar
 
 from peerdisco.client.errors import BadJob
-from peerdisco.client.submitting.settings import FILES_DIRECTORY
 from peerdisco.disco import JOBPACK_VERSION1
 from peerdisco.disco.error import DataError, DiscoError, refused
 from peerdisco.disco.fileutils import DiscoZipFile
@@ -28,6 +27,7 @@ from peerdisco.disco.worker.inputs import (
 )
 from peerdisco.disco.worker.outputs import BaseOutput, Output
 from peerdisco.functions import Params
+from peerdisco.job_options import FILES_DIRECTORY
 
 READ = "read the records with `Worker.input(task)`"
 IDedInput = refused("IDedInput", READ)

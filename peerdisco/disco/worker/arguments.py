@@ -11,7 +11,6 @@ from typing import Any
 from urllib.parse import quote
 
 from peerdisco.client.errors import BadJob
-from peerdisco.client.submitting.settings import IDLE, checked_streams
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.disco.error import RETRIED
 from peerdisco.disco.nodes import Surroundings, named_modules
@@ -19,7 +18,7 @@ from peerdisco.disco.opening import refusal
 from peerdisco.disco.util import flatten, iterify, listify
 from peerdisco.disco.worker.classic.external import Program
 from peerdisco.disco.worker.files import describing, nothing, opens_inputs
-from peerdisco.jobpack import BYTES
+from peerdisco.job_options import BYTES, BadOption, of_stage, stream_chain
 from peerdisco_common.urls import is_foreign
 
 ELSEWHERE = frozenset({"ext_params", "save_info", "scheduler"})
@@ -84,7 +83,7 @@ def up_to_stage(arguments: Mapping[str, Any], number: int) -> dict[str, Any]:
     wanted = {**arguments, "save": False, "save_results": False}
     if wanted["pipeline"] is not None:
         return {**wanted, "pipeline": wanted["pipeline"][: number + 1]}
-    return wanted | dict.fromkeys(("reduce", *IDLE["reduce"]))
+    return wanted | dict.fromkeys(of_stage("reduce"))
 
 
 def _reading(arguments: Mapping[str, Any]) -> dict[str, Any]:
@@ -96,13 +95,13 @@ def _reading(arguments: Mapping[str, Any]) -> dict[str, Any]:
     for role in ("map", "reduce"):
         if arguments[role] is not None:
             name = f"{role}_input_stream"
-            chains.append(checked_streams(name, arguments[name] or ()))
+            chains.append(_chain(name, arguments[name]))
             changed[name] = describing(chains[-1], arguments[f"{role}_reader"])
     for grouping, given, *more in arguments["pipeline"] or ():
         stage = copy(given)
         if isinstance(stage, Stage):  # anything else is refused later
             name = f"input_chain of stage {stage.name!r}"
-            chains.append(checked_streams(name, stage.input_chain or ()))
+            chains.append(_chain(name, stage.input_chain))
             stage.input_chain = describing(chains[-1])
         changed.setdefault("pipeline", []).append((grouping, stage, *more))
     if chains and opens_inputs(chains[0]):
@@ -110,6 +109,13 @@ def _reading(arguments: Mapping[str, Any]) -> dict[str, Any]:
         unopened = {url.partition(":")[0]: nothing for url in urls if is_foreign(url)}
         changed["schemes"] = {**unopened, **(arguments["schemes"] or {})}
     return changed
+
+
+def _chain(name: str, streams: Any) -> tuple[Callable[..., Any], ...]:
+    try:
+        return stream_chain(name, streams or ())
+    except BadOption as error:
+        raise BadJob(str(error)) from None
 
 
 def _is_datum(entry: Any) -> bool:

@@ -6,8 +6,6 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any
 
-from peerdisco.client.jobs.packing import CLASSIC
-from peerdisco.client.submitting.settings import STREAMS
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.disco import JOBPACK_VERSION1
 from peerdisco.disco.task import DiscoTask
@@ -16,6 +14,7 @@ from peerdisco.disco.worker import Worker
 from peerdisco.disco.worker.classic import worker as classic
 from peerdisco.disco.worker.outputs import Output
 from peerdisco.disco.worker.pipeline import worker as pipeline
+from peerdisco.job_options import CLASSIC_OPTIONS
 from peerdisco_common.urls import split_token
 
 NODE_METHODS = ("start", "run", "end", "map", "reduce", "input", "output", "get_inputs")
@@ -80,7 +79,7 @@ def as_pipeline(
     stages = {"map": "split", "reduce": reducing}
     return {
         **arguments,
-        **dict.fromkeys((*CLASSIC, *STREAMS, "partitions")),
+        **dict.fromkeys(CLASSIC_OPTIONS),
         "pipeline": [(stages[name], stage(name)) for name in stages if described[f"{name}?"]],
     }
 

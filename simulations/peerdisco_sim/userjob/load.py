@@ -8,8 +8,7 @@ the simulated world has no files of this machine.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
-from inspect import unwrap
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -17,12 +16,10 @@ from peerdisco.cli.program import load
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.job import Job
-from peerdisco.client.jobs.arguments import arguments_of
 from peerdisco.client.jobs.inputs import Input
-from peerdisco.client.jobs.packing import planned
+from peerdisco.client.jobs.planning import Plan, collect_arguments, planned
 from peerdisco.client.target import LOCAL, Target
 from peerdisco.client.transport.session import Session
-from peerdisco.messages import RunOptions, Stage
 
 INPUT_BYTES_MAX = 64 << 20
 """A simulated cluster holds every copy of everything in memory."""
@@ -55,22 +52,13 @@ class Program:
     """A job that can be run anywhere.
 
     Attributes:
-        name: Begins its name on a cluster.
-        functions: What is sent to the workers.
-        stages: Its pipeline.
-        partitions: Into how many parts the map output is cut.
+        name: The prefix of its name on a cluster.
         pieces: Its input.
-        temporary: Whether its results stay on the nodes that made them.
-        options: About failures and resources.
     """
 
     name: str
-    functions: Mapping[str, Any]
-    stages: tuple[Stage, ...]
-    partitions: int
+    plan: Plan
     pieces: tuple[Piece, ...]
-    temporary: bool = False
-    options: RunOptions = field(default_factory=RunOptions)
 
 
 def load_program(
@@ -94,15 +82,8 @@ def load_program(
             "the job has no input: give it an attribute `input`, or name files with `--input`"
         )
     plan = planned(settings)
-    return Program(
-        name=settings["name"],
-        functions=plan.functions,
-        stages=plan.stages,
-        partitions=plan.partitions,
-        pieces=tuple(_pieces(listed, nodes, splits=plan.splits and not plan.rows)),
-        temporary=bool(settings.get("temporary")),
-        options=plan.options,
-    )
+    pieces = _pieces(listed, nodes, splits=plan.splits and not plan.rows)
+    return Program(settings["name"], plan, tuple(pieces))
 
 
 def _settings(source: Source) -> dict[str, Any]:
@@ -116,7 +97,7 @@ def _settings(source: Source) -> dict[str, Any]:
         job, told = load(str(source), None, Cluster(Session(Target((LOCAL,)))))  # never asked
     else:
         job = source() if isinstance(source, type) else source
-    return {**arguments_of(job, told, unwrap(Job.run).__kwdefaults__), "name": job.name}
+    return {**collect_arguments(job, told), "name": job.name}
 
 
 def _pieces(inputs: Sequence[Input], nodes: int, *, splits: bool) -> list[Piece]:

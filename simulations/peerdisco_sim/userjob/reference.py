@@ -21,7 +21,7 @@ from urllib.parse import unquote
 from peerdisco import jobpack
 from peerdisco.client.errors import JobError
 from peerdisco.dataflow import read_records
-from peerdisco.messages import WIRE, Assignment, Finished, Grouping, Input, JobSpec, Output
+from peerdisco.messages import WIRE, Assignment, Finished, Grouping, Input, Output
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
     Completed,
@@ -116,15 +116,15 @@ class _Alone:
         self._program = program
         self._root = root
         self._service = Service(LocalFiles(root), name="alone")
-        spec = JobSpec("alone", "alone", program.stages, (), program.partitions, jobpack.PYTHON)
-        (root / PACK).write_bytes(jobpack.build(spec, program.functions))
+        spec = jobpack.new_spec("alone", program.plan.stages, program.plan.values)
+        (root / PACK).write_bytes(jobpack.build(spec, program.plan.functions))
         self._tasks = 0
 
     def run(self) -> Records:
         """All stages; what the last one wrote."""
         parts = [(0, self._input(number)) for number in range(len(self._program.pieces))]
         outputs: list[Output] = []
-        for index, stage in enumerate(self._program.stages):
+        for index, stage in enumerate(self._program.plan.stages):
             outputs = []
             for label, group in _grouped(stage.grouping, parts):
                 outputs += self._task(index, label, group)
@@ -142,7 +142,7 @@ class _Alone:
 
     def _task(self, index: int, label: int, group: Parts) -> Sequence[Output]:
         program = self._program
-        stage = program.stages[index]
+        stage = program.plan.stages[index]
         self._tasks += 1
         assignment = Assignment(
             job="alone",
@@ -153,8 +153,8 @@ class _Alone:
             attempt=self._tasks,
             label=label,
             inputs=tuple(Input((local.url,), own) for own, local in group),
-            partitions=program.partitions,
-            final=index == len(program.stages) - 1,
+            partitions=program.plan.partitions,
+            final=index == len(program.plan.stages) - 1,
             wire=WIRE,
         )
         inputs = tuple(local for _, local in group)

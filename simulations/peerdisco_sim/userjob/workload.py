@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
-from peerdisco.messages import Assignment, Finished, JobSpec, Outcome
+from peerdisco.messages import Assignment, Finished, Outcome
 from peerdisco.node import Node
 from peerdisco_sim.checkers.taps import around_async
 from peerdisco_sim.run.arena import Arena
@@ -83,7 +83,7 @@ class UserJob:
             if view is None or records is None:
                 self.facts["resubmitted"] += 1
                 continue
-            if self._program.temporary:
+            if self._program.plan.values.get("temporary"):
                 await client.purge(view.name)
             self._note(view, loop.time() - began)
             if records != self._truth:
@@ -151,18 +151,17 @@ class _JobClient:
 
         That is a violation unless faults of machines explain it.
         """
-        spec = JobSpec(
-            name=f"{program.name}@{number}",
+        plan = program.plan
+        spec = jobpack.new_spec(
+            f"{program.name}@{number}",
+            plan.stages,
+            plan.values,
             owner="simulation",
-            stages=program.stages,
             inputs=tuple((url,) for url in inputs),
-            partitions=program.partitions,
-            python=jobpack.PYTHON,
+            save_results=False,  # the results are compared and not needed again
             wire=2,
-            temporary=program.temporary,
-            options=program.options,
         )
-        pack = jobpack.build(spec, program.functions)
+        pack = jobpack.build(spec, plan.functions)
         began = self._arena.world.now
         try:
             submitted = await self._client.call(

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from peerdisco import messages
-from peerdisco.client.jobs.packing import planned
+from peerdisco.client.jobs.planning import planned
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.foreign.packs import build_disco

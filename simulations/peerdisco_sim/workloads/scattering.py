@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any, BinaryIO
 
-from peerdisco.client.jobs.packing import planned
+from peerdisco.client.jobs.planning import planned
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.functions import Task
 from peerdisco.messages import Grouping

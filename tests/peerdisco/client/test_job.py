@@ -37,7 +37,7 @@ from peerdisco.client import (
 )
 from peerdisco.client import job as subject
 from peerdisco.client.jobs import packing
-from peerdisco.client.jobs.packing import planned
+from peerdisco.client.jobs.planning import planned
 from peerdisco.client.names import unique_job_name
 from peerdisco.client.results import ResultUrls
 from peerdisco.coordination import JobRefused

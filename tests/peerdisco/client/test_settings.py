@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from peerdisco import BadJob
-from peerdisco.client.jobs.packing import planned
+from peerdisco.client.jobs.planning import planned
 from peerdisco.functions import csv_reader, json_reader
 from peerdisco.messages import RunOptions
 

@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from peerdisco import BadJob, Job, Stage
-from peerdisco.client.jobs.packing import planned
+from peerdisco.client.jobs.planning import planned
 
 
 def process(interface, state, label, records):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from peerdisco import BadJob, Command
-from peerdisco.client.jobs.packing import planned
+from peerdisco.client.jobs.planning import planned
 from peerdisco.functions.commands import BLOCK_BYTES
 from peerdisco.functions.task import Task
 from peerdisco.messages import ErrorKind

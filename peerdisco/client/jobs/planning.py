@@ -1,0 +1,207 @@
+"""From the arguments of `Job.run` to a `Plan`: the job's stages and its checked options.
+
+Single options are described in `peerdisco/job_options.py`; the rules that involve several are here.
+Nothing here talks to a cluster. Next: `packing.py`, which adds the inputs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sized
+from functools import wraps
+from types import FunctionType
+from typing import Any, NamedTuple, ParamSpec, TypeVar
+
+from peerdisco.client.errors import BadJob
+from peerdisco.client.submitting.stages import accepts, described_stages
+from peerdisco.client.warnings import did_you_mean
+from peerdisco.foreign import DISCO_PACK
+from peerdisco.job_options import (
+    CLASSIC_OPTIONS,
+    OPTIONS,
+    BadOption,
+    Destination,
+    Source,
+    checked,
+    of_stage,
+    sent_to,
+)
+from peerdisco.messages import Grouping, RunOptions, Stage
+from peerdisco.util import argument_count
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Plan(NamedTuple):
+    """A job without its inputs.
+
+    Attributes:
+        values: The checked values of the options that are set, by name.
+        functions: The functions and options that are pickled for the workers, by name.
+        splits: Whether the first stage reads lines or rows, so that files may be split.
+        rows: Whether the first stage reads the rows of tables.
+        worker: The display name of the program, if a worker in another language runs the tasks.
+    """
+
+    stages: tuple[Stage, ...]
+    values: dict[str, Any]
+    functions: dict[str, Any]
+    splits: bool
+    rows: bool = False
+    worker: str = ""
+
+    @property
+    def partitions(self) -> int:
+        """The number of labels that the map of a classic job writes; 0 for other jobs."""
+        return int(self.values.get("partitions", 0))
+
+    @property
+    def options(self) -> RunOptions:
+        """The options for failures and resources."""
+        return RunOptions(**sent_to(Destination.RUN_OPTIONS, self.values))
+
+
+def takes_job_options(run: Callable[P, T]) -> Callable[P, T]:
+    """Decorates `Job.run`: it gets `collect_arguments`, and its docstring the help of each option.
+
+    Its signature can therefore show the real defaults, for editors.
+    """
+
+    @wraps(run)
+    def complete(*job: P.args, **given: P.kwargs) -> T:
+        for name in given.keys() - OPTIONS.keys():
+            hint = did_you_mean(name, OPTIONS)
+            raise TypeError(f"{run.__qualname__} has no argument {name!r}{hint}")
+        return run(*job, **collect_arguments(job[0], given))
+
+    # Python 3.13 removes the indentation of docstrings.
+    text = (run.__doc__ or "").replace("\n        ", "\n").rstrip()
+    entries = "".join(f"\n    {name}: {option.help}" for name, option in OPTIONS.items())
+    complete.__doc__ = f"{text}\n\nArgs:{entries}"
+    return complete
+
+
+def collect_arguments(job: object, given: Mapping[str, Any]) -> dict[str, Any]:
+    """All arguments of a run: those that are given, else the job's attributes, else the defaults.
+
+    A job with a pipeline has no functions but those of its stages, so `map` and the like may be
+    attributes for other purposes.
+    """
+    arguments = {
+        name: getattr(job, name, one.default) if Source.CLASS in one.sources else one.default
+        for name, one in OPTIONS.items()
+    }
+    arguments |= given
+    if arguments["pipeline"] is not None:
+        arguments |= {name: given.get(name) for name in CLASSIC_OPTIONS}
+    return arguments
+
+
+def planned(arguments: Mapping[str, Any]) -> Plan:
+    """The plan of a job with these arguments; missing ones are not set. Raises BadJob."""
+    try:
+        if arguments.get(DISCO_PACK) is not None:
+            plan = _plan_foreign(arguments)
+        elif arguments.get("pipeline") is not None:
+            plan = _plan_pipeline(arguments)
+        else:
+            plan = _plan_classic(arguments)
+    except BadOption as error:
+        raise BadJob(str(error)) from error.__cause__
+    if plan.options.max_failed_inputs and plan.stages[0].grouping is not Grouping.SPLIT:
+        raise BadJob(
+            "max_failed_inputs needs a map, or a first stage with the grouping 'split': other "
+            "tasks read all inputs"
+        )
+    return plan
+
+
+def _plan_foreign(arguments: Mapping[str, Any]) -> Plan:
+    from peerdisco.foreign.packs import parse_disco
+
+    values = checked(arguments)
+    pack = parse_disco(values[DISCO_PACK])
+    functions = sent_to(Destination.WORKER, values)
+    return Plan(pack.stages, values, functions, splits=True, worker=pack.worker)
+
+
+def _plan_pipeline(arguments: Mapping[str, Any]) -> Plan:
+    if classic := [name for name in CLASSIC_OPTIONS if arguments.get(name) not in (None, ())]:
+        raise BadJob(
+            f"a job with a pipeline cannot have {' and '.join(classic)}: its stages have the "
+            "functions"
+        )
+    values = checked(arguments)
+    stages, by_stage = described_stages(values["pipeline"])
+    functions = {**sent_to(Destination.WORKER, values), "stages": by_stage}
+    return Plan(stages, values, functions, splits="input_stream" not in by_stage[stages[0].name])
+
+
+def _plan_classic(arguments: Mapping[str, Any]) -> Plan:
+    from peerdisco.jobpack import classic_stages
+
+    splits, rows = _splits(arguments)
+    values = checked(_with_commands(arguments))
+    maps, reduces = "map" in values, "reduce" in values
+    if not maps and not reduces:
+        raise BadJob("a job needs a map or a reduce function, or a pipeline")
+    inputs = values.get("input")
+    if not isinstance(inputs, Sized) or len(inputs):  # without inputs they may never be called
+        _check_signatures(values.get("map"), values.get("reduce"))
+    functions = sent_to(Destination.WORKER, values)
+    if warnings := _unused_options(values):
+        functions["warnings"] = warnings
+    stages = classic_stages(maps=maps, reduces=reduces, partitions=values.get("partitions", 0))
+    return Plan(stages, values, functions, splits, rows)
+
+
+def _unused_options(values: Mapping[str, Any]) -> tuple[str, ...]:
+    """A warning for each option of a stage that the job does not have."""
+    return tuple(
+        f"{name} has no effect: the job has no {stage} function"
+        for stage in ("map", "reduce")
+        if stage not in values
+        for name in of_stage(stage)
+        if values.get(name)
+    )
+
+
+def _splits(arguments: Mapping[str, Any]) -> tuple[bool, bool]:
+    """Whether the files of a classic job may be cut between lines, or between rows of tables."""
+    from peerdisco.dataflow.reader_kinds import splits_of  # its package loads zstandard
+
+    splits, rows = splits_of(arguments.get("map_reader"))
+    reads_files = arguments.get("map") is None or arguments.get("map_input_stream")
+    return splits and not reads_files, rows
+
+
+def _with_commands(arguments: Mapping[str, Any]) -> Mapping[str, Any]:
+    """The arguments with functions in place of commands."""
+    from peerdisco.functions.commands import command_functions  # it loads what compresses
+
+    functions = command_functions(arguments)
+    for name in functions.keys() - {"map", "reduce", "sort"}:
+        if arguments.get(name):
+            raise BadJob(f"a Command reads and writes lines: it cannot have a {name}")
+    return {**arguments, **functions}
+
+
+def _check_signatures(mapper: Any, reducer: Any) -> None:
+    """Raises BadJob for a function that is sure to fail as tasks call it."""
+    if _is_plain(mapper) and not accepts(mapper, ("entry", "params")):
+        raise BadJob(f"map must take (entry, params){_about_self(mapper)}")
+    if _is_plain(reducer):
+        out = ("out",) if argument_count(reducer) > 2 else ()
+        if not accepts(reducer, ("iter", *out, "params")):
+            forms = "(iter, params) or (iter, out, params)"
+            raise BadJob(f"reduce must take {forms}{_about_self(reducer)}")
+
+
+def _is_plain(function: Any) -> bool:
+    """Whether its signature is that of its code; other callables may take more than they say."""
+    function = getattr(function, "__func__", function)
+    return isinstance(function, FunctionType) and not hasattr(function, "__signature__")
+
+
+def _about_self(function: Callable[..., Any]) -> str:
+    return " after self, or be a @staticmethod" if hasattr(function, "__self__") else ""

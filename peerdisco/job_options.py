@@ -1,0 +1,600 @@
+"""The options of a job: one row for each keyword argument of `Job.run`.
+
+Everything that handles options in general reads this table: the client, the command line, the REST
+API, the Disco layer, the simulator and `docs/reference/job-options.md`. To add an option, add its
+parameter to `Job.run` and a row here, and write the code that obeys it. That code finds the checked
+value at the row's `Destination`. Rules that involve several options are in
+`client/jobs/planning.py`.
+
+Daemons import this module, so it imports nothing of the client.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+import os
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from importlib import import_module
+from pathlib import Path, PurePosixPath
+from typing import Any, NamedTuple
+
+from peerdisco.foreign import DISCO_PACK
+from peerdisco.sizes import parse_size
+
+BYTES = "bytes"
+"""As a job's encoding: lines of files are not decoded."""
+FILES_DIRECTORY = "lib"
+"""Where tasks find the `required_files` that are given as a list, in their working directory."""
+RETRIES_MAX = 100
+PRIORITY_MAX = 1000
+MEMORY_BYTES_MIN = 64 << 20
+"""Python and its libraries alone need about this much."""
+
+Check = Callable[[str, Any], Any]
+"""Takes an option's name and a value other than None. Returns the value in its canonical form, or
+None if it means that the option is not set. Raises BadOption."""
+
+
+class BadOption(ValueError):
+    """An option has an invalid value. The message names the option."""
+
+
+class Destination(enum.Enum):
+    """Where the code that obeys an option finds its checked value."""
+
+    CLIENT = enum.auto()
+    """In `Plan.values`; it is not sent."""
+    SPEC = enum.auto()
+    """In a field of `JobSpec`, which the coordinator reads."""
+    RUN_OPTIONS = enum.auto()
+    """In a field of `JobSpec.options`; the accepting node fills in those that are not set."""
+    WORKER = enum.auto()
+    """In a field of `WorkerOptions`; it is pickled, so only workers can read it."""
+
+
+class Source(enum.Flag):
+    """Where an option is looked up if it is not passed to `run`.
+
+    Do not give a new option a source: programs may use an attribute of that name for other things.
+    """
+
+    NONE = 0
+    CLASS = enum.auto()
+    """An attribute of the job, as in Disco."""
+    MODULE = enum.auto()
+    """A global of a file without a Job class that is given to `peerdisco job submit`."""
+    BOTH = CLASS | MODULE
+
+
+class Flag(NamedTuple):
+    """An option's flag of `peerdisco job submit`, which is named after the option.
+
+    Attributes:
+        kind: Converts the text. An option that takes a function gets the one that the text names.
+    """
+
+    help: str
+    kind: type = str
+    metavar: str | None = None
+    short: str = ""
+    minimum: int | None = None
+
+
+def _any(_name: str, value: Any) -> Any:
+    return value
+
+
+class Option(NamedTuple):
+    """One row of the table.
+
+    Attributes:
+        help: Markdown, for the reference and for `help(Job.run)`.
+        field: Its name at the destination, if that differs.
+        wire: The lowest wire version whose nodes obey it; older ones would ignore it.
+        stage: The stage of a classic job that it belongs to. A pipeline cannot have it.
+        internal: Whether only peerdisco itself sets it, so that `run` has no such parameter.
+    """
+
+    name: str
+    help: str
+    destination: Destination
+    check: Check = _any
+    default: Any = None
+    field: str = ""
+    wire: int = 1
+    sources: Source = Source.NONE
+    stage: str = ""
+    flag: Flag | None = None
+    internal: bool = False
+
+    @property
+    def is_function(self) -> bool:
+        """Whether its value is a single function."""
+        return self.check is _function
+
+
+def checked(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """The canonical values of the options that are set, in the table's order. Raises BadOption."""
+    values = {
+        option.name: option.check(option.name, value)
+        for option in _TABLE
+        if (value := arguments.get(option.name)) is not None
+    }
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def sent_to(destination: Destination, values: Mapping[str, Any]) -> dict[str, Any]:
+    """The checked values that go to a destination, by their names there."""
+    return {
+        option.field or option.name: values[option.name]
+        for option in _TABLE
+        if option.destination is destination and option.name in values
+    }
+
+
+def wire_version(values: Mapping[str, Any]) -> int:
+    """The lowest wire version whose nodes obey all these checked values."""
+    later = (option for option in _TABLE if option.wire > 1 and option.name in values)
+    return max((one.wire for one in later if values[one.name] != one.default), default=1)
+
+
+def of_stage(*stages: str) -> tuple[str, ...]:
+    """The names of the options that belong to these stages of a classic job."""
+    return tuple(option.name for option in _TABLE if option.stage in stages)
+
+
+# Checks
+
+
+def _switch(_name: str, value: Any) -> bool | None:
+    return True if value else None
+
+
+def _unless_empty(check: Check) -> Check:
+    """A check for which an empty value, or 0, means that the option is not set."""
+    return lambda name, value: check(name, value) if value else None
+
+
+def _function(name: str, value: Any) -> Any:
+    if not callable(value):
+        raise BadOption(f"{name} must be a function; got {value!r:.100}")
+    return value
+
+
+def stream_chain(name: str, streams: Any) -> tuple[Callable[..., Any], ...]:
+    """A chain of streams; a single function is a chain, too. Raises BadOption."""
+    chain = streams if isinstance(streams, list | tuple) else (streams,)
+    if not all(map(callable, chain)):
+        raise BadOption(f"{name} must be a list of functions; got {streams!r:.100}")
+    return tuple(chain)
+
+
+def _partitions(name: str, value: Any) -> Any:
+    if not _is_integer(value) or value < 0:
+        raise BadOption(f"{name} must be an integer or None; got {value!r}")
+    return value
+
+
+def _encoding(_name: str, value: Any) -> Any:
+    try:
+        if value == BYTES or (isinstance(value, str) and "".encode(value) is not None):
+            return value
+    except LookupError:
+        pass
+    raise BadOption(
+        f"unknown text encoding {value!r}: use one that Python supports, such as 'latin-1'"
+    )
+
+
+def _text(name: str, value: Any) -> str:
+    if not isinstance(value, str):
+        raise BadOption(f"{name} must be a text; got {value!r:.100}")
+    return value
+
+
+def _runner(name: str, value: Any) -> Any:
+    if value != "inline":
+        raise BadOption(f"{name} must be 'inline' or None; got {value!r:.100}")
+    return value
+
+
+def _files(name: str, files: Any) -> dict[str, bytes]:
+    """Contents by their paths in the working directory of a task."""
+    if isinstance(files, Mapping):
+        for path, content in files.items():
+            parts = PurePosixPath(path).parts if isinstance(path, str) else ()
+            if not parts or parts[0] == "/" or ".." in parts or not isinstance(content, bytes):
+                raise BadOption(f"{name} must map relative paths to bytes; got {path!r:.100}")
+        return dict(files)
+    try:
+        paths = list(map(Path, [files] if isinstance(files, str | os.PathLike) else files))
+        found = {f"{FILES_DIRECTORY}/{path.name}": path.read_bytes() for path in paths}
+    except TypeError:
+        raise BadOption(
+            f"{name} must be a list of files or a mapping; got {files!r:.100}"
+        ) from None
+    except OSError as error:
+        raise BadOption(f"cannot read {error.filename}, one of {name}: {error.strerror}") from None
+    if len(found) < len(set(paths)):
+        raise BadOption(f"two of {name} have the same name: map paths to contents instead")
+    return found
+
+
+def _modules(name: str, modules: Any) -> tuple[str, ...]:
+    names = [modules] if isinstance(modules, str) else list(modules)
+    if not all(isinstance(module, str) for module in names):
+        raise BadOption(f"{name} must be a list of names of modules; got {modules!r:.100}")
+    for module in names:
+        try:
+            import_module(module)
+        except Exception as error:
+            raise BadOption(f"cannot import {module}, one of {name}: {error}") from error
+    return tuple(names)
+
+
+def _schemes(name: str, schemes: Any) -> dict[str, Callable[..., Any]]:
+    if not isinstance(schemes, Mapping) or not all(map(callable, schemes.values())):
+        raise BadOption(f"{name} must map schemes of URLs to functions; got {schemes!r:.100}")
+    return dict(schemes)
+
+
+def _entry_count(name: str, value: Any) -> Any:
+    if not _is_integer(value) or value < 0:
+        raise BadOption(f"{name} must be a number of entries; got {value!r:.100}")
+    return value
+
+
+def _exception_classes(name: str, value: Any) -> tuple[type[Exception], ...]:
+    classes = tuple(value) if isinstance(value, Iterable) else (value,)
+    if not all(isinstance(one, type) and issubclass(one, Exception) for one in classes):
+        raise BadOption(f"{name} must be a list of exception classes; got {value!r:.100}")
+    return classes
+
+
+def _integer(name: str, value: Any, minimum: int, maximum: float = math.inf) -> Any:
+    if not _is_integer(value) or not minimum <= value <= maximum:
+        limits = f"from {minimum} to {maximum}" if maximum < math.inf else f"of {minimum} or more"
+        raise BadOption(f"{name} must be an integer {limits}; got {value!r:.100}")
+    return value
+
+
+def _priority(name: str, value: Any) -> Any:
+    return _integer(name, value, -PRIORITY_MAX, PRIORITY_MAX) or None
+
+
+def _seconds(name: str, value: Any) -> float:
+    """Seconds; 0 for no limit."""
+    if not _is_number(value) or not value > 0:
+        raise BadOption(
+            f"{name} must be a number of seconds above 0, or math.inf for no limit; "
+            f"got {value!r:.100}"
+        )
+    return 0.0 if value == math.inf else float(value)
+
+
+def _share(name: str, value: Any) -> float:
+    if not _is_number(value) or not 0 <= value < 1:
+        raise BadOption(
+            f"{name} must be a share from 0 to below 1, such as 0.01; got {value!r:.100}"
+        )
+    return float(value)
+
+
+def _memory(name: str, value: Any) -> Any:
+    """Bytes, from a number or a text such as `512M`; 0 for no limit."""
+    size: Any = parse_size(value) if isinstance(value, str) else value
+    if size == math.inf:
+        return 0
+    if not _is_integer(size) or size < MEMORY_BYTES_MIN:
+        raise BadOption(
+            f"{name} must be a number of bytes or a size such as '2G', at least "
+            f"{MEMORY_BYTES_MIN >> 20}M; got {value!r:.100}"
+        )
+    return size
+
+
+def _is_integer(value: object) -> bool:
+    return isinstance(value, int) and not isinstance(value, bool)
+
+
+def _is_number(value: object) -> bool:
+    return _is_integer(value) or isinstance(value, float)
+
+
+# The table. Values for workers are pickled, and therefore unpickled, in its order.
+
+_function_option = partial(
+    Option, destination=Destination.WORKER, check=_function, sources=Source.BOTH
+)
+_stream_option = partial(
+    Option,
+    destination=Destination.WORKER,
+    check=_unless_empty(stream_chain),
+    default=(),
+    wire=2,
+    sources=Source.BOTH,
+)
+
+_TABLE = (
+    Option(
+        "input",
+        "Files of this machine, tags, URLs, or lists of URLs of replicas.",
+        Destination.CLIENT,
+        default=(),
+        sources=Source.BOTH,
+    ),
+    _function_option(
+        "map",
+        "`map(entry, params)` yields (key, value) pairs.",
+        stage="map",
+        flag=Flag("The map function.", metavar="MODULE:FUNCTION", short="-m"),
+    ),
+    _function_option(
+        "reduce",
+        "`reduce(iter, params)` yields pairs, or `reduce(iter, out, params)` adds them.",
+        stage="reduce",
+        flag=Flag("The reduce function.", metavar="MODULE:FUNCTION", short="-r"),
+    ),
+    Option(
+        "partitions",
+        "Number of partitions of the map output, and so of reduce tasks.",
+        Destination.SPEC,
+        _partitions,
+        default=1,
+        sources=Source.BOTH,
+        flag=Flag("Number of reduce tasks.", int, minimum=0),
+    ),
+    _function_option(
+        "combiner",
+        "`combiner(key, value, buffer, done, params)` combines the output of a map task before it "
+        "is written.",
+        stage="map",
+    ),
+    _function_option(
+        "partition",
+        "`partition(key, partitions, params)` returns the number of a partition.",
+        stage="map",
+    ),
+    _function_option(
+        "map_init",
+        "`map_init(iter, params)` is called once, before the first entry of a task.",
+        stage="map",
+    ),
+    _function_option(
+        "map_reader",
+        "`map_reader(file, size, url, params)` yields entries; files are not split.",
+        stage="map",
+    ),
+    Option(
+        "sort",
+        "Whether reduce sees its input sorted by key.",
+        Destination.WORKER,
+        default=False,
+        sources=Source.BOTH,
+        stage="reduce",
+    ),
+    _function_option("reduce_init", "Like `map_init`, for reduce tasks.", stage="reduce"),
+    _function_option(
+        "reduce_reader", "Like `map_reader`, for a job without a map.", stage="reduce"
+    ),
+    Option(
+        "pipeline",
+        "The stages of a job that is more than a map and a reduce: a list of (grouping, Stage) "
+        "pairs.",
+        Destination.CLIENT,
+        wire=2,
+        sources=Source.BOTH,
+    ),
+    Option(
+        "params",
+        "Passed to every function; each task has its own copy. Default: an empty `Params`.",
+        Destination.WORKER,
+        sources=Source.BOTH,
+    ),
+    Option(
+        "encoding",
+        "Encoding of the text in the inputs. Default: UTF-8, or as a byte order mark says. With "
+        "`bytes`, lines are not decoded.",
+        Destination.WORKER,
+        _encoding,
+        wire=2,
+        sources=Source.MODULE,
+    ),
+    Option(
+        "isolated",
+        "Whether each task, however short, has a process of its own.",
+        Destination.WORKER,
+        default=False,
+        wire=2,
+        sources=Source.MODULE,
+    ),
+    Option(
+        "surroundings",
+        "Unpickling it prepares a worker process for the functions of a Disco job.",
+        Destination.WORKER,
+        internal=True,
+    ),
+    Option(
+        DISCO_PACK,
+        "A Disco job pack, whose worker runs the tasks instead of functions.",
+        Destination.WORKER,
+        wire=2,
+        internal=True,
+    ),
+    _stream_option(
+        "map_input_stream",
+        "Functions `(stream, size, url, params)`, applied in order, that turn an input file into "
+        "what `map_reader` gets, or into entries.",
+        stage="map",
+    ),
+    _stream_option(
+        "map_output_stream",
+        "Functions `(stream, label, url, params)` that turn an output file into an object with "
+        "`add(key, value)` and `close()`.",
+        stage="map",
+    ),
+    _stream_option(
+        "reduce_input_stream", "Like `map_input_stream`, for reduce tasks.", stage="reduce"
+    ),
+    _stream_option(
+        "reduce_output_stream", "Like `map_output_stream`, for reduce tasks.", stage="reduce"
+    ),
+    Option(
+        "required_files",
+        "Files that each task finds in `lib/` of its working directory, or a mapping from paths "
+        "in that directory to contents.",
+        Destination.WORKER,
+        _unless_empty(_files),
+        default=(),
+        wire=2,
+        sources=Source.BOTH,
+    ),
+    Option(
+        "required_modules",
+        "Your own modules that are imported by a computed name; all others are found and sent.",
+        Destination.WORKER,
+        _unless_empty(_modules),
+        default=(),
+        wire=2,
+        sources=Source.BOTH,
+    ),
+    Option(
+        "schemes",
+        'Functions that open inputs: `{"db": open_row}` for `db://...`, where `open_row(url)` '
+        "returns a binary file. fsspec opens all other schemes that nodes do not know.",
+        Destination.WORKER,
+        _unless_empty(_schemes),
+        wire=2,
+    ),
+    Option(
+        "save_results",
+        "Keep the results under the tag `disco:results:<job>`.",
+        Destination.SPEC,
+        _switch,
+        default=False,
+        sources=Source.BOTH,
+    ),
+    Option(
+        "save",
+        "Another name for `save_results`.",
+        Destination.SPEC,
+        _switch,
+        default=False,
+        field="save_results",
+        sources=Source.CLASS,
+        flag=Flag("Keep the results under a tag.", bool),
+    ),
+    Option(
+        "temporary",
+        "Whether the results stay on the nodes that made them, for jobs that read them next. Lost "
+        "ones are recomputed until the job is killed or purged.",
+        Destination.SPEC,
+        _switch,
+        default=False,
+        wire=2,
+    ),
+    Option(
+        "owner",
+        "Displayed owner of the job. Default: `user@host`.",
+        Destination.SPEC,
+        _unless_empty(_text),
+        default="",
+        sources=Source.CLASS,
+    ),
+    Option(
+        "status_interval",
+        "A task reports its progress after this many entries.",
+        Destination.WORKER,
+        _unless_empty(_entry_count),
+        default=0,
+        wire=2,
+        sources=Source.CLASS,
+    ),
+    Option(
+        "profile",
+        "Whether to profile the functions; `job.profile_stats().print_stats(20)` shows the result.",
+        Destination.WORKER,
+        _switch,
+        default=False,
+        wire=2,
+        sources=Source.CLASS,
+        flag=Flag("Profile the functions, for `pstats`.", bool),
+    ),
+    Option(
+        "runner",
+        "With `inline`, all tasks run in this process, one after the other, so that a debugger "
+        "sees their exceptions. There are at least two maps, if the input can be split, and two "
+        "reduces; `partitions=None` gives one reduce.",
+        Destination.CLIENT,
+        _runner,
+    ),
+    Option(
+        "retries",
+        "Maximum number of retries of a task after transient failures.",
+        Destination.RUN_OPTIONS,
+        partial(_integer, minimum=0, maximum=RETRIES_MAX),
+        wire=2,
+        flag=Flag("Retries of a failed task.", int),
+    ),
+    Option(
+        "retry_on",
+        "Exceptions of the functions that count as transient, in addition to system errors.",
+        Destination.WORKER,
+        _unless_empty(_exception_classes),
+        default=(),
+        wire=2,
+    ),
+    Option(
+        "timeout",
+        "Time limit of a task in seconds, after which it is ended and retried; `math.inf` for "
+        "none.",
+        Destination.RUN_OPTIONS,
+        _seconds,
+        field="timeout_s",
+        wire=2,
+        flag=Flag("Time limit of a task, in seconds.", float),
+    ),
+    Option(
+        "memory",
+        "Memory limit of a task's process, in bytes or such as `'2G'`. On Linux, exceeding it "
+        "raises `MemoryError`.",
+        Destination.RUN_OPTIONS,
+        _memory,
+        field="memory_bytes",
+        wire=2,
+        flag=Flag("Memory limit of a task, such as 2G.", metavar="SIZE"),
+    ),
+    Option(
+        "max_failed_inputs",
+        "The share of the inputs that may fail permanently without ending the job. The results "
+        "lack them, and an event names each.",
+        Destination.RUN_OPTIONS,
+        _share,
+        wire=2,
+        flag=Flag("Tolerated share of failed inputs, such as 0.01.", float),
+    ),
+    Option(
+        "max_cores",
+        "Maximum number of tasks at a time.",
+        Destination.RUN_OPTIONS,
+        partial(_integer, minimum=1),
+        wire=2,
+        flag=Flag("Maximum number of tasks at a time.", int),
+    ),
+    Option(
+        "priority",
+        "Jobs with a higher priority get free slots first. Default: 0.",
+        Destination.RUN_OPTIONS,
+        _priority,
+        wire=2,
+        flag=Flag("Priority of the job; higher ones go first [0].", int),
+    ),
+)
+
+OPTIONS = {option.name: option for option in _TABLE if not option.internal}
+"""The parameters of `Job.run`, by name."""
+FUNCTION_OPTIONS = tuple(option.name for option in _TABLE if option.is_function)
+CLASSIC_OPTIONS = (*of_stage("map", "reduce"), "partitions")
+"""Those that a job with a pipeline cannot have."""

@@ -1,0 +1,67 @@
+"""The table of job options agrees with everything that it describes."""
+
+from __future__ import annotations
+
+import inspect
+
+import pytest
+
+from peerdisco import Job
+from peerdisco.job_options import OPTIONS, Destination, Source, checked, wire_version
+from peerdisco.messages import JobSpec, RunOptions
+
+STAGE_OPTIONS = """map reduce combiner partition sort map_init map_reader reduce_init reduce_reader
+map_input_stream map_output_stream reduce_input_stream reduce_output_stream"""
+FROM_BOTH = f"""{STAGE_OPTIONS} input partitions params pipeline save_results required_files
+required_modules"""
+
+
+def test_run_has_the_parameters_and_defaults_of_the_table():
+    _, *parameters = inspect.signature(Job.run).parameters.values()
+    expected = {name: repr(option.default) for name, option in OPTIONS.items()}
+    assert expected == {one.name: repr(one.default) for one in parameters}
+
+
+def test_the_help_of_run_describes_every_option():
+    assert all(f"{name}: {one.help}" in Job.run.__doc__ for name, one in OPTIONS.items())
+
+
+@pytest.mark.parametrize(
+    ("destination", "fields"),
+    [
+        (Destination.SPEC, JobSpec.__struct_fields__),
+        (Destination.RUN_OPTIONS, RunOptions.__struct_fields__),
+    ],
+)
+def test_every_option_has_a_field_at_its_destination(destination, fields):
+    sent = {one.field or name for name, one in OPTIONS.items() if one.destination is destination}
+    assert sent <= set(fields)
+
+
+@pytest.mark.parametrize(
+    ("source", "names"),
+    [
+        (Source.CLASS, f"{FROM_BOTH} save owner profile status_interval"),
+        (Source.MODULE, f"{FROM_BOTH} encoding isolated"),
+    ],
+)
+def test_no_further_name_of_a_program_becomes_an_option(source, names):
+    """A program may have an attribute such as `cache` or `timeout` for purposes of its own."""
+    assert set(names.split()) == {name for name, one in OPTIONS.items() if source in one.sources}
+
+
+@pytest.mark.parametrize(
+    ("given", "wire"),
+    [
+        ({}, 1),
+        ({"map": len, "sort": True, "save": True, "partitions": 4}, 1),
+        ({"priority": 0, "isolated": False, "required_files": [], "schemes": {}}, 1),
+        ({"retries": 0}, 2),
+        ({"timeout": float("inf")}, 2),
+        ({"map_input_stream": len}, 2),
+        ({"temporary": True}, 2),
+    ],
+)
+def test_only_options_that_have_an_effect_need_newer_nodes(given, wire):
+    defaults = {name: option.default for name, option in OPTIONS.items()}
+    assert wire == wire_version(checked(defaults | given))
