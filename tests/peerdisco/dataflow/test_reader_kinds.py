@@ -29,4 +29,4 @@ def test_a_reader_declares_where_its_files_may_be_split(reader, expected):
 def test_a_wrapper_gets_whole_files_and_loads_on_earlier_releases():
     wrapper = wraps(json_reader)(lambda *arguments: [list(json_reader(*arguments))])
     assert splits_of(wrapper) == (False, False)
-    assert b"reader_kinds" not in cloudpickle.dumps(wrapper)
+    assert b"ReaderKind" not in cloudpickle.dumps(wrapper)
