@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from peerdisco.dataflow.values.portraits import Named, Portrait
+from peerdisco.dataflow.values.placeholders import Named, Placeholder
 
 _BRACKETS: dict[type, str] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}"}
 
@@ -59,7 +59,7 @@ def _written(value: Any, *, is_part: bool) -> str:
         return f"{brackets[0]}{_joined(value)}{comma}{brackets[1]}"
     if type(value) is dict:
         return f"{{{', '.join(f'{_part(key)}: {_part(one)}' for key, one in value.items())}}}"
-    if isinstance(value, Portrait):
+    if isinstance(value, Placeholder):
         fields = [f"{name}={_part(one)}" for name, one in value.fields.items()]
         return f"{value.name}({', '.join([*map(_part, value.parts), *fields])})"
     simpler = _simpler(value)
@@ -103,7 +103,7 @@ def _is_missing(value: Any) -> bool:
 
 
 def _for_json(value: Any) -> Any:
-    if isinstance(value, Portrait):
+    if isinstance(value, Placeholder):
         return [*value.parts, *value.fields.values()] if value.parts else value.fields
     if _is_missing(value):
         return None  # as nan

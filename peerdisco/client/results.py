@@ -88,7 +88,7 @@ def result_iterator(
 def records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
     """A reader of whatever is in DDFS, to be shown: records, or the lines in any other file.
 
-    Portraits stand for objects of classes that this program has not loaded.
+    Placeholders stand for objects of classes that this program has not loaded.
     """
     from peerdisco.client.decompression import decompressed
     from peerdisco.dataflow import read_records
@@ -101,7 +101,7 @@ def records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
     head = file.read(HEAD_BYTES)
     whole = rewound(head, cast("BinaryIO", file))
     if is_lines(head) or is_records(head):
-        yield from read_records(whole, portray=True)
+        yield from read_records(whole, placeholders=True)
         return
     with decompressed(whole, url) as text:
         yield from lines(text)

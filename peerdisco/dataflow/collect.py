@@ -17,8 +17,8 @@ from typing import Any, Protocol
 from peerdisco import native
 from peerdisco.dataflow.buffer import Kept
 from peerdisco.dataflow.errors import BadRecord, shown
-from peerdisco.dataflow.format import Batch, dumps_columns
 from peerdisco.dataflow.keys import PartitionFunction, labels_of, partitioning_of
+from peerdisco.dataflow.record_stream import Batch, dumps_columns
 from peerdisco.dataflow.runs import RunLengths
 from peerdisco.dataflow.segments import HELD_RECORDS, Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import Taken

@@ -15,8 +15,8 @@ from typing import Any
 from peerdisco import native
 from peerdisco.dataflow.collect import Labels, Pairs, columns, entry_bytes, split
 from peerdisco.dataflow.errors import BadRecord
-from peerdisco.dataflow.format import Batch
 from peerdisco.dataflow.labelled import LabelledRecords, blamed
+from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.runs import new_counts
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import take

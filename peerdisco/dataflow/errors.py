@@ -1,4 +1,4 @@
-"""What can be wrong with records; whose fault it is shows in the type. Next: `format.py`."""
+"""What can be wrong with records; whose fault it is shows in the type. Next: `record_stream.py`."""
 
 from __future__ import annotations
 

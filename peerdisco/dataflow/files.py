@@ -1,7 +1,7 @@
 """What the data plane needs of a file system.
 
 It does not know where the files are: a worker process has the node's data directory, the
-simulator a simulated disk, the tests a dictionary. Next: `format.py`.
+simulator a simulated disk, the tests a dictionary. Next: `record_stream.py`.
 """
 
 from __future__ import annotations

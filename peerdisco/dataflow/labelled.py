@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from peerdisco.dataflow.collect import columns
 from peerdisco.dataflow.errors import BadRecord, shown
-from peerdisco.dataflow.format import Batch
+from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.segments import HELD_RECORDS, Segment, SegmentWriter
 
 T = TypeVar("T")

@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Any
 
 from peerdisco.dataflow.collect import entry_bytes
-from peerdisco.dataflow.format import Batch
+from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.runs import REPETITIONS_MIN, expand, new_counts, sorted_runs
 
 

@@ -15,7 +15,7 @@ from typing import Any
 from peerdisco.dataflow.collect import entry_bytes
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.format import Batch, RecordWriter, read_batches
+from peerdisco.dataflow.record_stream import Batch, RecordWriter, read_batches
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.sorting import sorted_columns
 

@@ -9,17 +9,19 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Any, BinaryIO
 
-from peerdisco.dataflow.format import MAGIC, read_batches
+from peerdisco.dataflow.disco_stream import VERSION, read_disco
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
+from peerdisco.dataflow.record_stream import MAGIC, read_batches
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.texts import decoding, lines
-from peerdisco.dataflow.texts.disco_format import VERSION, read_disco
 from peerdisco.dataflow.texts.streams import buffered
 
 DISCO = bytes((VERSION,))
 
 
-def read_records(file: BinaryIO, *, trusted: bool = False, portray: bool = False) -> Iterator[Any]:
+def read_records(
+    file: BinaryIO, *, trusted: bool = False, placeholders: bool = False
+) -> Iterator[Any]:
     """The records of a file, in its order; what kind of file it is shows at its beginning.
 
     A record stream, as jobs write it, has (key, value) pairs; a compressed text has its lines, as
@@ -31,10 +33,10 @@ def read_records(file: BinaryIO, *, trusted: bool = False, portray: bool = False
     """
     head = file.read(len(MAGIC))
     if head.startswith(DISCO):  # as no other file of records
-        return read_disco(file, trusted=trusted, portray=portray, head=head)
+        return read_disco(file, trusted=trusted, placeholders=placeholders, head=head)
     if lines.MAGIC.startswith(head) and head:
         return decoding.lines(buffered(lines.LinesStream(file, head)), stored=True)
-    batches = read_batches(file, trusted=trusted, portray=portray, head=head)
+    batches = read_batches(file, trusted=trusted, placeholders=placeholders, head=head)
     return chain.from_iterable(map(expand, batches))
 
 

@@ -20,7 +20,7 @@ from types import NoneType
 from typing import Any
 
 from peerdisco import native
-from peerdisco.dataflow.format import Batch
+from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.sorting import sorted_columns
 
 TRIAL_RECORDS = 1 << 15

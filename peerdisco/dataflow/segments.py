@@ -13,7 +13,7 @@ from itertools import chain
 from typing import NamedTuple
 
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.format import MAGIC, Batch, BatchEncoder, Framed, RecordWriter
+from peerdisco.dataflow.record_stream import MAGIC, Batch, BatchEncoder, Framed, RecordWriter
 from peerdisco.limits import check_label, check_outputs
 
 HELD_RECORDS = 2048

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 from zipfile import ZipFile
 
-from peerdisco.dataflow.texts.disco_format import HUNK_BYTES, DiscoWriter
+from peerdisco.dataflow.disco_stream import HUNK_BYTES, DiscoWriter
 from peerdisco.functions.streams import PlainStream
 
 MB = 1 << 20

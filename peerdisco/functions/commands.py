@@ -14,11 +14,11 @@ from functools import partial
 from itertools import islice
 from typing import Any, BinaryIO
 
+from peerdisco.dataflow.disco_stream import is_disco_stream
 from peerdisco.dataflow.errors import BadRecord
-from peerdisco.dataflow.format import is_record_stream
+from peerdisco.dataflow.record_stream import is_record_stream
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.texts.decoding import utf8
-from peerdisco.dataflow.texts.disco_format import is_disco_stream
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco.dataflow.texts.streams import rewound
 from peerdisco.dataflow.texts.texts import HEAD_BYTES

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from peerdisco.dataflow.columns import tables_in
 from peerdisco.dataflow.errors import BadRow
-from peerdisco.dataflow.format import is_record_stream
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
+from peerdisco.dataflow.record_stream import is_record_stream
 from peerdisco.functions.streams import utf8_lines
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Any, BinaryIO
 
-from peerdisco.dataflow.format import Batch, RecordWriter
+from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.records import chain_reader
 from peerdisco.dataflow.texts.decoding import MARKS, line_decoder, utf8
 from peerdisco.dataflow.texts.streams import joined, rewound

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.format import Batch, RecordWriter
+from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
 from peerdisco.functions import task as current
 from peerdisco.functions.task import TaskFacts

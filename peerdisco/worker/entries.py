@@ -32,21 +32,21 @@ from typing import IO, TYPE_CHECKING, Any, BinaryIO
 
 from peerdisco.dataflow.collect import CHUNK_RECORDS, columns
 from peerdisco.dataflow.columns import table_of, tables_in
+from peerdisco.dataflow.disco_stream import is_disco_stream, read_disco
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, UnreadableKind
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.format import (
+from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
+from peerdisco.dataflow.record_stream import (
     MAGIC,
     TABLES_MAGIC,
     Batch,
     is_record_stream,
     read_batches,
 )
-from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.texts.compression import is_compressed, is_damage, opened, wants_compressed
 from peerdisco.dataflow.texts.csv_rows import header_of
 from peerdisco.dataflow.texts.decoding import line_decoder, lines, utf8
-from peerdisco.dataflow.texts.disco_format import is_disco_stream, read_disco
 from peerdisco.dataflow.texts.lines import decoded
 from peerdisco.dataflow.texts.streams import READ_BYTES, joined
 from peerdisco.dataflow.texts.texts import HEAD_BYTES

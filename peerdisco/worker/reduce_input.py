@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 from peerdisco.dataflow.columns import table_of
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.format import Batch
 from peerdisco.dataflow.merging import gathered_records
+from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.worker.entries import Entries
 from peerdisco.worker.messages import InputKind, LocalInput

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 import msgspec
 
+from peerdisco.dataflow.disco_stream import is_disco_stream, read_disco
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.format import Batch, Framed, is_record_stream, read_batches
 from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
+from peerdisco.dataflow.record_stream import Batch, Framed, is_record_stream, read_batches
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.texts.decoding import line_decoder, lines
-from peerdisco.dataflow.texts.disco_format import is_disco_stream, read_disco
 from peerdisco.dataflow.texts.streams import rewound
 from peerdisco.dataflow.texts.texts import HEAD_BYTES
 from peerdisco.functions.streams import task_input_stream, task_output_stream

@@ -9,7 +9,7 @@ import pytest
 
 from peerdisco import Job, Stage, connect, jobpack, limits, result_iterator
 from peerdisco.client import BadJob, JobError, Refused
-from peerdisco.dataflow.format import Batch
+from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.foreign.frames import Frame
 from peerdisco.foreign.packs import BadDiscoPack, parse_disco

@@ -29,7 +29,7 @@ from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.coordination.state.grouping import Part, group
 from peerdisco.coordination.state.kept_outputs import node_of, output_address
-from peerdisco.dataflow.format import Batch, RecordWriter
+from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
 from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import Input, JobSpec

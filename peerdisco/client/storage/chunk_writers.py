@@ -1,9 +1,9 @@
 """What chunks look like on a disk; how inputs become them is in `chunking.py`.
 
 - `zstd`: compressed text (`dataflow/texts/lines.py`), or a reader's records as a record stream
-  (`dataflow/format.py`).
+  (`dataflow/record_stream.py`).
 - `plain`: the text as it is; not possible with a reader's records.
-- `disco`: Disco's own stream, of either (`dataflow/texts/disco_format.py`).
+- `disco`: Disco's own stream, of either (`dataflow/disco_stream.py`).
 
 Jobs, `cat` and chunking itself know all of them by how they begin.
 """
@@ -16,9 +16,9 @@ from typing import Any, BinaryIO, Protocol
 
 from peerdisco.client.errors import BadInput
 from peerdisco.dataflow.collect import columns
-from peerdisco.dataflow.format import Batch, RecordWriter
+from peerdisco.dataflow.disco_stream import HUNK_BYTES, DiscoWriter
+from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.runs import bare
-from peerdisco.dataflow.texts.disco_format import HUNK_BYTES, DiscoWriter
 from peerdisco.dataflow.texts.lines import LinesWriter
 
 BATCH_RECORDS = 4096

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from peerdisco.dataflow.collect import Collector
 from peerdisco.dataflow.errors import BadRecord
-from peerdisco.dataflow.format import TABLES_MAGIC, Batch, Frame
+from peerdisco.dataflow.record_stream import TABLES_MAGIC, Batch, Frame
 from peerdisco.dataflow.segments import Segment
 
 if TYPE_CHECKING:

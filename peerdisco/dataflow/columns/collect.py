@@ -15,7 +15,7 @@ from peerdisco.dataflow.columns.hashing import np, partitions_of
 from peerdisco.dataflow.columns.stored import encoded
 from peerdisco.dataflow.columns.tables import pa
 from peerdisco.dataflow.errors import BadRecord, shown
-from peerdisco.dataflow.format import TABLES_MAGIC, Framed
+from peerdisco.dataflow.record_stream import TABLES_MAGIC, Framed
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.limits import check_outputs
 

@@ -16,7 +16,7 @@ from peerdisco.dataflow.columns.columns import Columns
 from peerdisco.dataflow.columns.sizes import decompressed_bytes
 from peerdisco.dataflow.columns.tables import pa
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords
-from peerdisco.dataflow.format import (
+from peerdisco.dataflow.record_stream import (
     BATCH_BYTES_MAX,
     TABLE,
     Frame,

@@ -12,7 +12,7 @@ from typing import Any
 from peerdisco.dataflow.collect import columns
 from peerdisco.dataflow.columns import ARROW
 from peerdisco.dataflow.errors import BadRecord
-from peerdisco.dataflow.format import Batch
+from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.runs import expand
 
 pa: Any = import_module("pyarrow")

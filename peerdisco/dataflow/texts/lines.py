@@ -10,7 +10,7 @@ seekable format (a table of the frames stands at its end), which every zstd tool
     table            a skippable frame: sizes of all frames, then their number and SEEKABLE
 
 The head tells such a chunk from a `.zst` file that a user stored as it is: that one stays as it
-is. Records that are no lines are in `format.py`.
+is. Records that are no lines are in `record_stream.py`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Recipes for columns of pyarrow, in which pandas keeps text. Imported only where it is installed.
+"""Constructors for pyarrow's arrays, in which pandas stores text. Imported on demand.
 
-pyarrow does not check a column's buffers until it is asked to validate the column.
-Next: `pandas_values.py`.
+pyarrow does not check a column's buffers until it is asked to validate the column. Next:
+`pandas_values.py`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Any
 
-from peerdisco.dataflow.values.recipes import Recipe
+from peerdisco.dataflow.values.constructors import Constructor
 
 pyarrow: Any = import_module("pyarrow")
 
@@ -27,9 +27,9 @@ def _column(parts: tuple[Any, ...]) -> Any:
     return column
 
 
-RECIPES = {
-    "_restore_array": Recipe(_column),
-    "chunked_array": Recipe(lambda columns, kind=None: pyarrow.chunked_array(columns, kind)),
-    "py_buffer": Recipe(_buffer),
-    "type_for_alias": Recipe(pyarrow.type_for_alias),
+CONSTRUCTORS = {
+    "_restore_array": Constructor(_column),
+    "chunked_array": Constructor(lambda columns, kind=None: pyarrow.chunked_array(columns, kind)),
+    "py_buffer": Constructor(_buffer),
+    "type_for_alias": Constructor(pyarrow.type_for_alias),
 }

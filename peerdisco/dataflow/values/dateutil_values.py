@@ -1,7 +1,7 @@
-"""Recipes for the time zones of dateutil. Imported only where it is installed.
+"""Constructors for the time zones of dateutil. Imported only where it is installed.
 
 Zones are looked up by name among those that this machine has; their rules, which pickles hold too,
-are left out. Next: `recipes.py`.
+are left out. Next: `constructors.py`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import re
 from importlib import import_module
 from typing import Any
 
-from peerdisco.dataflow.values.recipes import Recipe, unknown_zone
+from peerdisco.dataflow.values.constructors import Constructor, unknown_zone
 
 tz: Any = import_module("dateutil.tz")
 
@@ -41,11 +41,11 @@ def _ignore(zone: Any, state: Any) -> None:
     """Nothing: a zone that was looked up is complete."""
 
 
-RECIPES = {
-    "_ttinfo": Recipe(object, fill=_ignore),
-    "_unpickle": Recipe(_zone),
-    "tzfile": Recipe(_zone, tz.tzfile, _ignore),
-    "tzlocal": Recipe(tz.tzlocal, tz.tzlocal, _ignore),
-    "tzoffset": Recipe(_offset, tz.tzoffset, _set_offset),
-    "tzutc": Recipe(tz.tzutc, tz.tzutc, _ignore),
+CONSTRUCTORS = {
+    "_ttinfo": Constructor(object, fill=_ignore),
+    "_unpickle": Constructor(_zone),
+    "tzfile": Constructor(_zone, tz.tzfile, _ignore),
+    "tzlocal": Constructor(tz.tzlocal, tz.tzlocal, _ignore),
+    "tzoffset": Constructor(_offset, tz.tzoffset, _set_offset),
+    "tzutc": Constructor(tz.tzutc, tz.tzutc, _ignore),
 }

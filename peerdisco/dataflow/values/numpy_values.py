@@ -1,8 +1,8 @@
-"""Recipes for numpy's scalars, arrays and types. Imported only where numpy is installed.
+"""Constructors for numpy's scalars, arrays and types. Imported only where numpy is installed.
 
 numpy believes the state of a type or an array that it is told, down to addresses in memory. So a
 type is made anew from what the state says, and only its own state is handed on; and the bytes of an
-array are counted. Arrays of Python objects are filled one by one. Next: `recipes.py`.
+array are counted. Arrays of Python objects are filled one by one. Next: `constructors.py`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from importlib import import_module
 from math import prod
 from typing import Any
 
-from peerdisco.dataflow.values.recipes import Recipe
+from peerdisco.dataflow.values.constructors import Constructor
 
 numpy: Any = import_module("numpy")
 
@@ -124,13 +124,13 @@ def _text_type(coerce: int, *missing: Any) -> Any:
     return numpy.dtypes.StringDType(coerce=bool(coerce), **options)
 
 
-RECIPES = {
-    "_convert_to_stringdtype_kwargs": Recipe(_text_type),
-    "_frombuffer": Recipe(_array),
-    "_reconstruct": Recipe(_empty, fill=_set_array),
-    "dtype": Recipe(_type, numpy.dtype, _set_type),
-    "ndarray": Recipe(value=numpy.ndarray),
-    "recarray": Recipe(value=numpy.recarray),
-    "record": Recipe(value=numpy.record),
-    "scalar": Recipe(_scalar),
+CONSTRUCTORS = {
+    "_convert_to_stringdtype_kwargs": Constructor(_text_type),
+    "_frombuffer": Constructor(_array),
+    "_reconstruct": Constructor(_empty, fill=_set_array),
+    "dtype": Constructor(_type, numpy.dtype, _set_type),
+    "ndarray": Constructor(value=numpy.ndarray),
+    "recarray": Constructor(value=numpy.recarray),
+    "record": Constructor(value=numpy.record),
+    "scalar": Constructor(_scalar),
 }

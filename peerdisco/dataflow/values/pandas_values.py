@@ -1,9 +1,9 @@
-"""Recipes for pandas' values: moments, columns, tables. Imported only where pandas is installed.
+"""Constructors for pandas' timestamps, columns and tables. Imported on demand.
 
-pandas believes the state of its objects. A code without a category, or a block beyond the last
-column, would have it read and write memory that is not its own. So a twin of each object is made by
-the public one, which checks its arguments, and the object takes over the twin's state.
-Next: `recipes.py`.
+pandas trusts the pickled state of its objects: a code without a category, or a block beyond the
+last column, would make it access memory out of bounds. So each object is first built through the
+public API, which validates its arguments, and the unpickled object takes over the state of that
+twin. Next: `constructors.py`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any
 
-from peerdisco.dataflow.values.recipes import Recipe
+from peerdisco.dataflow.values.constructors import Constructor
 
 pandas: Any = import_module("pandas")
 arrays = pandas.arrays
@@ -127,13 +127,13 @@ def _take_over(blank: Any, made: Any, state: dict[str, Any]) -> None:
 
 def _as_twin(
     kind: Any, make: Callable[[dict[str, Any]], Any], call: Callable[..., Any] | None = None
-) -> Recipe:
+) -> Constructor:
     """For objects that have nothing but attributes."""
 
     def fill(blank: Any, state: dict[str, Any]) -> None:
         vars(blank).update(vars(make(state)))
 
-    return Recipe(call or (lambda: object.__new__(kind)), kind, fill)
+    return Constructor(call or (lambda: object.__new__(kind)), kind, fill)
 
 
 def _period(_: None, frequency: Any, number: int) -> Any:
@@ -152,7 +152,7 @@ def _set_intervals(blank: Any, state: tuple[dict[str, Any]]) -> None:
     vars(blank).update(vars(made))
 
 
-def _masked(kind: Any) -> Recipe:
+def _masked(kind: Any) -> Constructor:
     return _as_twin(kind, lambda state: kind(state["_data"], state["_mask"]))
 
 
@@ -164,21 +164,21 @@ def _ignore(made: Any, state: Any) -> None:
     """Nothing, for types that keep in their state only what they have computed."""
 
 
-def _classes(module: Any, base: Any) -> dict[str, Recipe]:
+def _classes(module: Any, base: Any) -> dict[str, Constructor]:
     """All classes of one kind, made by calling them; what they have cached is left out."""
     found = {name: getattr(module, name) for name in dir(module)}
     return {
-        name: Recipe(kind, kind, _ignore)
+        name: Constructor(kind, kind, _ignore)
         for name, kind in found.items()
         if isinstance(kind, type) and issubclass(kind, base)
     }
 
 
-RECIPES = {
+CONSTRUCTORS = {
     **_classes(pandas, pandas.api.extensions.ExtensionDtype),
     **_classes(pandas.offsets, pandas.offsets.BaseOffset),
     **{
-        kind.__name__: Recipe(value=kind)
+        kind.__name__: Constructor(value=kind)
         for kind in (
             pandas.RangeIndex,
             pandas.MultiIndex,
@@ -192,44 +192,46 @@ RECIPES = {
     ),
     "ArrowExtensionArray": _as_twin(arrays.ArrowExtensionArray, _from_arrow),
     "ArrowStringArray": _as_twin(arrays.ArrowStringArray, _from_arrow),
-    "BlockManager": Recipe(_Manager),
+    "BlockManager": Constructor(_Manager),
     "BooleanArray": _masked(arrays.BooleanArray),
     "CategoricalDtype": _as_twin(
         pandas.CategoricalDtype,
         lambda state: pandas.CategoricalDtype(state["categories"], state["ordered"]),
     ),
-    "DataFrame": Recipe(lambda: object.__new__(pandas.DataFrame), pandas.DataFrame, _set_frame),
-    "DatetimeIndex": Recipe(value=pandas.DatetimeIndex),
+    "DataFrame": Constructor(
+        lambda: object.__new__(pandas.DataFrame), pandas.DataFrame, _set_frame
+    ),
+    "DatetimeIndex": Constructor(value=pandas.DatetimeIndex),
     "DatetimeTZDtype": _as_twin(
         pandas.DatetimeTZDtype, lambda state: pandas.DatetimeTZDtype(state["unit"], state["tz"])
     ),
     "FloatingArray": _masked(arrays.FloatingArray),
     "IntegerArray": _masked(arrays.IntegerArray),
-    "Interval": Recipe(pandas.Interval, pandas.Interval),
-    "IntervalArray": Recipe(value=arrays.IntervalArray),
+    "Interval": Constructor(pandas.Interval, pandas.Interval),
+    "IntervalArray": Constructor(value=arrays.IntervalArray),
     "IntervalDtype": _as_twin(
         pandas.IntervalDtype, lambda state: pandas.IntervalDtype(state["subtype"], state["closed"])
     ),
-    "NA": Recipe(value=pandas.NA),
-    "Period": Recipe(_period, pandas.Period),
-    "Series": Recipe(lambda: object.__new__(pandas.Series), pandas.Series, _set_series),
-    "SingleBlockManager": Recipe(_Manager, _Manager, _set_manager),
+    "NA": Constructor(value=pandas.NA),
+    "Period": Constructor(_period, pandas.Period),
+    "Series": Constructor(lambda: object.__new__(pandas.Series), pandas.Series, _set_series),
+    "SingleBlockManager": Constructor(_Manager, _Manager, _set_manager),
     "StringDtype": _as_twin(
         pandas.StringDtype,
         lambda state: pandas.StringDtype(state["storage"]),
         call=pandas.StringDtype,
     ),
-    "TimedeltaIndex": Recipe(value=pandas.TimedeltaIndex),
-    "Timestamp": Recipe(value=pandas.Timestamp),
-    "__nat_unpickle": Recipe(lambda _: pandas.NaT),
-    "__pyx_unpickle_IntervalMixin": Recipe(_interval_array, fill=_set_intervals),
-    "__pyx_unpickle_NDArrayBacked": Recipe(_backed, fill=_set_backed),
-    "_nat_unpickle": Recipe(lambda _: pandas.NaT),
-    "_new_DatetimeIndex": Recipe(_index),
-    "_new_Index": Recipe(_index),
-    "_new_IntervalIndex": Recipe(_index),
-    "_new_TimedeltaIndex": Recipe(_index),
-    "_timedelta_unpickle": Recipe(_timedelta),
-    "_unpickle_block": Recipe(lambda *block: block),
-    "_unpickle_timestamp": Recipe(_timestamp),
+    "TimedeltaIndex": Constructor(value=pandas.TimedeltaIndex),
+    "Timestamp": Constructor(value=pandas.Timestamp),
+    "__nat_unpickle": Constructor(lambda _: pandas.NaT),
+    "__pyx_unpickle_IntervalMixin": Constructor(_interval_array, fill=_set_intervals),
+    "__pyx_unpickle_NDArrayBacked": Constructor(_backed, fill=_set_backed),
+    "_nat_unpickle": Constructor(lambda _: pandas.NaT),
+    "_new_DatetimeIndex": Constructor(_index),
+    "_new_Index": Constructor(_index),
+    "_new_IntervalIndex": Constructor(_index),
+    "_new_TimedeltaIndex": Constructor(_index),
+    "_timedelta_unpickle": Constructor(_timedelta),
+    "_unpickle_block": Constructor(lambda *block: block),
+    "_unpickle_timestamp": Constructor(_timestamp),
 }

@@ -3,7 +3,7 @@
 Data classes, named tuples and members of enums are looked up among the modules that the program has
 loaded, `__main__` included; nothing is imported for a pickle. None of their code runs: no
 `__init__`, no `__post_init__`, no `__setstate__`. Only what sets and dictionaries ask of their keys
-does, as everywhere. Next: `recipes.py`.
+does, as everywhere. Next: `constructors.py`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from types import MemberDescriptorType
 from typing import Any
 
 from peerdisco.dataflow.errors import TRUST_HINT, UnsafeRecord
-from peerdisco.dataflow.values.recipes import Recipe
+from peerdisco.dataflow.values.constructors import Constructor
 
 
 def find_loaded(module: str, name: str) -> Any:
@@ -28,21 +28,21 @@ def find_loaded(module: str, name: str) -> Any:
     return found
 
 
-def recipe_for(found: Any) -> Recipe | None:
-    """The recipe for a class of the program's, or a member of an enum; None for anything else."""
+def constructor_for(found: Any) -> Constructor | None:
+    """The constructor for a data class, named tuple, enum or enum member; otherwise None."""
     if isinstance(found, Enum):
-        return Recipe(value=found)
+        return Constructor(value=found)
     # At the end of an object, `__del__` would do to its fields whatever it does.
     if not isinstance(found, type) or lookup(found, "__del__") is not None:
         return None
     if issubclass(found, Enum):
-        return Recipe(_Members(found).find, found, takes_objects=True)
+        return Constructor(_Members(found).find, found, takes_objects=True)
     if issubclass(found, tuple) and hasattr(found, "_fields"):
         fields = _Fields(found)
-        return Recipe(fields.new_tuple, found, fields.fill, takes_objects=True)
+        return Constructor(fields.new_tuple, found, fields.fill, takes_objects=True)
     if dataclasses.is_dataclass(found):
         fields = _Fields(found)
-        return Recipe(fields.new, found, fields.fill, takes_objects=True)
+        return Constructor(fields.new, found, fields.fill, takes_objects=True)
     return None
 
 

@@ -1,6 +1,6 @@
-"""Recipes for the time zones of pytz, which pandas 2 uses. Imported only where it is installed.
+"""Constructors for the time zones of pytz, which pandas 2 uses. Imported on demand.
 
-Zones are looked up among those that this machine has. Next: `recipes.py`.
+Zones are looked up among those that this machine has. Next: `constructors.py`.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Any
 
-from peerdisco.dataflow.values.recipes import Recipe, unknown_zone
+from peerdisco.dataflow.values.constructors import Constructor, unknown_zone
 
 pytz: Any = import_module("pytz")
 
@@ -25,8 +25,8 @@ def _zone(key: str, *offset: Any) -> Any:
     raise unknown_zone(f"{key} with the offset {offset}")
 
 
-RECIPES = {
-    "FixedOffset": Recipe(pytz.FixedOffset),
-    "_UTC": Recipe(lambda: pytz.UTC),
-    "_p": Recipe(_zone),
+CONSTRUCTORS = {
+    "FixedOffset": Constructor(pytz.FixedOffset),
+    "_UTC": Constructor(lambda: pytz.UTC),
+    "_p": Constructor(_zone),
 }

@@ -20,7 +20,7 @@ from importlib import import_module
 from typing import Any
 
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, UnsafeRecord
-from peerdisco.dataflow.values.recipes import AS_CLASS, AS_CONSTRUCTOR, known_name
+from peerdisco.dataflow.values.constructors import CALL_ONLY, SAFE_CLASSES, known_name
 
 
 def loads_trusted(data: bytes) -> object:
@@ -35,17 +35,17 @@ def loads_trusted(data: bytes) -> object:
         raise BadRecord(f"cannot unpickle a record ({reason})") from error
 
 
-def loads_untrusted(data: bytes, *, portray: bool = False) -> object:
+def loads_untrusted(data: bytes, *, placeholders: bool = False) -> object:
     """Rebuild values that only hold data.
 
     Raises UnsafeRecord for others, unless they are to be portrayed, and CorruptRecords for
     nonsense.
     """
-    return unpickler(io.BytesIO(data), trusted=False, portray=portray)()
+    return unpickler(io.BytesIO(data), trusted=False, placeholders=placeholders)()
 
 
 def unpickler(
-    file: io.BytesIO, *, trusted: bool, portray: bool = False, **options: Any
+    file: io.BytesIO, *, trusted: bool, placeholders: bool = False, **options: Any
 ) -> Callable[[], object]:
     """A function that rebuilds the next of several pickles in a file, and fails like the others.
 
@@ -58,10 +58,10 @@ def unpickler(
         start = file.tell()
         try:
             if (value := _tried(loader)) is _MORE_IS_NEEDED:
-                from peerdisco.dataflow.values.unpickler import CarefulUnpickler
+                from peerdisco.dataflow.values.unpickler import RestrictedUnpickler
 
                 file.seek(start)
-                value = CarefulUnpickler(file, portray=portray, **options).load()
+                value = RestrictedUnpickler(file, placeholders=placeholders, **options).load()
         except UnsafeRecord:
             raise
         except Exception as error:
@@ -88,9 +88,9 @@ class _MoreIsNeeded(Exception):
 class _Unpickler(pickle.Unpickler):
     def find_class(self, module_name: str, global_name: str, /) -> Any:
         name = known_name(module_name, global_name)
-        if name in AS_CLASS:
+        if name in SAFE_CLASSES:
             return getattr(import_module(name[0]), name[1])
-        if name in AS_CONSTRUCTOR:
+        if name in CALL_ONLY:
             # The bound slot `type.__call__` constructs, but has no attributes to write to.
             return getattr(import_module(name[0]), name[1]).__call__
         raise _MoreIsNeeded

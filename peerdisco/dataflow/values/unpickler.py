@@ -1,13 +1,13 @@
-"""A machine for pickles that calls nothing but recipes.
+"""A restricted unpickler, which calls nothing but allow-listed constructors.
 
-A pickle is a program: its orders build texts and lists, and call whatever they name. This machine
-leaves the orders that only build to Python's own one, and looks up every call in `recipes.py` and
-`program_values.py`. What is not there is refused by name, or becomes a portrait for a reader who
-only wants to look. It runs in Python, several times slower than the one in `trust.py`, which hands
-over what it cannot do itself.
+A pickle is a program: its opcodes build strings and lists, and call whatever they name. This
+unpickler inherits the opcodes that only build, and looks up every call in `constructors.py` and
+`program_values.py`. Anything else is refused by name, or becomes a placeholder if the records are
+only displayed. It runs in Python, several times slower than the unpickler in `trust.py`, which
+falls back to it.
 
-Classes that a node could not import are written by cloudpickle with all their code. They are looked
-up like others, and their code is read past: within a definition everything is a portrait.
+cloudpickle writes classes that a node could not import with all their code. They are looked up like
+other classes, and their code is skipped: within a definition everything is a placeholder.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from io import BytesIO
 from typing import Any, ClassVar
 
 from peerdisco.dataflow.errors import TRUST_HINT, UnsafeRecord
-from peerdisco.dataflow.values.portraits import Named, Portrait
-from peerdisco.dataflow.values.program_values import find_loaded, recipe_for
-from peerdisco.dataflow.values.recipes import Recipe, find_recipe, known_name
+from peerdisco.dataflow.values.constructors import Constructor, find_constructor, known_name
+from peerdisco.dataflow.values.placeholders import Named, Placeholder
+from peerdisco.dataflow.values.program_values import constructor_for, find_loaded
 
 _LISTS, _SETS, _DICTS = (list, deque), (set,), (dict, OrderedDict, defaultdict)
 _COLLECTIONS = (*_LISTS, *_SETS, *_DICTS, tuple, frozenset)
@@ -32,7 +32,7 @@ _DEFINITIONS = ("_make_skeleton_class", "_make_skeleton_enum", "_class_setstate"
 """What cloudpickle calls to make a class and to give it its methods."""
 
 
-_OBJECT = Recipe()
+_OBJECT = Constructor()
 """Stands for `object`, which old protocols name as the base of what they make."""
 
 
@@ -45,10 +45,10 @@ class _Definition:
         self.name = name
 
 
-class CarefulUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes are the same in 3.11 to 3.15
+class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes are the same in 3.11 to 3.15
     """Rebuilds values as a pickle describes them. Raises UnsafeRecord, or anything for nonsense.
 
-    With `portray` nothing is refused: portraits stand for what is not rebuilt.
+    With `placeholders` nothing is refused: placeholders stand for what is not rebuilt.
     """
 
     dispatch: ClassVar[dict[int, Callable[[Any], None]]] = dict(pickle._Unpickler.dispatch)  # noqa: SLF001 - likewise
@@ -61,11 +61,11 @@ class CarefulUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes are 
     readline: Callable[[], bytes]
     proto: int
 
-    def __init__(self, file: BytesIO, *, portray: bool = False, **options: Any) -> None:
+    def __init__(self, file: BytesIO, *, placeholders: bool = False, **options: Any) -> None:
         super().__init__(file, **options)
         self._file = file
-        self._portray = portray
-        self._recipes: dict[int, Recipe] = {}
+        self._placeholders = placeholders
+        self._constructors: dict[int, Constructor] = {}
         self._program_classes: dict[int, type] = {}
         self._unfilled: dict[int, tuple[Any, Callable[[Any, Any], None]]] = {}
         self._uncalled = 0
@@ -82,7 +82,7 @@ class CarefulUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes are 
         read, dispatch = self.read, self.dispatch
         while (order := read(1)) != pickle.STOP:
             dispatch[order[0]](self)
-        if (self._uncalled or self._open_definitions) and not self._portray:
+        if (self._uncalled or self._open_definitions) and not self._placeholders:
             raise UnsafeRecord(f"the records contain a function: {TRUST_HINT}")
         return self.stack.pop()
 
@@ -92,67 +92,73 @@ class CarefulUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes are 
         if package == "cloudpickle" and name in _DEFINITIONS:
             return self._opened(_Definition(name))
         if (package, name) == ("copyreg", "_reconstructor"):
-            return self._known(Recipe(self._reconstruct, takes_objects=True))
+            return self._known(Constructor(self._reconstruct, takes_objects=True))
         if (package, name) == ("builtins", "object"):
             return self._known(_OBJECT)
         try:
-            recipe = find_recipe(module, name) or self._find_in_program(find_loaded(module, name))
+            constructor = find_constructor(module, name) or self._find_in_program(
+                find_loaded(module, name)
+            )
         except UnsafeRecord:  # A library is missing, which code that is not run may lack.
             if not self._open_definitions:
                 raise
-            recipe = None
-        if recipe is not None:
-            return self._known(recipe)
-        if self._is_portraying():
+            constructor = None
+        if constructor is not None:
+            return self._known(constructor)
+        if self._allows_placeholders():
             return Named(module, name)
         raise _refusal(module, name)
 
-    def _find_in_program(self, found: Any) -> Recipe | None:
-        recipe = recipe_for(found)
-        if recipe is not None and isinstance(found, type):
+    def _find_in_program(self, found: Any) -> Constructor | None:
+        constructor = constructor_for(found)
+        if constructor is not None and isinstance(found, type):
             self._program_classes[id(found)] = found
-        return recipe
+        return constructor
 
-    def _known(self, recipe: Recipe) -> Any:
+    def _known(self, constructor: Constructor) -> Any:
         """What stands for it on the stack: a function does itself, and waits for its call."""
-        if recipe.value is None:
+        if constructor.value is None:
             self._uncalled += 1
-            return recipe
-        self._recipes[id(recipe.value)] = recipe
-        return recipe.value
+            return constructor
+        self._constructors[id(constructor.value)] = constructor
+        return constructor.value
 
-    def _is_portraying(self) -> bool:
-        return self._portray or self._open_definitions > 0
+    def _allows_placeholders(self) -> bool:
+        return self._placeholders or self._open_definitions > 0
 
     # Calls
 
     def _call(self, function: Any, arguments: Any) -> Any:
         if type(function) is _Definition:
             return self._define(function.name, arguments)
-        if type(function) is Recipe:
+        if type(function) is Constructor:
             self._uncalled -= 1
-            recipe: Recipe | None = function
+            constructor: Constructor | None = function
         else:
-            recipe = self._recipes.get(id(function))
-        if recipe is None or recipe.call is None or type(arguments) is not tuple:
-            return self._portrait(function, arguments)
+            constructor = self._constructors.get(id(function))
+        if constructor is None or constructor.call is None or type(arguments) is not tuple:
+            return self._placeholder(function, arguments)
         if arguments and type(arguments[0]) is Named:
             return self._member(function, arguments)
-        if self._program_classes and not recipe.takes_objects and not self._is_inert(arguments):
-            return self._portrait(function, arguments)
+        if (
+            self._program_classes
+            and not constructor.takes_objects
+            and not self._is_inert(arguments)
+        ):
+            return self._placeholder(function, arguments)
         try:
-            made = recipe.call(*arguments)
+            made = constructor.call(*arguments)
         except Exception:
-            if not self._is_portraying():
+            if not self._allows_placeholders():
                 raise
-            return Portrait(function, arguments)
-        if recipe.fill is not None:
-            self._unfilled[id(made)] = made, recipe.fill
-        return self._known(made) if type(made) is Recipe else made
+            return Placeholder(function, arguments)
+        if constructor.fill is not None:
+            self._unfilled[id(made)] = made, constructor.fill
+        return self._known(made) if type(made) is Constructor else made
 
-    def _portrait(self, function: Any, arguments: Any) -> Any:
-        if self._is_portraying():
-            return Portrait(function, arguments)
+    def _placeholder(self, function: Any, arguments: Any) -> Any:
+        if self._allows_placeholders():
+            return Placeholder(function, arguments)
         if type(function) is Named:
             raise _refusal(function.module, function.name)
         name = getattr(function, "__qualname__", type(function).__qualname__)
@@ -161,11 +167,11 @@ class CarefulUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes are 
     def _member(self, function: Any, arguments: tuple[Any, ...]) -> Any:
         """What is looked up in a class that is not there: until 3.11.3, members of enums."""
         owner, *names = arguments
-        if not self._is_portraying():
+        if not self._allows_placeholders():
             raise _refusal(owner.module, owner.name)
         if len(names) == 1 and type(names[0]) is str:
             return Named(owner.module, f"{owner.name}.{names[0]}")
-        return Portrait(function, arguments)
+        return Placeholder(function, arguments)
 
     def _is_inert(self, value: Any) -> bool:
         """Whether a reader of the value will meet no method of the program's."""
@@ -207,27 +213,27 @@ class CarefulUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes are 
             sys.modules.get("cloudpickle.cloudpickle"), "_DYNAMIC_CLASS_TRACKER_BY_ID", {}
         )
         found = sent.get(tracker) or find_loaded(module, class_name)
-        recipe = self._find_in_program(found)
-        if recipe is None and self._portray and name == "_make_skeleton_enum":
-            recipe = _portrait_of_enum(module, class_name, arguments[3])
-        return Named(module, class_name) if recipe is None else self._known(recipe)
+        constructor = self._find_in_program(found)
+        if constructor is None and self._placeholders and name == "_make_skeleton_enum":
+            constructor = _enum_placeholder(module, class_name, arguments[3])
+        return Named(module, class_name) if constructor is None else self._known(constructor)
 
     def _get(self, index: int) -> None:
         """Put on the stack what the pickle has had before."""
         value = self.memo[index]
         if type(value) is _Definition:
             self._opened(value)
-        elif type(value) is Recipe:
+        elif type(value) is Constructor:
             self._uncalled += 1
-        elif index in self._doubtful and not self._is_portraying():
+        elif index in self._doubtful and not self._allows_placeholders():
             self._check_rebuilt(value)
             del self._doubtful[index]
         self.append(value)
 
     def _check_rebuilt(self, value: Any) -> None:
         """Raise UnsafeRecord when a value from within a definition is no value outside."""
-        if type(value) is Portrait:
-            self._portrait(value.maker, ())
+        if type(value) is Placeholder:
+            self._placeholder(value.factory, ())
         if type(value) in _COLLECTIONS:
             for part in value.items() if isinstance(value, dict) else value:
                 self._check_rebuilt(part)
@@ -252,14 +258,14 @@ class CarefulUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes are 
 
     def _load_build(self) -> None:
         state, instance = self.stack.pop(), self.stack[-1]
-        if type(instance) is Portrait:
+        if type(instance) is Placeholder:
             instance.fill(state)
             return
         # An object gets its state once: others may rely on what it was, down to its memory.
         _, fill = self._unfilled.pop(id(instance), (None, None))
         if fill is not None:
             fill(instance, state)
-        elif not self._is_portraying():
+        elif not self._allows_placeholders():
             raise pickle.UnpicklingError(f"a {type(instance).__qualname__} takes no state")
 
     def _target(self, kinds: tuple[type, ...]) -> Any:
@@ -267,7 +273,7 @@ class CarefulUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes are 
         target = self.stack[-1]
         if type(target) in kinds:
             return target
-        if type(target) is Portrait:
+        if type(target) is Placeholder:
             return target.fields if kinds is _DICTS else target.parts
         raise pickle.UnpicklingError(f"elements for a {type(target).__qualname__}")
 
@@ -333,18 +339,18 @@ class CarefulUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes are 
     }
 
 
-def _portrait_of_enum(module: str, name: str, members: dict[str, Any]) -> Recipe:
-    """Members have their names in the portrait, as in the program."""
+def _enum_placeholder(module: str, name: str, members: dict[str, Any]) -> Constructor:
+    """Members have their names in the placeholder, as in the program."""
     enum = Named(module, name)
 
     def member(value: Any) -> Any:
         found = (one for one, its_value in members.items() if its_value == value)
         member_name = next(found, None)
         if member_name is None:
-            return Portrait(enum, (value,))
+            return Placeholder(enum, (value,))
         return Named(module, f"{name}.{member_name}")
 
-    return Recipe(member, enum)
+    return Constructor(member, enum)
 
 
 def _refusal(module: str, name: str) -> UnsafeRecord:

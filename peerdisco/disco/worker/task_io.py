@@ -6,10 +6,10 @@ import io
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, BinaryIO
 
+from peerdisco.dataflow.disco_stream import is_disco_stream, read_disco
 from peerdisco.dataflow.errors import CorruptRecords
-from peerdisco.dataflow.format import is_record_stream
+from peerdisco.dataflow.record_stream import is_record_stream
 from peerdisco.dataflow.records import read_records
-from peerdisco.dataflow.texts.disco_format import is_disco_stream, read_disco
 from peerdisco.dataflow.texts.streams import rewound
 from peerdisco.dataflow.texts.texts import HEAD_BYTES, text_in
 from peerdisco.disco.opening import open_input

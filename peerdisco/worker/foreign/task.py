@@ -22,7 +22,7 @@ from io import BytesIO
 from pathlib import Path
 
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.format import is_record_stream
+from peerdisco.dataflow.record_stream import is_record_stream
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.texts.lines import is_lines
 from peerdisco.dataflow.texts.texts import HEAD_BYTES, text_in

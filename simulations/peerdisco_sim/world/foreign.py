@@ -12,7 +12,7 @@ from collections.abc import Generator
 from typing import BinaryIO
 
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.format import Batch, RecordWriter
+from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
 from peerdisco.foreign.frames import FrameReader, encode_frame, payload_of
 from peerdisco.foreign.protocol import (

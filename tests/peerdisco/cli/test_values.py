@@ -110,7 +110,7 @@ def test_objects_of_missing_classes_are_shown(with_code, monkeypatch):
         cloudpickle.unregister_pickle_by_value(module)
     monkeypatch.setattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_ID", {})
     monkeypatch.delitem(sys.modules, __name__)
-    shown = loads_untrusted(pickled, portray=True)
+    shown = loads_untrusted(pickled, placeholders=True)
     is_named = with_code or b"getattr" in pickled  # as early releases of Python 3.11 write members
     colour, encoded = ("Colour.RED", "Colour.RED") if is_named else ("Colour(1)", [1])
     assert as_text(shown) == f"[Order(number=1, path='a'), Pair(1, 'b'), {colour}]"
@@ -122,7 +122,7 @@ def test_pickled_code_is_shown_and_not_run():
         def __reduce__(self):
             return exec, ("raise AssertionError",)
 
-    shown = loads_untrusted(pickle.dumps(Evil(), 5), portray=True)
+    shown = loads_untrusted(pickle.dumps(Evil(), 5), placeholders=True)
     assert as_text(shown) == "exec('raise AssertionError')"
 
 

@@ -10,7 +10,7 @@ from peerdisco.client.filesystem import DDFSFileSystem
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
 from peerdisco.coordination.jobs import Jobs
-from peerdisco.dataflow.format import Batch, RecordWriter
+from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import parse
 from peerdisco_dht.tags.tags import Tags
 from tests.whole_node import Listeners

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from peerdisco.client import BadInput, result_iterator
 from peerdisco.client.storage.chunk_contents import line_blocks
-from peerdisco.dataflow.format import is_record_stream
-from peerdisco.dataflow.texts.disco_format import is_disco_stream
+from peerdisco.dataflow.disco_stream import is_disco_stream
+from peerdisco.dataflow.record_stream import is_record_stream
 from peerdisco.dataflow.texts.lines import is_lines
 
 LINES = [f"line {number} {'x' * (number % 50)}\n" for number in range(20_000)]

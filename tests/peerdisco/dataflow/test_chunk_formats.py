@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.dataflow import CorruptRecords, UnsafeRecord, read_records
-from peerdisco.dataflow.texts.disco_format import DiscoWriter, is_disco_stream, read_disco
+from peerdisco.dataflow.disco_stream import DiscoWriter, is_disco_stream, read_disco
 from peerdisco.dataflow.texts.lines import (
     Frames,
     LinesFile,

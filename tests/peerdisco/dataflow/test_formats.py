@@ -14,9 +14,9 @@ from peerdisco.client.storage.chunk_contents import chunking_of
 from peerdisco.client.storage.chunking import store
 from peerdisco.client.storage.sources import Source
 from peerdisco.dataflow import Batch, RecordWriter, chain_reader, read_records
+from peerdisco.dataflow.disco_stream import DiscoWriter
 from peerdisco.dataflow.runs import bare
 from peerdisco.dataflow.texts.csv_rows import csv_reader
-from peerdisco.dataflow.texts.disco_format import DiscoWriter
 from peerdisco.dataflow.texts.lines import LinesWriter
 from peerdisco.dataflow.texts.texts import text_in
 from peerdisco.disco.worker import task_io
@@ -88,7 +88,7 @@ def table():
     pa = pytest.importorskip("pyarrow")
     from peerdisco.dataflow.columns.columns import Columns
     from peerdisco.dataflow.columns.stored import encoded
-    from peerdisco.dataflow.format import TABLES_MAGIC
+    from peerdisco.dataflow.record_stream import TABLES_MAGIC
 
     columns = Columns(pa.table({"key": ["a", "b"], "value": ["1", "2"]}), "key")
     return written(lambda file: RecordWriter(file, TABLES_MAGIC), encoded(columns))

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, UnsafeRecord
-from peerdisco.dataflow.values.recipes import AS_CLASS
+from peerdisco.dataflow.values.constructors import SAFE_CLASSES
 from peerdisco.dataflow.values.trust import loads_trusted, loads_untrusted
 
 UTC = dt.UTC
@@ -118,7 +118,7 @@ def test_dotted_names_do_not_reach_into_allowed_classes():
 
 
 def test_every_class_that_is_handed_out_is_immutable():
-    for module, name in sorted(AS_CLASS):
+    for module, name in sorted(SAFE_CLASSES):
         with pytest.raises(TypeError):
             getattr(importlib.import_module(module), name).planted = 1
 

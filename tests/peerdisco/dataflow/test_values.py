@@ -107,6 +107,6 @@ def test_a_library_that_is_not_installed_is_named(monkeypatch):
             raise ImportError(name)
         return real(name, *more)
 
-    monkeypatch.setattr("peerdisco.dataflow.values.recipes.import_module", without_pandas)
+    monkeypatch.setattr("peerdisco.dataflow.values.constructors.import_module", without_pandas)
     with pytest.raises(UnsafeRecord, match=r"pandas.*not installed.*pip install pandas"):
         loaded(b"\x80\x05cpandas\nNA\n.")

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 from peerdisco import native
 from peerdisco.dataflow.collect import RunCollector, labeller, split
 from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
-from peerdisco.dataflow.format import Batch
 from peerdisco.dataflow.keys import labels_of
+from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.runs import RunLengths
 from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.dataflow.snapshot_records import take_chunk

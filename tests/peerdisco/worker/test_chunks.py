@@ -6,9 +6,9 @@ from functools import partial
 
 import pytest
 
+from peerdisco.dataflow.disco_stream import DiscoWriter
 from peerdisco.dataflow.records import chain_reader
 from peerdisco.dataflow.texts.csv_rows import csv_reader
-from peerdisco.dataflow.texts.disco_format import DiscoWriter
 from peerdisco.dataflow.texts.lines import LinesWriter
 
 

@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from peerdisco.dataflow import read_records
-from peerdisco.dataflow.texts.disco_format import DiscoWriter
+from peerdisco.dataflow.disco_stream import DiscoWriter
 from peerdisco.functions import (
     Params,
     Task,

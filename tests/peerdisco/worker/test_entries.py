@@ -16,10 +16,10 @@ import msgspec
 import pytest
 
 from peerdisco import functions as ready
-from peerdisco.dataflow.format import RecordWriter
+from peerdisco.dataflow.disco_stream import DiscoWriter
+from peerdisco.dataflow.record_stream import RecordWriter
 from peerdisco.dataflow.runs import bare
 from peerdisco.dataflow.texts.csv_rows import csv_reader
-from peerdisco.dataflow.texts.disco_format import DiscoWriter
 from peerdisco.dataflow.texts.lines import LinesWriter
 from peerdisco.messages import ErrorKind
 

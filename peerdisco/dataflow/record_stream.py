@@ -161,14 +161,14 @@ class RecordWriter:
 
 
 def read_batches(
-    file: BinaryIO, *, trusted: bool, portray: bool = False, head: bytes = b""
+    file: BinaryIO, *, trusted: bool, placeholders: bool = False, head: bytes = b""
 ) -> Iterator[Batch]:
     """The batches of a record stream, of which `head` was read already.
 
     With `trusted`, any class is rebuilt, as suits a worker that runs the user's code anyway;
     without it, only what holds data is. Raises CorruptRecords and UnsafeRecord.
     """
-    decode = batch_decoder(trusted=trusted, portray=portray)
+    decode = batch_decoder(trusted=trusted, placeholders=placeholders)
     for frame in read_frames(file, head):
         if frame.kind == TABLE:
             from peerdisco.dataflow.columns import rows_of  # few streams have tables
@@ -190,9 +190,9 @@ def read_frames(file: BinaryIO, head: bytes = b"") -> Iterator[Frame]:
         raise CorruptRecords(f"the end mark counts {frame.records} records, but {total} were read")
 
 
-def batch_decoder(*, trusted: bool, portray: bool = False) -> Callable[[Frame], Batch]:
+def batch_decoder(*, trusted: bool, placeholders: bool = False) -> Callable[[Frame], Batch]:
     """What makes batches of frames that are no tables. See read_batches."""
-    loads = loads_trusted if trusted else partial(loads_untrusted, portray=portray)
+    loads = loads_trusted if trusted else partial(loads_untrusted, placeholders=placeholders)
     decompressor = zstandard.ZstdDecompressor()
     return lambda frame: _columns(loads(_decompress(decompressor, frame.stored)), frame.records)
 

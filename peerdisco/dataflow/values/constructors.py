@@ -1,11 +1,11 @@
-"""How values that a pickle describes are rebuilt without running what it asks for.
+"""The allow-list of the restricted unpickler: safe constructors for what pickles name.
 
-A recipe stands for one class or function that pickles name. Those of the standard library are here,
-those of other libraries in modules of their own, and `program_values.py` makes those of the reading
-program's classes. A recipe must be harmless whatever it is given: it may fail or waste memory, but
-it neither runs code of the data's choice nor leaves anything behind.
+A constructor replaces one class or function. Those for the standard library are here, those for
+other libraries in modules of their own, and `program_values.py` derives those for the reading
+program's classes. A constructor must be harmless for any arguments: it may fail or waste memory,
+but it neither runs code that the data chooses nor has side effects.
 
-Next: `unpickler.py`, which follows recipes.
+Next: `unpickler.py`, which calls them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from typing import Any, NamedTuple
 
 from peerdisco.dataflow.errors import TRUST_HINT, UnsafeRecord
 
-AS_CLASS = frozenset(
+SAFE_CLASSES = frozenset(
     [
         ("builtins", "bool"),
         ("builtins", "bytearray"),
@@ -54,7 +54,7 @@ AS_CLASS = frozenset(
 )
 """Classes that any stream may name as they are; all are immutable."""
 
-AS_CONSTRUCTOR = frozenset(
+CALL_ONLY = frozenset(
     [
         ("collections", "Counter"),
         ("decimal", "Decimal"),
@@ -80,10 +80,10 @@ _LIBRARIES = {
     "pyarrow": "arrow_values",
     "pytz": "pytz_values",
 }
-"""Which module has the recipes for a library's values."""
+"""Which module has the constructors for a library's values."""
 
 
-class Recipe(NamedTuple):
+class Constructor(NamedTuple):
     """How something that a pickle names is used.
 
     Attributes:
@@ -111,27 +111,27 @@ def known_name(module: str, name: str) -> tuple[str, str]:
     return module.partition(".")[0], name
 
 
-def find_recipe(module: str, name: str) -> Recipe | None:
-    """The recipe for something of the standard library, numpy or pandas.
+def find_constructor(module: str, name: str) -> Constructor | None:
+    """The constructor for something of the standard library, numpy or pandas.
 
     Raises UnsafeRecord where the library is not installed.
     """
     package, name = known_name(module, name)
     if package in _LIBRARIES:
         return _find_in_library(package, name)
-    if (package, name) in AS_CLASS | AS_CONSTRUCTOR:
+    if (package, name) in SAFE_CLASSES | CALL_ONLY:
         kind = getattr(import_module(package), name)
         if kind is collections.defaultdict:
-            return Recipe(_default_dict, kind, takes_objects=True)
+            return Constructor(_default_dict, kind, takes_objects=True)
         if kind in _COLLECTIONS:
-            return Recipe(_collector(kind), kind, takes_objects=True)
-        return Recipe(kind, kind)
+            return Constructor(_collector(kind), kind, takes_objects=True)
+        return Constructor(kind, kind)
     if package == "builtins":
         return _find_builtin(name)
     return _STANDARD.get((package, name))
 
 
-def _find_in_library(package: str, name: str) -> Recipe | None:
+def _find_in_library(package: str, name: str) -> Constructor | None:
     try:
         import_module(package)
     except ImportError as error:
@@ -139,17 +139,19 @@ def _find_in_library(package: str, name: str) -> Recipe | None:
             f"the records contain values of {package}, which is not installed: install "
             f"it, as with `pip install {package}`"
         ) from error
-    recipes: dict[str, Recipe] = import_module(f"{__package__}.{_LIBRARIES[package]}").RECIPES
-    return recipes.get(name)
+    constructors: dict[str, Constructor] = import_module(
+        f"{__package__}.{_LIBRARIES[package]}"
+    ).CONSTRUCTORS
+    return constructors.get(name)
 
 
-def _find_builtin(name: str) -> Recipe | None:
+def _find_builtin(name: str) -> Constructor | None:
     value = getattr(import_module("builtins"), name, None)
     if value is Ellipsis or value is NotImplemented:
-        return Recipe(value=value)
+        return Constructor(value=value)
     if isinstance(value, type) and issubclass(value, BaseException):
-        return Recipe(value, value, _set_attributes, takes_objects=True)
-    return Recipe(_attribute) if value is getattr else None
+        return Constructor(value, value, _set_attributes, takes_objects=True)
+    return Constructor(_attribute) if value is getattr else None
 
 
 _COLLECTIONS: tuple[Any, ...] = (
@@ -187,20 +189,20 @@ def _set_attributes(value: Any, state: dict[str, Any]) -> None:
     vars(value).update(state)
 
 
-def _holder(kind: Any, attribute: str) -> Recipe:
+def _holder(kind: Any, attribute: str) -> Constructor:
     """For classes that keep all they have in one attribute."""
 
     def fill(value: Any, state: dict[str, Any]) -> None:
         vars(value)[attribute] = state[attribute]
 
-    return Recipe(lambda *_: object.__new__(kind), kind, fill, takes_objects=True)
+    return Constructor(lambda *_: object.__new__(kind), kind, fill, takes_objects=True)
 
 
-def _attribute(owner: Any, name: str) -> Recipe:
+def _attribute(owner: Any, name: str) -> Constructor:
     """`getattr`, for what pickles look up so: zones, and members of enums until Python 3.11.3."""
     if isinstance(owner, EnumType):
         if (member := owner.__members__.get(name)) is not None:
-            return Recipe(value=member)
+            return Constructor(value=member)
         raise UnsafeRecord(
             f"the records contain the {owner.__qualname__} {name}, which this program "
             f"does not define: read them with the version of {owner.__qualname__} that "
@@ -208,7 +210,7 @@ def _attribute(owner: Any, name: str) -> Recipe:
         )
     if owner is not zoneinfo.ZoneInfo or name != "_unpickle":
         raise UnsafeRecord(f"the records contain {name} of {owner!r:.100}, which is not a value")
-    return Recipe(_zone)
+    return Constructor(_zone)
 
 
 def _zone(key: str, is_shared: int) -> zoneinfo.ZoneInfo:
@@ -262,22 +264,22 @@ def _union(one: Any, other: Any) -> Any:
 
 _make_array: Any = array.array("b").__reduce_ex__(3)[0]
 
-_STANDARD: dict[tuple[str, str], Recipe] = {
-    ("_codecs", "encode"): Recipe(_encoded),
-    ("_operator", "or_"): Recipe(_union, takes_objects=True),
-    ("_operator", "getitem"): Recipe(_generic, takes_objects=True),
-    ("array", "_array_reconstructor"): Recipe(_make_array),
-    ("array", "array"): Recipe(array.array, array.array),
-    ("cloudpickle", "_builtin_type"): Recipe(lambda name: find_recipe("types", name)),
+_STANDARD: dict[tuple[str, str], Constructor] = {
+    ("_codecs", "encode"): Constructor(_encoded),
+    ("_operator", "or_"): Constructor(_union, takes_objects=True),
+    ("_operator", "getitem"): Constructor(_generic, takes_objects=True),
+    ("array", "_array_reconstructor"): Constructor(_make_array),
+    ("array", "array"): Constructor(array.array, array.array),
+    ("cloudpickle", "_builtin_type"): Constructor(lambda name: find_constructor("types", name)),
     ("collections", "ChainMap"): _holder(collections.ChainMap, "maps"),
     ("collections", "UserDict"): _holder(collections.UserDict, "data"),
     ("collections", "UserList"): _holder(collections.UserList, "data"),
     ("collections", "UserString"): _holder(collections.UserString, "data"),
-    ("re", "_compile"): Recipe(_pattern),
-    ("types", "GenericAlias"): Recipe(_generic, types.GenericAlias),
-    ("types", "SimpleNamespace"): Recipe(
+    ("re", "_compile"): Constructor(_pattern),
+    ("types", "GenericAlias"): Constructor(_generic, types.GenericAlias),
+    ("types", "SimpleNamespace"): Constructor(
         types.SimpleNamespace, types.SimpleNamespace, _set_attributes
     ),
-    ("uuid", "UUID"): Recipe(lambda: object.__new__(uuid.UUID), uuid.UUID, _set_uuid),
-    ("zoneinfo", "ZoneInfo"): Recipe(value=zoneinfo.ZoneInfo),
+    ("uuid", "UUID"): Constructor(lambda: object.__new__(uuid.UUID), uuid.UUID, _set_uuid),
+    ("zoneinfo", "ZoneInfo"): Constructor(value=zoneinfo.ZoneInfo),
 }

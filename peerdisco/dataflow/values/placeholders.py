@@ -1,6 +1,6 @@
 """What stands for objects that a pickle describes and that are not built here.
 
-Commands print records whose classes only the job's program has: a portrait shows what an object
+Commands print records whose classes only the job's program has: a placeholder shows what an object
 holds. Next: `unpickler.py`, which draws them.
 """
 
@@ -21,19 +21,19 @@ class Named:
         return self.name
 
 
-class Portrait:
+class Placeholder:
     """An object as its pickle describes it.
 
     Attributes:
-        maker: The class or function that would have built it.
+        factory: The class or function that would have built it.
         parts: What that would have been given, in order.
         fields: Attributes by their names.
     """
 
-    __slots__ = ("fields", "maker", "parts")
+    __slots__ = ("factory", "fields", "parts")
 
-    def __init__(self, maker: object, parts: tuple[Any, ...]) -> None:
-        self.maker = maker
+    def __init__(self, factory: object, parts: tuple[Any, ...]) -> None:
+        self.factory = factory
         self.parts = list(parts)
         self.fields: dict[Any, Any] = {}
 
@@ -48,4 +48,4 @@ class Portrait:
     @property
     def name(self) -> str:
         """What its class or function is called."""
-        return str(getattr(self.maker, "__name__", self.maker))
+        return str(getattr(self.factory, "__name__", self.factory))

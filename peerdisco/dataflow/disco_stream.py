@@ -94,7 +94,7 @@ def read_disco(
     file: BinaryIO,
     *,
     trusted: bool,
-    portray: bool = False,
+    placeholders: bool = False,
     head: bytes = b"",
     line: DecodeLine | None = None,
 ) -> Iterator[Any]:
@@ -103,7 +103,7 @@ def read_disco(
     `line` makes the record of a line; the default is text. Raises CorruptRecords and UnsafeRecord.
     """
     line = line or line_decoder()
-    hunks = read_hunks(file, trusted=trusted, portray=portray, head=head, line=line)
+    hunks = read_hunks(file, trusted=trusted, placeholders=placeholders, head=head, line=line)
     return chain.from_iterable(hunks)
 
 
@@ -112,7 +112,7 @@ def read_hunks(
     *,
     trusted: bool,
     line: DecodeLine,
-    portray: bool = False,
+    placeholders: bool = False,
     head: bytes = b"",
 ) -> Iterator[Iterator[Any]]:
     """As `read_disco`, but the records of each hunk apart."""
@@ -120,7 +120,7 @@ def read_hunks(
     while head := head + file.read(_HEAD.size - len(head)):
         data, size = _read_hunk(file, head, position)
         position += size
-        yield _records(data, line, trusted=trusted, portray=portray)
+        yield _records(data, line, trusted=trusted, placeholders=placeholders)
         head = b""
 
 
@@ -157,11 +157,11 @@ def _decompress(stored: bytes, position: int) -> bytes:
     return data
 
 
-def _records(data: bytes, line: DecodeLine, *, trusted: bool, portray: bool) -> Iterator[Any]:
+def _records(data: bytes, line: DecodeLine, *, trusted: bool, placeholders: bool) -> Iterator[Any]:
     """Concatenated pickles; strings of Python 2 within other records become text, to the byte."""
     source = io.BytesIO(data)
     options = {"encoding": "utf-8", "errors": "surrogateescape"}
-    load = unpickler(source, trusted=trusted, portray=portray, **options)
+    load = unpickler(source, trusted=trusted, placeholders=placeholders, **options)
     load_bytes = unpickler(source, trusted=trusted, encoding="bytes", errors="strict")
     while (place := source.tell()) < len(data):
         yield line(cast("bytes", load_bytes())) if data[place] in _STRINGS else load()
