@@ -4,16 +4,11 @@ Pure code on `Files`: no asyncio, no clock, no network, no word about jobs. Clie
 `read_records`; the worker uses all of it. Start reading in `record_stream.py`.
 """
 
+from peerdisco.dataflow.batches import read_batches
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.keys import default_partition
-from peerdisco.dataflow.record_stream import (
-    MAGIC,
-    Batch,
-    RecordWriter,
-    is_record_stream,
-    read_batches,
-)
+from peerdisco.dataflow.record_stream import MAGIC, Batch, RecordWriter, is_record_stream
 from peerdisco.dataflow.records import chain_reader, read_records
 from peerdisco.dataflow.segments import Segment
 

@@ -13,14 +13,20 @@ from contextlib import suppress
 from typing import Any
 
 from peerdisco import native
-from peerdisco.dataflow.collect import Labels, Pairs, columns, entry_bytes, split
+from peerdisco.dataflow.collect import (
+    LabelledRecords,
+    Labels,
+    Pairs,
+    blamed,
+    columns,
+    entry_bytes,
+    split,
+)
 from peerdisco.dataflow.errors import BadRecord
-from peerdisco.dataflow.labelled import LabelledRecords, blamed
 from peerdisco.dataflow.record_stream import Batch
-from peerdisco.dataflow.runs import new_counts
+from peerdisco.dataflow.runs import new_counts, sorted_columns
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import take
-from peerdisco.dataflow.sorting import sorted_columns
 
 Combiner = Callable[[Any, Any, dict[Any, Any], bool, Any], Iterable[tuple[Any, Any]] | None]
 

@@ -12,12 +12,12 @@ from itertools import chain, islice, pairwise, repeat
 from operator import itemgetter
 from typing import Any
 
+from peerdisco.dataflow.batches import read_batches
 from peerdisco.dataflow.collect import entry_bytes
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.record_stream import Batch, RecordWriter, read_batches
-from peerdisco.dataflow.runs import expand
-from peerdisco.dataflow.sorting import sorted_columns
+from peerdisco.dataflow.record_stream import Batch, RecordWriter
+from peerdisco.dataflow.runs import REPETITIONS_MIN, expand, new_counts, sorted_columns, sorted_runs
 
 Row = tuple[Any, Any, int]
 
@@ -165,3 +165,27 @@ def _read_run(files: Files, path: str) -> Iterator[Row]:
                 yield from _rows(batch)
     finally:
         files.remove(path)
+
+
+def gathered_records(batches: Iterable[Batch], memory_bytes_max: int) -> Iterator[Any]:
+    """All records; those that occur often come together and in ascending order.
+
+    When distinct ones take more than that much memory, another run begins.
+    """
+    return chain.from_iterable(_gathered_runs(batches, memory_bytes_max))
+
+
+def _gathered_runs(batches: Iterable[Batch], memory_bytes_max: int) -> Iterator[Iterator[Any]]:
+    held, size = new_counts(), 0
+    for batch in batches:
+        keys, values, counts = batch
+        is_worth = counts is not None and batch.records >= REPETITIONS_MIN * len(keys)
+        before = len(held)
+        if is_worth and held.add(list(keys), list(values), list(counts or ())):
+            size += (len(held) - before) * entry_bytes(keys, values)
+        else:
+            yield expand(batch)
+        if size > memory_bytes_max:
+            yield from map(expand, sorted_runs(held))
+            size = 0
+    yield from map(expand, sorted_runs(held))

@@ -160,24 +160,6 @@ class RecordWriter:
         self._file.close()
 
 
-def read_batches(
-    file: BinaryIO, *, trusted: bool, placeholders: bool = False, head: bytes = b""
-) -> Iterator[Batch]:
-    """The batches of a record stream, of which `head` was read already.
-
-    With `trusted`, any class is rebuilt, as suits a worker that runs the user's code anyway;
-    without it, only what holds data is. Raises CorruptRecords and UnsafeRecord.
-    """
-    decode = batch_decoder(trusted=trusted, placeholders=placeholders)
-    for frame in read_frames(file, head):
-        if frame.kind == TABLE:
-            from peerdisco.dataflow.columns import rows_of  # few streams have tables
-
-            yield from rows_of(frame, trusted=trusted)
-        else:
-            yield decode(frame)
-
-
 def read_frames(file: BinaryIO, head: bytes = b"") -> Iterator[Frame]:
     """What a record stream consists of, without its end mark. Raises CorruptRecords."""
     if (magic := head or file.read(len(MAGIC))) not in (MAGIC, TABLES_MAGIC):

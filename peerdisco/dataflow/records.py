@@ -7,14 +7,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO
 
+from peerdisco.dataflow.batches import read_batches, read_tables
 from peerdisco.dataflow.disco_stream import VERSION, read_disco
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
-from peerdisco.dataflow.record_stream import MAGIC, read_batches
+from peerdisco.dataflow.record_stream import MAGIC, TABLES_MAGIC
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.texts import decoding, lines
 from peerdisco.dataflow.texts.streams import buffered
+
+if TYPE_CHECKING:
+    from peerdisco.dataflow.columns.columns import Columns
 
 DISCO = bytes((VERSION,))
 
@@ -49,3 +53,10 @@ def chain_reader(
 ) -> Iterator[Any]:
     """A `map_reader` for results of other jobs and for chunks: each entry is a record."""
     return read_records(fd, trusted=True)
+
+
+def result_tables(file: BinaryIO, size: int, url: str) -> Iterator[Columns | None]:
+    """A reader for results: yields their tables, or a single None if they consist of pairs."""
+    del size, url
+    head = file.read(len(TABLES_MAGIC))
+    return read_tables(file, trusted=False, head=head) if head == TABLES_MAGIC else iter([None])

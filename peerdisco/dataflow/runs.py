@@ -21,7 +21,6 @@ from typing import Any
 
 from peerdisco import native
 from peerdisco.dataflow.record_stream import Batch
-from peerdisco.dataflow.sorting import sorted_columns
 
 TRIAL_RECORDS = 1 << 15
 """Counting is on trial for this many records before it may be given up."""
@@ -69,7 +68,7 @@ class RunLengths:
     def drain(self) -> Iterator[Batch]:
         """Hand out all that was counted; if it repeats often, as sorted runs.
 
-        Readers gather those (`merging.py`). Sorting others costs a third of their task's time.
+        Readers gather those (`ordering.py`). Sorting others costs a third of their task's time.
         """
         repeats = self._added >= REPETITIONS_MIN * self.entries
         self._added = 0
@@ -169,3 +168,12 @@ def expand(batch: Batch) -> Iterator[Any]:
     if batch.counts is None:
         return pairs
     return chain.from_iterable(map(repeat, pairs, batch.counts))
+
+
+def sorted_columns(*columns: list[Any]) -> tuple[list[Any], ...]:
+    """Columns in the order of the first, equal parts as they came. Raises TypeError without one."""
+    if native.loops is not None and (done := native.loops.sort(*columns)) is not None:
+        return done
+    first = columns[0]
+    order = sorted(range(len(first)), key=first.__getitem__)
+    return tuple(list(map(column.__getitem__, order)) for column in columns)

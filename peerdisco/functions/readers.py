@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, BinaryIO
 
-from peerdisco.dataflow.columns import tables_in
+from peerdisco.dataflow.batches import read_tables
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.record_stream import is_record_stream
@@ -89,7 +89,7 @@ def arrow_reader(
     head = fd.read(HEAD_BYTES)
     fd.seek(0)
     if is_record_stream(head):
-        for columns in tables_in(fd, trusted=True):
+        for columns in read_tables(fd, trusted=True):
             yield from columns.table.to_batches()
     elif head.startswith(ARROW_FILE):
         file = ipc.open_file(fd)

@@ -23,26 +23,20 @@ Counting runs no Python code per entry: `itertools.repeat` counts how often it w
 from __future__ import annotations
 
 import io
-from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from functools import partial
 from itertools import chain, compress, islice, repeat
 from operator import length_hint
 from typing import IO, TYPE_CHECKING, Any, BinaryIO
 
+from peerdisco.dataflow.batches import read_batches, read_tables, table_of
 from peerdisco.dataflow.collect import CHUNK_RECORDS, columns
-from peerdisco.dataflow.columns import table_of, tables_in
 from peerdisco.dataflow.disco_stream import is_disco_stream, read_disco
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, UnreadableKind
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
-from peerdisco.dataflow.record_stream import (
-    MAGIC,
-    TABLES_MAGIC,
-    Batch,
-    is_record_stream,
-    read_batches,
-)
+from peerdisco.dataflow.record_stream import MAGIC, TABLES_MAGIC, Batch, is_record_stream
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.texts.compression import is_compressed, is_damage, opened, wants_compressed
 from peerdisco.dataflow.texts.csv_rows import header_of
@@ -54,7 +48,6 @@ from peerdisco.disk_space import NO_ROOM
 from peerdisco.job_options import BYTES
 from peerdisco.util import call_reader
 from peerdisco.worker.messages import InputKind, LocalInput
-from peerdisco.worker.remote_inputs import RemoteInputs
 
 TICKS = (1 << 63) - 1
 
@@ -66,6 +59,8 @@ if TYPE_CHECKING:
 
 Reader = Callable[..., Any]
 Read = Callable[[LocalInput, BinaryIO], Iterator[Any]]
+Schemes = Mapping[str, Callable[[str], BinaryIO]]
+"""For each scheme a function that gets a URL and returns an open binary file."""
 
 
 class InputError(OSError):
@@ -186,7 +181,7 @@ class Entries:
 
     def _tables(self, local: LocalInput, file: BinaryIO) -> Iterator[Columns]:
         if self._has_records(local, file):
-            return tables_in(file, trusted=True, head=self._head_of(local, file))
+            return read_tables(file, trusted=True, head=self._head_of(local, file))
         return map(table_of, self._batches(local, file))
 
     def _head_of(self, local: LocalInput, file: BinaryIO) -> bytes:
@@ -366,3 +361,29 @@ def _read_packed(
 
 def _take(entries: Iterator[Any]) -> list[Any]:
     return list(islice(entries, CHUNK_RECORDS))
+
+
+class RemoteInputs:
+    """Opens the remote inputs of one task; `directory` is for their copies."""
+
+    def __init__(self, files: Files, directory: str, schemes: Schemes) -> None:
+        self._files = files
+        self._directory = directory
+        self._schemes = schemes
+        self._copies = 0
+
+    def open(self, url: str) -> BinaryIO:
+        """A copy of what is at a URL. Raises whatever its opener raises, and ImportError."""
+        self._copies += 1
+        path = f"{self._directory}/remote-{self._copies}"
+        opener = self._schemes.get(url.partition(":")[0]) or _open_by_fsspec
+        with closing(opener(url)) as source, self._files.open_write(path) as target:
+            while block := source.read(READ_BYTES):
+                target.write(block)
+        return self._files.open_read(path)
+
+
+def _open_by_fsspec(url: str) -> Any:
+    from fsspec import open as open_url  # the node may do without
+
+    return open_url(url, "rb").open()

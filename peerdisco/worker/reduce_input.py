@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from peerdisco.dataflow.columns import table_of
+from peerdisco.dataflow.batches import table_of
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.merging import gathered_records
+from peerdisco.dataflow.ordering import gathered_records
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.worker.entries import Entries

@@ -20,10 +20,15 @@ from itertools import chain
 from operator import index
 from typing import Any
 
-from peerdisco.dataflow.collect import CHUNK_BYTES, CHUNK_RECORDS, columns, entry_bytes
+from peerdisco.dataflow.collect import (
+    CHUNK_BYTES,
+    CHUNK_RECORDS,
+    LabelledRecords,
+    columns,
+    entry_bytes,
+)
 from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.labelled import LabelledRecords
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import settled
 from peerdisco.jobpack import STAGES

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 import msgspec
 
+from peerdisco.dataflow.batches import read_batches
 from peerdisco.dataflow.disco_stream import is_disco_stream, read_disco
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
-from peerdisco.dataflow.record_stream import Batch, Framed, is_record_stream, read_batches
+from peerdisco.dataflow.record_stream import Batch, Framed, is_record_stream
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.segments import Segment, SegmentWriter

@@ -21,11 +21,10 @@ from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import settled, take_chunk
 from peerdisco.functions.ready import sum_combiner
 from peerdisco.util import argument_count
-from peerdisco.worker.entries import Entries, Ticks
+from peerdisco.worker.entries import Entries, RemoteInputs, Ticks
 from peerdisco.worker.loading import BadFunctions, Functions
 from peerdisco.worker.messages import InputsBrought, LocalInput, RunTask
 from peerdisco.worker.reduce_input import Reading, ReduceInput
-from peerdisco.worker.remote_inputs import RemoteInputs
 from peerdisco.worker.streams import OwnSegments, has_own_format, reader_of, unknown
 
 ENTRIES_PER_STEP = 1024

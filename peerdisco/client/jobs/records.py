@@ -108,7 +108,7 @@ class Records:
         Raises BadInput if some did and others did not, and for another number of columns.
         """
         from peerdisco.client.errors import BadInput
-        from peerdisco.dataflow.columns import result_tables
+        from peerdisco.dataflow.records import result_tables
 
         stored = chain.from_iterable(self._parts(result_tables))
         if (first := next(stored, None)) is None:

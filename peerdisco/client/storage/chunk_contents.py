@@ -30,8 +30,8 @@ from peerdisco.client.storage.sources import Source
 from peerdisco.dataflow.texts.compression import DAMAGES
 from peerdisco.dataflow.texts.csv_rows import beginning_of, blocks_of_rows
 from peerdisco.dataflow.texts.decoding import utf8
-from peerdisco.dataflow.texts.line_blocks import LongLine, blocks_of_lines
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, FRAME_BYTES_MAX
+from peerdisco.dataflow.texts.streams import LongLine, blocks_of_lines
 from peerdisco.util import call_reader
 
 RECORD_BYTES_MAX = FRAME_BYTES_MAX - FRAME_BYTES

@@ -7,15 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import Any
 
 from peerdisco.dataflow.collect import Collector
 from peerdisco.dataflow.errors import BadRecord
-from peerdisco.dataflow.record_stream import TABLES_MAGIC, Batch, Frame
 from peerdisco.dataflow.segments import Segment
-
-if TYPE_CHECKING:
-    from peerdisco.dataflow.columns.columns import Columns
 
 MISSING = (
     "tables need pyarrow and numpy, here and on the nodes that run the job: "
@@ -67,40 +63,6 @@ class EitherCollector:
 def record_count(records: Sequence[Any]) -> int:
     """How many records these are, of which a table has many."""
     return sum(map(len, records)) if isinstance(records[0], ManyRecords) else len(records)
-
-
-def rows_of(frame: Frame, *, trusted: bool) -> Iterator[Batch]:
-    """The rows of a stored table as pairs."""
-    with arrow_needed():
-        from peerdisco.dataflow.columns.stored import decoded
-        from peerdisco.dataflow.columns.tables import rows
-    columns = decoded(frame, trusted=trusted)
-    return rows(columns.table, columns.keys)
-
-
-def tables_in(file: BinaryIO, *, trusted: bool, head: bytes = b"") -> Iterator[Columns]:
-    """The tables of a record stream, of which `head` was read already.
-
-    Pairs become tables with the columns `key` and `value`.
-    """
-    with arrow_needed():
-        from peerdisco.dataflow.columns.stored import read_tables
-    return read_tables(file, trusted=trusted, head=head)
-
-
-def result_tables(file: BinaryIO, size: int, url: str) -> Iterator[Columns | None]:
-    """A reader of results: their tables, or only None in place of pairs."""
-    del size, url
-    head = file.read(len(TABLES_MAGIC))
-    return tables_in(file, trusted=False, head=head) if head == TABLES_MAGIC else iter([None])
-
-
-def table_of(batch: Batch) -> Columns:
-    """Pairs as a table with the columns `key` and `value`. Raises BadRecord."""
-    with arrow_needed():
-        from peerdisco.dataflow.columns.columns import Columns
-        from peerdisco.dataflow.columns.tables import pairs_table
-    return Columns(pairs_table(batch), "key")
 
 
 @contextmanager

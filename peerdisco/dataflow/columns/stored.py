@@ -7,11 +7,9 @@ The names of the table and of its key columns are in the metadata of its schema.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from importlib import import_module
-from typing import Any, BinaryIO
+from typing import Any
 
-from peerdisco.dataflow.columns import table_of
 from peerdisco.dataflow.columns.columns import Columns
 from peerdisco.dataflow.columns.sizes import decompressed_bytes
 from peerdisco.dataflow.columns.tables import pa
@@ -21,9 +19,7 @@ from peerdisco.dataflow.record_stream import (
     TABLE,
     Frame,
     Framed,
-    batch_decoder,
     framed,
-    read_frames,
 )
 
 ipc: Any = import_module("pyarrow.ipc")
@@ -65,13 +61,3 @@ def decoded(frame: Frame, *, trusted: bool) -> Columns:
     if table.num_rows != frame.records:
         raise CorruptRecords("the record stream is damaged: a table has a wrong number of rows")
     return columns
-
-
-def read_tables(file: BinaryIO, *, trusted: bool, head: bytes = b"") -> Iterator[Columns]:
-    """See `tables_in`."""
-    decode = batch_decoder(trusted=trusted)
-    for frame in read_frames(file, head):
-        if frame.kind == TABLE:
-            yield decoded(frame, trusted=trusted)
-        else:
-            yield table_of(decode(frame))

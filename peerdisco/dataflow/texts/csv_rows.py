@@ -20,8 +20,8 @@ from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.compression import HEAD_BYTES, is_compressed, opened
 from peerdisco.dataflow.texts.decoding import lines
-from peerdisco.dataflow.texts.line_blocks import LongLine, blocks_of_lines
 from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, START_BYTES_MAX, LinesStream, is_lines
+from peerdisco.dataflow.texts.streams import LongLine, blocks_of_lines
 
 DELIMITERS = ",;\t|"
 """One of them is looked for in the first row."""

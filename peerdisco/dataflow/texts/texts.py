@@ -13,9 +13,10 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, BinaryIO
 
+from peerdisco.dataflow.batches import read_batches
 from peerdisco.dataflow.disco_stream import is_disco_stream, read_hunks
 from peerdisco.dataflow.errors import NoText, UnsafeRecord
-from peerdisco.dataflow.record_stream import MAGIC, is_record_stream, read_batches
+from peerdisco.dataflow.record_stream import MAGIC, is_record_stream
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.texts import compression, lines
 from peerdisco.dataflow.texts.streams import buffered, joined, rewound

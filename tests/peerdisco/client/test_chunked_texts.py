@@ -15,8 +15,8 @@ import pytest
 
 from peerdisco.client import BadInput, Job, result_iterator
 from peerdisco.dataflow.texts.csv_rows import csv_reader
-from peerdisco.dataflow.texts.line_blocks import blocks_of_lines
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
+from peerdisco.dataflow.texts.streams import blocks_of_lines
 
 Write = Callable[[str, bytes], Path]
 SIZES = {"zstd": 20_000, "plain": 20_000, "disco": 1000}

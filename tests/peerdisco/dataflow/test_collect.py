@@ -12,9 +12,15 @@ from typing import Any
 import pytest
 
 from peerdisco.dataflow import BadRecord, Segment, default_partition
-from peerdisco.dataflow.collect import CHUNK_RECORDS, RunCollector, columns, entry_bytes, labeller
+from peerdisco.dataflow.collect import (
+    CHUNK_RECORDS,
+    LabelledRecords,
+    RunCollector,
+    columns,
+    entry_bytes,
+    labeller,
+)
 from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
-from peerdisco.dataflow.labelled import LabelledRecords
 from peerdisco.dataflow.segments import HELD_RECORDS, SegmentWriter
 from peerdisco.functions import sum_combiner
 

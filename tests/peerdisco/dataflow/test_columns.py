@@ -9,7 +9,7 @@ from decimal import Decimal
 import pytest
 
 from peerdisco import Columns
-from peerdisco.dataflow.columns import tables_in
+from peerdisco.dataflow.batches import read_tables
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords
 from peerdisco.dataflow.segments import SegmentWriter
 
@@ -120,7 +120,7 @@ def test_every_partition_knows_the_columns_of_every_table(files, store):
     )
     assert [0, 1, 2] == [part.label for part in segments]
     for part in segments:
-        tables = tables_in(files.open_read(part.path), trusted=False)
+        tables = read_tables(files.open_read(part.path), trusted=False)
         assert {"": ["a"], "empty": ["b"]} == {one.name: one.table.column_names for one in tables}
 
 
@@ -159,11 +159,11 @@ def test_tables_of_any_library_and_encoding():
 def test_damaged_and_truncated_tables_are_errors(files, store):
     [part] = store(Columns(pa.table({"a": range(1000)}), "a"), partitions=1)
     data = files.contents[part.path]
-    assert 1000 == sum(one.table.num_rows for one in tables_in(io.BytesIO(data), trusted=False))
+    assert 1000 == sum(one.table.num_rows for one in read_tables(io.BytesIO(data), trusted=False))
     middle = len(data) // 2
     for bad in (data[:middle], data[:-20], data[:middle] + b"??" + data[middle + 2 :]):
         with pytest.raises(CorruptRecords, match=r"truncated|damaged"):
-            list(tables_in(io.BytesIO(bad), trusted=False))
+            list(read_tables(io.BytesIO(bad), trusted=False))
 
 
 ZEROS = bytes(1 << 20)
@@ -185,10 +185,10 @@ def test_a_table_that_is_too_large_once_decompressed_is_neither_read_nor_written
     assert len(data) < len(ZEROS) // 10
     limit = "peerdisco.dataflow.columns.stored.BATCH_BYTES_MAX"
     monkeypatch.setattr(limit, len(ZEROS) + 100)
-    assert 1 == len(list(tables_in(io.BytesIO(data), trusted=False)))
+    assert 1 == len(list(read_tables(io.BytesIO(data), trusted=False)))
     monkeypatch.setattr(limit, len(ZEROS))
     with pytest.raises(CorruptRecords, match="a table has an invalid size"):
-        list(tables_in(io.BytesIO(data), trusted=False))
+        list(read_tables(io.BytesIO(data), trusted=False))
     with pytest.raises(BadRecord, match="the limit is 1048576: yield smaller tables"):
         store(table, partitions=1)
 

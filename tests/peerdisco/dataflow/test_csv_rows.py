@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 
 from peerdisco.dataflow.errors import BadRow, UnreadableKind
 from peerdisco.dataflow.texts.csv_rows import beginning_of, blocks_of_rows, csv_reader, header_of
-from peerdisco.dataflow.texts.line_blocks import LongLine
 from peerdisco.dataflow.texts.lines import LinesFile, LinesWriter
+from peerdisco.dataflow.texts.streams import LongLine
 
 CITIES = [{"id": "1", "city": "Rome"}, {"id": "2", "city": "Oslo, Norway\nin the north"}]
 

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from peerdisco.dataflow import Batch
-from peerdisco.dataflow.merging import gathered_records
+from peerdisco.dataflow.ordering import gathered_records
 
 pytestmark = pytest.mark.usefixtures("both_loops")
 

@@ -8,7 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.dataflow import BadRecord, Batch, CorruptRecords, RecordWriter, is_record_stream
-from peerdisco.dataflow.record_stream import MAGIC, read_batches
+from peerdisco.dataflow.batches import read_batches
+from peerdisco.dataflow.record_stream import MAGIC
 from peerdisco.dataflow.records import chain_reader, read_records
 
 pytestmark = pytest.mark.usefixtures("both_loops")

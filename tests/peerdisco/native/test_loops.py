@@ -16,10 +16,9 @@ from peerdisco.dataflow.collect import RunCollector, labeller, split
 from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.keys import labels_of
 from peerdisco.dataflow.record_stream import Batch
-from peerdisco.dataflow.runs import RunLengths
+from peerdisco.dataflow.runs import RunLengths, sorted_columns
 from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.dataflow.snapshot_records import take_chunk
-from peerdisco.dataflow.sorting import sorted_columns
 from tests.peerdisco.dataflow.conftest import MemoryFiles
 
 pytestmark = pytest.mark.skipif(native.loops is None, reason=native.missing)
