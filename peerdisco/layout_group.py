@@ -390,7 +390,7 @@ class LayoutGroup:
             await self._propose(group, command)
         able = self._electable(members, now)
         # It survives as many losses as the data.
-        size = max(self._upkeep.voters, 2 * layout.bearable + 1)
+        size = max(self._upkeep.voters, 2 * layout.failures_tolerated + 1)
         voters = choose_voters(group.voters, able, now, replace(self._upkeep, voters=size))
         if set(voters) != set(group.voters):
             await self._change_voters(group, voters)

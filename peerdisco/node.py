@@ -154,7 +154,7 @@ class Node:
             failures=(RaftError, StorageError, OSError),
         )
         self.membership = self._make_membership(datagrams)
-        self.peers.serve(EXCHANGE, self.membership.answer_exchange)
+        self.peers.serve(EXCHANGE, self.membership.serve_exchange)
         self.membership.subscribe(self._on_member)
         self._members = ClusterMembers(self.membership, lambda: self.storage.layout)
         self._name_of = self._members.name_of
@@ -194,9 +194,9 @@ class Node:
         self.runner.logged_pack = self.coordination.jobs.logged_pack
         if is_loopback(config.http_host):
             self.runner.client = format_address(self.http_address)
-        anew = {LAYOUT_GROUP: self.layout_group.found_again}
+        rebuilders = {LAYOUT_GROUP: self.layout_group.found_again}
         alive, damaged = self.membership.alive, partial(is_damaged, log)
-        self._raft = Inspector(self.groups, self.peers, alive, damaged, anew)
+        self._raft = Inspector(self.groups, self.peers, alive, damaged, rebuilders)
         self.loads = Loads(me, self.membership, datagrams, self.runner, self.storage, self._weakest)
         self.api = self._make_api()
 

@@ -6,9 +6,9 @@ import heapq
 import itertools
 import random
 
-from peerdisco_dht.kademlia.crawl import Ask, Crawl
+from peerdisco_dht.kademlia.crawl import Crawl, Query
 from peerdisco_dht.kademlia.messages import Contact
-from peerdisco_dht.kademlia.table import BUCKET_SIZE, Table
+from peerdisco_dht.kademlia.table import BUCKET_SIZE, RoutingTable
 
 RTT_S = 0.0005
 TRUE_NEAREST = 3
@@ -23,7 +23,7 @@ class Network:
         self._contacts = [
             Contact(self._rng.randbytes(20), f"10.0.{i >> 8}.{i & 255}", 8990) for i in range(size)
         ]
-        self._tables = {contact.key: Table(contact.key) for contact in self._contacts}
+        self._tables = {contact.key: RoutingTable(contact.key) for contact in self._contacts}
         for number, contact in enumerate(self._contacts[1:], start=1):
             table = self._tables[contact.key]
             table.seen(self._contacts[self._rng.randrange(number)])
@@ -56,7 +56,7 @@ class Network:
         order, now = itertools.count(), 0.0
         arriving: list[tuple[float, int, Contact]] = []
 
-        def send(asks: list[Ask]) -> None:
+        def send(asks: list[Query]) -> None:
             for ask in asks:
                 if ask.contact.key not in self._dead:
                     arrival = now + RTT_S * self._rng.uniform(0.5, 1.5)
@@ -72,7 +72,7 @@ class Network:
                 answering.seen(me)
                 table.seen(contact)
                 found = answering.nearest(target, BUCKET_SIZE, exclude=me.key)
-                send(crawl.answered(contact.key, found, now))
+                send(crawl.responded(contact.key, found, now))
             else:
                 now = deadline
                 send(crawl.tick(now))

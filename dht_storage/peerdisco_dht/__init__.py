@@ -8,11 +8,11 @@ elections and no jobs; what it needs of them is declared in `ports.py`. Start wi
 from peerdisco_dht.blobs.acknowledgement import Durability
 from peerdisco_dht.blobs.identity import key_of_blob
 from peerdisco_dht.blobs.replica_sets import check_replicas, durability_of
-from peerdisco_dht.capacity.inventory import Holding, Inventory
+from peerdisco_dht.capacity.inventory import Inventory, NodeInventory
 from peerdisco_dht.capacity.quotas import Quota, QuotaKind
 from peerdisco_dht.capacity.space import SpaceState
-from peerdisco_dht.capacity.usage import Question, Used
-from peerdisco_dht.collection.messages import Progress
+from peerdisco_dht.capacity.usage import UsageQuery, Used
+from peerdisco_dht.collection.messages import CollectionProgress
 from peerdisco_dht.config import StorageConfig
 from peerdisco_dht.errors import (
     BadName,
@@ -28,7 +28,7 @@ from peerdisco_dht.errors import (
     Unavailable,
 )
 from peerdisco_dht.health import Condition
-from peerdisco_dht.kademlia.service import Found, Kademlia
+from peerdisco_dht.kademlia.service import Kademlia, LookupResult
 from peerdisco_dht.keys import PARTITIONS, key_of_name, partition_of_key
 from peerdisco_dht.layout.layout import (
     AddNodes,
@@ -56,13 +56,13 @@ from peerdisco_dht.tags.tags import TAG_OWNER
 from peerdisco_dht.tags.tokens import Caller, TokenKind
 
 __all__ = [
-    "AddNodes", "BadName", "Caller", "Command", "Condition", "Conflict", "Denied", "Durability",
-    "FinishHandover", "Forgotten", "Found", "GiveUp", "Holding", "Inventory", "Kademlia",
-    "Layout", "LayoutChange", "LayoutMachine", "Limit", "LostNodes", "MemberView", "NoSuchBlob",
-    "NoSuchTag", "NodeState", "OverQuota", "PARTITIONS", "PlannerConfig", "Progress",
-    "Question", "Quota", "QuotaKind", "RemoveNodes", "RepairProgress", "Resume", "ScrubPass",
+    "AddNodes", "BadName", "Caller", "CollectionProgress", "Command", "Condition", "Conflict",
+    "Denied", "Durability", "FinishHandover", "Forgotten", "GiveUp", "Inventory", "Kademlia",
+    "Layout", "LayoutChange", "LayoutMachine", "Limit", "LookupResult", "LostNodes", "MemberView",
+    "NoSuchBlob", "NoSuchTag", "NodeInventory", "NodeState", "OverQuota", "PARTITIONS",
+    "PlannerConfig", "Quota", "QuotaKind", "RemoveNodes", "RepairProgress", "Resume", "ScrubPass",
     "SetReplicas", "SetState", "SetVoters", "Site", "SpaceState", "Storage", "StorageConfig",
     "StorageError", "StorageFull", "StorageNode", "TAG_OWNER", "Tag", "TagHistory", "TagInfo",
-    "TagPage", "TokenKind", "Unavailable", "Used", "check_replicas", "choose_voters",
+    "TagPage", "TokenKind", "Unavailable", "UsageQuery", "Used", "check_replicas", "choose_voters",
     "durability_of", "key_of_blob", "key_of_name", "partition_of_key", "plan",
 ]  # fmt: skip

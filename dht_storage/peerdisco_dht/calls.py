@@ -26,7 +26,7 @@ class Method(Generic[Q, A]):
 
     name: str
     request: type[Q]
-    answer: type[A]
+    response: type[A]
 
 
 def pack(message: object) -> bytes:
@@ -39,10 +39,10 @@ def unpack(data: bytes, kind: type[T]) -> T:
     return NOTHING if kind is Nothing else decode(data, kind)  # type: ignore[return-value]  # T is Nothing
 
 
-def complete(peer: str, answers: Sequence[T], requests: Sized) -> Sequence[T]:
+def complete(peer: str, responses: Sequence[T], requests: Sized) -> Sequence[T]:
     """The answers, if there is one for each request; raises BadMessage."""
-    if len(answers) != len(requests):
+    if len(responses) != len(requests):
         raise BadMessage(
-            f"incomplete response from {peer}: {len(answers)} of {len(requests)} items"
+            f"incomplete response from {peer}: {len(responses)} of {len(requests)} items"
         )
-    return answers
+    return responses

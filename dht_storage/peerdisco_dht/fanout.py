@@ -20,15 +20,15 @@ async def ask_all(
 
     Waits for the slowest; every call has its own deadline.
     """
-    answers: dict[NodeId, T | Exception] = dict.fromkeys(peers, ConnectionError("not asked"))
+    responses: dict[NodeId, T | Exception] = dict.fromkeys(peers, ConnectionError("not asked"))
 
     async def one(peer: NodeId) -> None:
         try:
-            answers[peer] = await ask(peer)
+            responses[peer] = await ask(peer)
         except (OSError, StaleEpoch, BadMessage) as error:
-            answers[peer] = error
+            responses[peer] = error
 
     async with asyncio.TaskGroup() as group:
         for peer in peers:
             group.create_task(one(peer))
-    return answers
+    return responses

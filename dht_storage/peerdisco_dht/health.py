@@ -13,7 +13,7 @@ from peerdisco_common.codec import Message
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.calls import NOTHING, Method, Nothing
-from peerdisco_dht.capacity.inventory import Counter, Inventory
+from peerdisco_dht.capacity.inventory import Inventory, InventoryCounter
 from peerdisco_dht.capacity.space import DiskSpace, Evictor, Space, SpaceState
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.pacing import Throttle, Traffic
@@ -68,7 +68,7 @@ class Health:
         self._site = site
         self._disk_space = disk_space
         self._repair = repair
-        self._counter = Counter(site, blob_store, replica_sets)
+        self._counter = InventoryCounter(site, blob_store, replica_sets)
         throttle = Throttle(traffic, site.config.scrub_bytes_per_s, site.config.scrub_bytes_per_s)
         self._scrub = Scrub(site, blob_store, throttle)
         self._evictor = Evictor(
@@ -80,7 +80,7 @@ class Health:
             site.config.lease_s,
         )
         self.news = repair.missing.news
-        site.serve(CONDITION, self._answer)
+        site.serve(CONDITION, self._serve)
         site.serve(SCRUB, self._begin_scrub)
 
     async def run(self) -> None:
@@ -99,14 +99,14 @@ class Health:
 
     async def space(self) -> Space:
         """How full this node's disk is, or was a moment ago."""
-        return await self._disk_space.look()
+        return await self._disk_space.measure()
 
     async def conditions(self) -> Mapping[NodeId, Condition]:
         """How each node of the layout is that answers."""
         alive = self._site.members.alive()
         nodes = [node.id for node in self._site.layouts.layout.nodes if node.id in alive]
-        answers = await ask_all(nodes, lambda node: self._site.call(node, CONDITION, NOTHING))
-        return {node: each for node, each in answers.items() if isinstance(each, Condition)}
+        responses = await ask_all(nodes, lambda node: self._site.call(node, CONDITION, NOTHING))
+        return {node: each for node, each in responses.items() if isinstance(each, Condition)}
 
     async def is_low(self) -> bool:
         """Whether some node is low on space."""
@@ -116,10 +116,12 @@ class Health:
     async def scrub(self) -> tuple[NodeId, ...]:
         """Let every node begin to scrub now; returns those that do not answer."""
         nodes = [node.id for node in self._site.layouts.layout.nodes]
-        answers = await ask_all(nodes, lambda node: self._site.call(node, SCRUB, NOTHING))
-        return tuple(node for node, answer in answers.items() if isinstance(answer, Exception))
+        responses = await ask_all(nodes, lambda node: self._site.call(node, SCRUB, NOTHING))
+        return tuple(
+            node for node, response in responses.items() if isinstance(response, Exception)
+        )
 
-    async def _answer(self, _peer: NodeId, _request: Nothing) -> Condition:
+    async def _serve(self, _peer: NodeId, _request: Nothing) -> Condition:
         return self.condition()
 
     async def _begin_scrub(self, _peer: NodeId, _request: Nothing) -> Nothing:

@@ -15,7 +15,7 @@ from peerdisco_common.codec import BadMessage
 KEY_BYTES = 20
 PARTITION_BITS = 12
 PARTITIONS = 1 << PARTITION_BITS
-NAMES_REMEMBERED_MAX = 4096
+NAMES_CACHED_MAX = 4096
 """Names whose partition need not be computed again: each operation asks for it several times."""
 
 
@@ -29,7 +29,7 @@ def partition_of_key(key: bytes) -> int:
     return key[0] << 4 | key[1] >> 4
 
 
-@lru_cache(NAMES_REMEMBERED_MAX)
+@lru_cache(NAMES_CACHED_MAX)
 def partition_of_name(name: str) -> int:
     """The partition of a register's name."""
     return partition_of_key(key_of_name(name))

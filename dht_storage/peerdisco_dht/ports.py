@@ -94,7 +94,7 @@ class Writer(Protocol):
         """Release the file; does not imply `sync`."""
 
 
-class Space(Protocol):
+class FileSystemSpace(Protocol):
     """How full a file system is, in bytes."""
 
     @property
@@ -134,7 +134,7 @@ class Disk(Protocol):
     async def list(self, directory: str) -> list[str]:
         """Sorted names in a directory; empty when there is no such directory."""
 
-    async def space(self) -> Space:
+    async def space(self) -> FileSystemSpace:
         """Of the file system."""
 
     async def remove(self, path: str) -> None:

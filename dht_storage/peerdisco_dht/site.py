@@ -77,7 +77,7 @@ class Site:
         """A peer's answer; raises OSError or BadMessage."""
         timeout_s = self.config.call_timeout_s if timeout_s is None else timeout_s
         data = await self.rpc.call(peer, method.name, pack(request), timeout=timeout_s)
-        return unpack(data, method.answer)
+        return unpack(data, method.response)
 
     def serve(self, method: Method[Q, A], handler: Callable[[NodeId, Q], Awaitable[A]]) -> None:
         """Answer a method. The answer to a malformed request is malformed too."""

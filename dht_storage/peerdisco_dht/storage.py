@@ -28,7 +28,7 @@ from peerdisco_dht.blobs.replica_sets import (
 )
 from peerdisco_dht.blobs.sending import Sender
 from peerdisco_dht.blobs.service import BlobService
-from peerdisco_dht.blobs.verification import Verification
+from peerdisco_dht.blobs.verification import Verifier
 from peerdisco_dht.capacity.quotas import Quotas
 from peerdisco_dht.capacity.space import DiskSpace, WritableMembers
 from peerdisco_dht.capacity.usage import Usage
@@ -103,15 +103,15 @@ class Storage:
         )
         throttle = partial(_throttle, traffic, config)
         verifier, sender = (
-            Verification(self._blob_store, throttle()),
+            Verifier(self._blob_store, throttle()),
             Sender(site, self._blob_store),
         )
         BlobService(
             site, self._blob_store, verifier, replica_sets, disk_space.refusal, traffic, throttle()
         )
         self._repair = Repair(site, self._blob_store, sender, throttle(), replica_sets)
-        with_room = WritableMembers(site.me, site.members, disk_space)
-        putter = Putter(site, self._blob_store, sender, with_room, self._repair.check_soon)
+        writable = WritableMembers(site.me, site.members, disk_space)
+        putter = Putter(site, self._blob_store, sender, writable, self._repair.check_soon)
         pinner = Pinner(site, self._blob_store, verifier, self._repair.check_soon)
         self.registers = Registers(router, self._rows)
         self.blobs = Blobs(

@@ -16,8 +16,8 @@ from peerdisco_election.messages import (
     GroupMessage,
     Heartbeat,
     SnapshotChunk,
-    VoteReply,
     VoteRequest,
+    VoteResponse,
 )
 from peerdisco_election.quorum import Vote
 from peerdisco_election.status import Cause, Role
@@ -25,10 +25,10 @@ from peerdisco_election.status import Cause, Role
 if TYPE_CHECKING:
     from peerdisco_election.core import Core
 
-HURRIED = (Cause.FAILURE_HINT, Cause.DISOWNED)
+URGENT_CAUSES = (Cause.FAILURE_HINT, Cause.DISOWNED)
 """Causes that show that there is no leader to wait for."""
 
-PATIENCE_DOUBLINGS_MAX = 4
+TIMEOUT_DOUBLINGS_MAX = 4
 """So slow disks get up to half a minute, and an election after a partition waits no longer."""
 
 
@@ -52,9 +52,9 @@ class Candidate:
         self._votes: dict[str, bool] = {}
         self._own_vote = 0
         self._attempt = attempt
-        self._give_up_at = now + self._patience()
+        self._give_up_at = now + self._vote_timeout()
         self._pause = core.config.resend_interval
-        if cause in HURRIED:
+        if cause in URGENT_CAUSES:
             # Voters protect the leader until they have a failure hint themselves, which is soon.
             self._pause = min(self._pause, core.config.evidence_delay_max / 4)
         self._pause = min(self._pause * 2.0 ** min(attempt, 10), core.config.election_timeout)
@@ -82,7 +82,7 @@ class Candidate:
     def tick(self, now: float) -> None:
         """Ask again, or start over in case the vote was split (section 5.2)."""
         if now >= self._give_up_at:
-            cause = self._cause if self._cause in HURRIED else Cause.TIMEOUT
+            cause = self._cause if self._cause in URGENT_CAUSES else Cause.TIMEOUT
             self._core.stand(cause, now, attempt=self._attempt + 1)
         elif now >= self._ask_again_at:
             self._pause = min(2 * self._pause, self._core.config.election_timeout)
@@ -115,7 +115,7 @@ class Candidate:
             case Append() | Heartbeat() | SnapshotChunk():
                 core.become_follower(core.term, sender, now)
                 core.role.step(sender, message, now)
-            case VoteReply(pre=self._pre):
+            case VoteResponse(pre=self._pre):
                 core.learn_commit(message.commit, message.commit_term, now)
                 expected = core.term + 1 if self._pre and message.granted else core.term
                 if message.term == expected and core.is_voter:
@@ -128,7 +128,7 @@ class Candidate:
                 # Answers to a role that this member no longer has.
                 pass
 
-    def _patience(self) -> float:
+    def _vote_timeout(self) -> float:
         """How long to wait for votes.
 
         When the leader is known to be gone, a split vote is likelier than a slow voter: start over
@@ -136,8 +136,8 @@ class Candidate:
         would outlive every attempt.
         """
         core, config = self._core, self._core.config
-        longer = 1.0 if self._pre else 2.0 ** min(self._attempt, PATIENCE_DOUBLINGS_MAX)
-        if self._cause not in HURRIED:
+        longer = 1.0 if self._pre else 2.0 ** min(self._attempt, TIMEOUT_DOUBLINGS_MAX)
+        if self._cause not in URGENT_CAUSES:
             return longer * core.election_timeout()
         soon = config.evidence_delay_max * 2.0 ** min(self._attempt, 10)
         return longer * min(soon, config.election_timeout) * (1 + core.rng.random())
@@ -170,7 +170,7 @@ class Candidate:
                 core.become_leader(now)
             case Vote.LOST:
                 follower = core.become_follower(core.term, None, now)
-                if not self._pre and self._cause in HURRIED:
+                if not self._pre and self._cause in URGENT_CAUSES:
                     # A split vote although all know that the leader is gone: no reason to wait.
                     follower.suspect(now, self._cause, soon=True)
             case Vote.PENDING:

@@ -28,7 +28,7 @@ from peerdisco_election.log import Log, Recovered
 from peerdisco_election.membership import configuration_of, well_formed
 from peerdisco_election.messages import (
     Append,
-    AppendReply,
+    AppendResponse,
     Configuration,
     Entry,
     EntryKind,
@@ -37,14 +37,14 @@ from peerdisco_election.messages import (
     Heartbeat,
     Snapshot,
     SnapshotChunk,
-    VoteReply,
     VoteRequest,
+    VoteResponse,
 )
 from peerdisco_election.status import Cause, CoreStatus, Election
 
 
 @dataclass(slots=True)
-class _Writing:
+class _PendingPersist:
     """A persist in flight: up to which entry its completion makes the log durable."""
 
     number: int
@@ -97,7 +97,7 @@ class Core:
         self._effects: list[Effect] = []
         self._deferred: list[tuple[str, GroupMessage]] = []
         self._issued = self._completed = 0
-        self._writing: deque[_Writing] = deque()
+        self._writing: deque[_PendingPersist] = deque()
         self._written = (self.term, self.vote)
         self._term_number = 0
         self._announced: tuple[str | None, int] = (None, self.term)
@@ -129,7 +129,7 @@ class Core:
             self.refused += 1
         elif self._admit_term(sender, message, now):
             if isinstance(message, VoteRequest):
-                self._answer_vote_request(sender, message, now)
+                self._on_vote_request(sender, message, now)
             else:
                 self.role.step(sender, message, now)
         return self.finish(now)
@@ -425,10 +425,10 @@ class Core:
         if isinstance(message, Append | Heartbeat | SnapshotChunk):
             # An old leader, or one that this node outran while it was cut off: it must learn of
             # our term from us, since pre-vote and stickiness keep us from disturbing it otherwise.
-            self.promise(sender, AppendReply(self.term, 0, commit=self.log.committed))
+            self.promise(sender, AppendResponse(self.term, 0, commit=self.log.committed))
         elif isinstance(message, VoteRequest):
-            reply = VoteReply(self.term, False, message.pre, *self.known_commit)
-            self.promise(sender, reply)
+            response = VoteResponse(self.term, False, message.pre, *self.known_commit)
+            self.promise(sender, response)
         return False
 
     def _meet_newer_term(self, sender: str, message: GroupMessage, now: float) -> bool:
@@ -438,7 +438,7 @@ class Core:
                 now
             ):
                 return False
-            case VoteRequest(pre=True) | VoteReply(pre=True, granted=True):
+            case VoteRequest(pre=True) | VoteResponse(pre=True, granted=True):
                 return True
             case Append() | Heartbeat() | SnapshotChunk():
                 self.become_follower(message.term, sender, now)
@@ -446,17 +446,17 @@ class Core:
                 self.become_follower(message.term, None, now)
         return True
 
-    def _answer_vote_request(self, sender: str, request: VoteRequest, now: float) -> None:
+    def _on_vote_request(self, sender: str, request: VoteRequest, now: float) -> None:
         self.learn_commit(request.commit, request.commit_term, now)
         free = self.vote == sender or (self.vote is None and self.leader is None)
         free = free or (request.pre and request.term > self.term)
         granted = free and self.log.up_to_date(request.last_index, request.last_term)
         term = request.term if granted else self.term
-        reply = VoteReply(term, granted, request.pre, *self.known_commit)
+        response = VoteResponse(term, granted, request.pre, *self.known_commit)
         if request.pre:
-            self.send(sender, reply)
+            self.send(sender, response)
         else:
-            self.promise(sender, reply)
+            self.promise(sender, response)
             if granted:
                 self.vote = sender
         if granted and isinstance(self.role, Follower):
@@ -495,6 +495,6 @@ class Core:
         if self.term != self._written[0]:
             self._term_number = self._issued
         self._written = (self.term, self.vote)
-        self._writing.append(_Writing(self._issued, self.log.last, now))
+        self._writing.append(_PendingPersist(self._issued, self.log.last, now))
         hard_state = HardState(self.term, self.vote, self.log.committed)
         self._effects.append(Persist(self._issued, hard_state, erase, entries, snapshot))

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING
 from peerdisco_election import quorum
 from peerdisco_election.messages import (
     Append,
-    AppendReply,
+    AppendResponse,
     GroupMessage,
     Heartbeat,
-    HeartbeatReply,
+    HeartbeatResponse,
     Snapshot,
     SnapshotChunk,
-    SnapshotReply,
+    SnapshotResponse,
     TimeoutNow,
 )
 from peerdisco_election.status import Cause, Role
@@ -32,7 +32,7 @@ SPREAD = 0.3
 
 
 @dataclass(slots=True)
-class Incoming:
+class IncomingSnapshot:
     """A snapshot of which the first bytes have arrived."""
 
     index: int
@@ -50,7 +50,7 @@ class Follower:
         self._heard_at = now
         self._suspicion: Cause | None = None
         self._suspected_at = now
-        self._incoming: Incoming | None = None
+        self._incoming: IncomingSnapshot | None = None
         self.deadline: float | None = None
 
     def rest(self, now: float) -> None:
@@ -159,7 +159,7 @@ class Follower:
                 self._append(sender, message, now)
             case Heartbeat():
                 core.commit_to(min(message.commit, core.log.last), now)
-                core.send(sender, HeartbeatReply(core.term, message.context, core.log.committed))
+                core.send(sender, HeartbeatResponse(core.term, message.context, core.log.committed))
             case SnapshotChunk():
                 self._receive(sender, message, now)
             case TimeoutNow():
@@ -172,18 +172,18 @@ class Follower:
         """AppendEntries, receiver implementation (figure 2), with hints against slow back-off."""
         core, log = self._core, self._core.log
         if message.previous_index < log.committed:
-            reply = AppendReply(core.term, log.committed, commit=log.committed)
+            response = AppendResponse(core.term, log.committed, commit=log.committed)
         elif log.term(message.previous_index) != message.previous_term:
             hint = log.agree_below(message.previous_index, message.previous_term)
-            reply = AppendReply(core.term, message.previous_index, True, *hint, log.committed)
+            response = AppendResponse(core.term, message.previous_index, True, *hint, log.committed)
         else:
             conflict = log.conflict(message.entries)
             if conflict is not None:
                 core.write(message.entries[conflict.index - message.previous_index - 1 :])
             last = message.previous_index + len(message.entries)
             core.commit_to(min(message.commit, last), now)
-            reply = AppendReply(core.term, last, commit=log.committed)
-        core.promise(sender, reply)
+            response = AppendResponse(core.term, last, commit=log.committed)
+        core.promise(sender, response)
 
     def _receive(self, sender: str, chunk: SnapshotChunk, now: float) -> None:
         """InstallSnapshot, receiver implementation (figure 13), resuming where it stopped."""
@@ -191,7 +191,7 @@ class Follower:
         if chunk.index > log.committed:
             if not self._collect(chunk):
                 received = len(self._incoming.data) if self._incoming else 0
-                core.send(sender, SnapshotReply(core.term, chunk.index, received))
+                core.send(sender, SnapshotResponse(core.term, chunk.index, received))
                 return
             assert self._incoming is not None
             data, self._incoming = bytes(self._incoming.data), None
@@ -201,13 +201,13 @@ class Follower:
                 core.restore(
                     Snapshot(chunk.index, chunk.index_term, chunk.configuration, data), now
                 )
-        core.promise(sender, AppendReply(core.term, log.committed, commit=log.committed))
+        core.promise(sender, AppendResponse(core.term, log.committed, commit=log.committed))
 
     def _collect(self, chunk: SnapshotChunk) -> bool:
         """Add a piece; whether the snapshot is whole."""
         incoming = self._incoming
         if incoming is None or (incoming.index, incoming.term) != (chunk.index, chunk.index_term):
-            incoming = self._incoming = Incoming(chunk.index, chunk.index_term)
+            incoming = self._incoming = IncomingSnapshot(chunk.index, chunk.index_term)
         end = chunk.offset + len(chunk.data)
         if chunk.size > self._core.config.snapshot_bytes_max or end > chunk.size:
             self._core.refused += 1

@@ -17,15 +17,15 @@ from peerdisco_election.errors import Dropped
 from peerdisco_election.membership import configuration_entry, enter_joint, leave_joint
 from peerdisco_election.messages import (
     Append,
-    AppendReply,
+    AppendResponse,
     Configuration,
     Entry,
     EntryKind,
     GroupMessage,
     Heartbeat,
-    HeartbeatReply,
+    HeartbeatResponse,
     SnapshotChunk,
-    SnapshotReply,
+    SnapshotResponse,
     TimeoutNow,
 )
 from peerdisco_election.progress import Phase, Progress
@@ -57,7 +57,7 @@ class Leader:
         self._settling = False
         self._open_at: float | None = None
         self._remind_at: float | None = None
-        self._tell_at: float | None = None
+        self._notify_at: float | None = None
         self._check_at = now + core.config.election_timeout
 
     def open(self, now: float) -> None:
@@ -93,11 +93,11 @@ class Leader:
         """Append as many of the commands as the backlog allows."""
         if self._transferee is not None:
             raise Dropped("leadership transfer in progress")
-        room = self._core.config.uncommitted_bytes_max - self._uncommitted
+        free_bytes = self._core.config.uncommitted_bytes_max - self._uncommitted
         taken: list[tuple[EntryKind, bytes]] = []
         for command in commands:
-            room -= len(command)
-            if room < 0:
+            free_bytes -= len(command)
+            if free_bytes < 0:
                 break
             taken.append((EntryKind.COMMAND, command))
         if not taken:
@@ -146,9 +146,9 @@ class Leader:
             return
         if self._open_at is not None and now >= self._open_at:
             self._append_empty()
-        if self._tell_at is not None and now >= self._tell_at:
-            self._tell_at = None
-            self._broadcast(tell=True)
+        if self._notify_at is not None and now >= self._notify_at:
+            self._notify_at = None
+            self._broadcast(notify=True)
         if self._remind_at is not None and now >= self._remind_at:
             self._remind_at = None
             self._remind()
@@ -162,7 +162,7 @@ class Leader:
     @property
     def deadline(self) -> float | None:
         """The nearest of the leader's timers."""
-        times = [self._open_at, self._tell_at, self._remind_at, self._disk_deadline]
+        times = [self._open_at, self._notify_at, self._remind_at, self._disk_deadline]
         if self._transferee is not None:
             times.append(self._transfer_until)
         if not self._core.watched:
@@ -230,16 +230,16 @@ class Leader:
         if progress is None:
             return
         match message:
-            case AppendReply() if message.index <= self._core.log.last:
+            case AppendResponse() if message.index <= self._core.log.last:
                 self._heard(progress, now)
-                self._on_append_reply(sender, progress, message, now)
-            case HeartbeatReply():
+                self._on_append_response(sender, progress, message, now)
+            case HeartbeatResponse():
                 self._heard(progress, now)
-                self._on_heartbeat_reply(sender, progress, message)
-            case SnapshotReply():
+                self._on_heartbeat_response(sender, progress, message)
+            case SnapshotResponse():
                 self._heard(progress, now)
-                self._on_snapshot_reply(sender, progress, message)
-            case AppendReply() | Append() | Heartbeat() | SnapshotChunk():
+                self._on_snapshot_response(sender, progress, message)
+            case AppendResponse() | Append() | Heartbeat() | SnapshotChunk():
                 # An entry that we never had, or a second leader in one term.
                 self._core.refused += 1
             case _:
@@ -248,47 +248,51 @@ class Leader:
 
     # Answers.
 
-    def _on_append_reply(
-        self, peer: str, progress: Progress, reply: AppendReply, now: float
+    def _on_append_response(
+        self, peer: str, progress: Progress, response: AppendResponse, now: float
     ) -> None:
-        progress.commit = max(progress.commit, reply.commit)
-        if reply.rejected:
+        progress.commit = max(progress.commit, response.commit)
+        if response.rejected:
             # Up to hint_index the follower has no term above hint_term: skip what we have of such.
-            hint = reply.hint_index
-            if reply.hint_term:
-                hint, _ = self._core.log.agree_below(reply.hint_index, reply.hint_term)
-            if progress.reject(reply.index, hint):
+            hint = response.hint_index
+            if response.hint_term:
+                hint, _ = self._core.log.agree_below(response.hint_index, response.hint_term)
+            if progress.reject(response.index, hint):
                 self._send(peer, force=True)
             return
-        news = progress.acknowledge(reply.index)
+        news = progress.acknowledge(response.index)
         if progress.phase is Phase.PROBE or progress.has_snapshot():
             progress.become_replicate()
         if news:
             self._advance(now)
-        self._fill(peer, tell=self._tell_at is None)
+        self._fill(peer, notify=self._notify_at is None)
         if self._transferee == peer:
             self._hand_over(peer)
 
-    def _on_heartbeat_reply(self, peer: str, progress: Progress, reply: HeartbeatReply) -> None:
+    def _on_heartbeat_response(
+        self, peer: str, progress: Progress, response: HeartbeatResponse
+    ) -> None:
         # A follower that restarted may know less than before: what it knew was not written.
-        progress.commit = reply.commit
-        progress.confirmed = max(progress.confirmed, reply.context)
+        progress.commit = response.commit
+        progress.confirmed = max(progress.confirmed, response.context)
         progress.paused = False
         if self._lags(progress):
             # Appends, or their acknowledgements, may be lost. An Append after the last one sent
             # finds out: it is acknowledged, or rejected, and then `progress` starts over.
-            progress.told = progress.commit
+            progress.commit_sent = progress.commit
             self._send(peer, force=True)
         self._confirm_reads()
 
-    def _on_snapshot_reply(self, peer: str, progress: Progress, reply: SnapshotReply) -> None:
+    def _on_snapshot_response(
+        self, peer: str, progress: Progress, response: SnapshotResponse
+    ) -> None:
         if progress.phase is not Phase.SNAPSHOT or progress.snapshot is None:
             return
         snapshot = progress.snapshot
         # An answer that moves nothing is a repeated one, or a refusal: the reminder tries again.
-        moves = reply.received != progress.snapshot_offset
-        if moves and reply.index == snapshot.index and reply.received <= len(snapshot.data):
-            progress.snapshot_offset = reply.received
+        moves = response.received != progress.snapshot_offset
+        if moves and response.index == snapshot.index and response.received <= len(snapshot.data):
+            progress.snapshot_offset = response.received
             progress.paused = False
             self._send(peer)
 
@@ -298,27 +302,27 @@ class Leader:
 
     # Sending.
 
-    def _broadcast(self, *, tell: bool = False) -> None:
+    def _broadcast(self, *, notify: bool = False) -> None:
         for peer in self._progress:
-            self._fill(peer, tell=tell)
+            self._fill(peer, notify=notify)
 
-    def _tell(self, now: float) -> None:
+    def _notify_commit(self, now: float) -> None:
         """Let the followers know of a commit: at once, or with entries that come shortly."""
         delay = self._core.config.notice_delay
         if not delay:
-            self._broadcast(tell=True)
-        elif self._tell_at is None:
-            self._tell_at = now + delay
+            self._broadcast(notify=True)
+        elif self._notify_at is None:
+            self._notify_at = now + delay
 
-    def _fill(self, peer: str, *, tell: bool) -> None:
+    def _fill(self, peer: str, *, notify: bool) -> None:
         """Use the whole window of a follower that streams."""
-        while self._send(peer, tell=tell) and self._progress[peer].phase is Phase.REPLICATE:
+        while self._send(peer, notify=notify) and self._progress[peer].phase is Phase.REPLICATE:
             pass
 
-    def _send(self, peer: str, *, force: bool = False, tell: bool = False) -> bool:
+    def _send(self, peer: str, *, force: bool = False, notify: bool = False) -> bool:
         """Send the next Append; whether something left.
 
-        Without entries it leaves only to `tell` a new commit index, or when forced.
+        Without entries it leaves only to `notify` a new commit index, or when forced.
         """
         core, log, progress = self._core, self._core.log, self._progress.get(peer)
         if progress is None or not progress.active or not progress.may_send():
@@ -333,11 +337,11 @@ class Leader:
             entries = log.slice(
                 progress.next, log.last, config.append_bytes_max, config.append_entries_max
             )
-        told = min(log.committed, previous + len(entries))
-        if not entries and not force and not (tell and told > progress.told):
+        commit_sent = min(log.committed, previous + len(entries))
+        if not entries and not force and not (notify and commit_sent > progress.commit_sent):
             return False
         core.send(peer, Append(core.term, previous, previous_term, log.committed, entries))
-        progress.told = max(progress.told, told)
+        progress.commit_sent = max(progress.commit_sent, commit_sent)
         last = entries[-1].index if entries else 0
         progress.sent(last, sum(len(entry.data) for entry in entries))
         return True
@@ -431,7 +435,7 @@ class Leader:
                 break
             self._uncommitted -= core.commit_to(index, now)
         if log.committed > before:
-            self._tell(now)
+            self._notify_commit(now)
             if self._reads.begin(log.committed):
                 self._ask_quorum()
 
@@ -458,7 +462,7 @@ class Leader:
         fresh = [peer for peer in members if peer not in self._progress]
         for peer in [peer for peer in self._progress if peer not in members]:
             # The last thing it hears: the commit index that removes it. Losing it is harmless.
-            self._send(peer, tell=True)
+            self._send(peer, notify=True)
             del self._progress[peer]
             if self._transferee == peer:
                 self._transferee = None

@@ -150,7 +150,7 @@ class VoteRequest(Message, frozen=True, array_like=True, tag="vote?"):
     commit_term: Count = 0
 
 
-class VoteReply(Message, frozen=True, array_like=True, tag="vote"):
+class VoteResponse(Message, frozen=True, array_like=True, tag="vote"):
     """The response. A granted pre-vote has the requested term, any other the voter's own.
 
     Like the request it has a commit index: otherwise, two members with different configurations
@@ -182,7 +182,7 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
     entries: tuple[Entry, ...] = ()
 
 
-class AppendReply(Message, frozen=True, array_like=True, tag="appended"):
+class AppendResponse(Message, frozen=True, array_like=True, tag="appended"):
     """How far the follower's durable log agrees with the leader's.
 
     Attributes:
@@ -216,7 +216,7 @@ class Heartbeat(Message, frozen=True, array_like=True, tag="beat"):
     context: Count = 0
 
 
-class HeartbeatReply(Message, frozen=True, array_like=True, tag="beaten"):
+class HeartbeatResponse(Message, frozen=True, array_like=True, tag="beaten"):
     """Acknowledges a heartbeat and its context; `commit` is the follower's."""
 
     term: Count
@@ -246,7 +246,7 @@ class SnapshotChunk(Message, frozen=True, array_like=True, tag="chunk"):
     data: bytes
 
 
-class SnapshotReply(Message, frozen=True, array_like=True, tag="chunked"):
+class SnapshotResponse(Message, frozen=True, array_like=True, tag="chunked"):
     """The follower holds the first `received` bytes of the snapshot at `index`."""
 
     term: Count
@@ -262,13 +262,13 @@ class TimeoutNow(Message, frozen=True, array_like=True, tag="now"):
 
 GroupMessage = (
     VoteRequest
-    | VoteReply
+    | VoteResponse
     | Append
-    | AppendReply
+    | AppendResponse
     | Heartbeat
-    | HeartbeatReply
+    | HeartbeatResponse
     | SnapshotChunk
-    | SnapshotReply
+    | SnapshotResponse
     | TimeoutNow
 )
 """A message between members of one group."""
@@ -296,14 +296,14 @@ class NodeHeartbeat(Message, frozen=True, array_like=True, tag="pair?"):
     digest: Count
 
 
-class NodeHeartbeatReply(Message, frozen=True, array_like=True, tag="pair"):
-    """Responds to a `NodeHeartbeat`; unless `agreed`, the sender should send its `Leading`."""
+class NodeHeartbeatResponse(Message, frozen=True, array_like=True, tag="pair"):
+    """Responds to a `NodeHeartbeat`; unless `agreed`, the sender should send its `LedGroups`."""
 
     number: Count
     agreed: bool
 
 
-class Leading(Message, frozen=True, array_like=True, tag="leads"):
+class LedGroups(Message, frozen=True, array_like=True, tag="leads"):
     """The full list of groups that the sender leads with the receiver as a member.
 
     `groups` are names and terms; `recoveries` lists those that were ever force-recovered.
@@ -314,7 +314,7 @@ class Leading(Message, frozen=True, array_like=True, tag="leads"):
     recoveries: tuple[tuple[str, Count], ...] = ()
 
 
-PairMessage = NodeHeartbeat | NodeHeartbeatReply
+PairMessage = NodeHeartbeat | NodeHeartbeatResponse
 """A message between two nodes for all their groups."""
 
 
@@ -327,4 +327,4 @@ class Datagram(Message, frozen=True, array_like=True):
 class Frame(Message, frozen=True, array_like=True):
     """All messages from one node to another in one turn of its loop."""
 
-    parts: tuple[Envelope | NodeHeartbeat | NodeHeartbeatReply | Leading, ...]
+    parts: tuple[Envelope | NodeHeartbeat | NodeHeartbeatResponse | LedGroups, ...]

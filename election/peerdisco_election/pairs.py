@@ -3,7 +3,7 @@
 A node that leads any group with a peer as a member sends that peer one `NodeHeartbeat` per
 interval, with a digest of all groups that it leads there. The peer compares the digest with the
 groups in which it follows, and responds. If they differ, the leader's node sends the full list,
-`Leading`, on the ordered link. Two timeouts matter, each of one election timeout:
+`LedGroups`, on the ordered link. Two timeouts matter, each of one election timeout:
 
 - no *heartbeat* from a node that this one follows: the leaders of its groups are suspected (other
   messages from that node do not show that it still leads them);
@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 
 from peerdisco_election.config import RaftConfig
-from peerdisco_election.messages import NodeHeartbeat, NodeHeartbeatReply
+from peerdisco_election.messages import NodeHeartbeat, NodeHeartbeatResponse
 
 
 def digest(groups: Iterable[tuple[str, int]]) -> int:
@@ -66,7 +66,7 @@ class Pair:
         followed: Groups that the other node leads: its heartbeats are expected while there are any.
         silent: Whether it was reported as silent.
         missed_at: When its heartbeats were last reported as missing; None when they are not.
-        unanswered: Whether it has not responded to the latest heartbeat.
+        awaits_response: Whether it has not responded to the latest heartbeat.
     """
 
     heard_at: float
@@ -77,7 +77,7 @@ class Pair:
     followed: Side = field(default_factory=Side)
     silent: bool = False
     missed_at: float | None = None
-    unanswered: bool = False
+    awaits_response: bool = False
 
     @property
     def missing_since(self) -> float:
@@ -184,24 +184,24 @@ class Pairs:
     @property
     def deadline(self) -> float | None:
         """When `tick` is due."""
-        patience = self._config.election_timeout
+        timeout = self._config.election_timeout
         times = [] if self._heartbeat_at is None else [self._heartbeat_at]
         for pair in self._pairs.values():
             if pair.led.groups and not pair.silent:
-                times.append(pair.heard_at + patience)
+                times.append(pair.heard_at + timeout)
             if pair.followed.groups:
-                times.append(pair.missing_since + patience)
+                times.append(pair.missing_since + timeout)
         return min(times, default=None)
 
     def tick(self, now: float) -> Due:
         """Which peers need a heartbeat now, and which have become silent."""
-        patience = self._config.election_timeout
+        timeout = self._config.election_timeout
         silent, missing = [], []
         for peer, pair in self._pairs.items():
-            if pair.led.groups and not pair.silent and now >= pair.heard_at + patience:
+            if pair.led.groups and not pair.silent and now >= pair.heard_at + timeout:
                 pair.silent = True
                 silent.append(peer)
-            if pair.followed.groups and now >= pair.missing_since + patience:
+            if pair.followed.groups and now >= pair.missing_since + timeout:
                 # Reported repeatedly: a late message may have ended a group's suspicion.
                 pair.missed_at = now
                 missing.append(peer)
@@ -218,12 +218,12 @@ class Pairs:
         pair = self._pairs[peer]
         return NodeHeartbeat(self._generation, self._number, pair.led.digest)
 
-    def answered(self, peer: str, reply: NodeHeartbeatReply) -> bool:
+    def response_received(self, peer: str, response: NodeHeartbeatResponse) -> bool:
         """A heartbeat was answered; whether the two nodes agree."""
         pair = self._pairs.get(peer)
-        if pair is not None and reply.number == self._number:
-            pair.unanswered = False
-        return reply.agreed
+        if pair is not None and response.number == self._number:
+            pair.awaits_response = False
+        return response.agreed
 
     def heard(self, peer: str, now: float) -> bool:
         """A message of the peer arrived. True when it had been reported as silent."""
@@ -236,7 +236,7 @@ class Pairs:
 
     def heartbeat_received(
         self, peer: str, heartbeat: NodeHeartbeat, now: float
-    ) -> tuple[NodeHeartbeatReply, bool]:
+    ) -> tuple[NodeHeartbeatResponse, bool]:
         """A heartbeat arrived: the response, and whether the peer is trusted again.
 
         Only an equal digest counts: a peer that no longer leads some of the groups must not be
@@ -244,13 +244,13 @@ class Pairs:
         """
         pair = self._pairs.get(peer)
         if pair is None:
-            return NodeHeartbeatReply(heartbeat.number, heartbeat.digest == 0), False
+            return NodeHeartbeatResponse(heartbeat.number, heartbeat.digest == 0), False
         agreed = heartbeat.digest == pair.followed.digest and pair.generation in (
             0,
             heartbeat.generation,
         )
         pair.generation = heartbeat.generation
-        return NodeHeartbeatReply(heartbeat.number, agreed), agreed and self._withdraw(pair, now)
+        return NodeHeartbeatResponse(heartbeat.number, agreed), agreed and self._withdraw(pair, now)
 
     def listed(self, peer: str, generation: int, now: float) -> bool:
         """The full list arrived: whether the peer is trusted again."""
@@ -290,6 +290,6 @@ class Pairs:
         for peer, pair in self._pairs.items():
             if pair.led.groups:
                 # After an unanswered one, the link is used as well, in case datagrams are lost.
-                due.append((peer, pair.unanswered))
-                pair.unanswered = True
+                due.append((peer, pair.awaits_response))
+                pair.awaits_response = True
         return tuple(due)

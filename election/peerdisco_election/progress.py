@@ -38,7 +38,7 @@ class Progress:
         active: Whether a message arrived within an election timeout.
         commit: Its commit index, as last reported.
         confirmed: The latest read context that it acknowledged.
-        told: The commit index in the latest Append, as far as the follower could use it.
+        commit_sent: The commit index in the latest Append, as far as the follower could use it.
         snapshot: The snapshot being sent.
         snapshot_offset: Bytes of it that arrived.
         inflight: Last index and size of each unacknowledged Append.
@@ -53,7 +53,7 @@ class Progress:
     active: bool = True
     commit: int = 0
     confirmed: int = 0
-    told: int = 0
+    commit_sent: int = 0
     snapshot: Snapshot | None = None
     snapshot_offset: int = 0
     inflight: deque[tuple[int, int]] = field(default_factory=deque)

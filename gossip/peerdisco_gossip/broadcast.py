@@ -18,9 +18,9 @@ from peerdisco_common.codec import encode
 from peerdisco_gossip.limits import UPDATE_OVERHEAD_BYTES
 from peerdisco_gossip.messages import Metadata, Update
 
-TELLINGS = 6
+DELIVERIES = 6
 """How often a member gets a rumour from all others together; but from each of them once."""
-METADATA_SPARE_TELLINGS = 3
+METADATA_EXTRA_TRANSMISSIONS = 3
 """Each node sends metadata so often more than it takes to reach all members without losses."""
 KNOWN = 1 << 30
 """More than any number of tellings."""
@@ -38,14 +38,14 @@ class Rumour:
         encoded: Its bytes on the wire.
         update: The update.
         size_bytes: Its size within a packet.
-        knowers: How often this node has sent it to each member; `KNOWN` for members that sent it.
+        recipients: How often this node has sent it to each member; `KNOWN` for its senders.
     """
 
     key: str
     encoded: bytes
     update: Update | None = None
     size_bytes: int = field(init=False)
-    knowers: dict[str, int] = field(default_factory=dict)
+    recipients: dict[str, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         """Compute the size once."""
@@ -58,14 +58,14 @@ class Rumours:
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._buckets: list[dict[str, Rumour]] = []
-        self.told: dict[str, int] = {}
+        self.transmissions: dict[str, int] = {}
         """How often each subject's rumour was sent, which is its bucket."""
         self._bytes = 0
         self._taken: list[Rumour] = []
         self.dropped = 0
 
     def __len__(self) -> int:
-        return len(self.told)
+        return len(self.transmissions)
 
     def put(self, rumour: Rumour) -> None:
         """Add a rumour, instead of an older one about the same subject."""
@@ -73,18 +73,18 @@ class Rumours:
         self._insert(rumour, 0)
         while self._bytes > self._bytes_max:
             self.dropped += 1
-            self.withdraw(self._most_told())
+            self.withdraw(self._most_transmitted())
 
     def heard(self, key: str, update: Update, by: str) -> None:
         """Note that a member has sent this update, if it is in the queue."""
-        place = self.told.get(key)
+        place = self.transmissions.get(key)
         if place is not None and (rumour := self._buckets[place][key]).update == update:
-            rumour.knowers[by] = KNOWN
+            rumour.recipients[by] = KNOWN
 
     def has_news_for(self, member: str, times: int) -> bool:
         """Whether there is a rumour that this member got less often."""
         return any(
-            rumour.knowers.get(member, 0) < times
+            rumour.recipients.get(member, 0) < times
             for bucket in self._buckets
             for rumour in bucket.values()
         )
@@ -92,12 +92,12 @@ class Rumours:
     def clear(self) -> None:
         """Drop all rumours."""
         self._buckets.clear()
-        self.told.clear()
+        self.transmissions.clear()
         self._bytes = 0
 
     def withdraw(self, key: str) -> None:
         """Drop the rumour about a subject, if there is one."""
-        place = self.told.pop(key, None)
+        place = self.transmissions.pop(key, None)
         if place is not None:
             self._bytes -= self._buckets[place].pop(key).size_bytes
 
@@ -106,15 +106,15 @@ class Rumours:
         """The size of all rumours together."""
         return self._bytes
 
-    def take(self, room_bytes: int, told_max: int) -> tuple[list[bytes], int]:
+    def take(self, free_bytes: int, transmissions_max: int) -> tuple[list[bytes], int]:
         """The freshest rumours that fit, counted as sent once more; and the bytes left."""
         chosen: list[Rumour] = []
         misses = 0
         for bucket in self._buckets:
             for rumour in reversed(bucket.values()):
-                if rumour.size_bytes <= room_bytes:
+                if rumour.size_bytes <= free_bytes:
                     chosen.append(rumour)
-                    room_bytes -= rumour.size_bytes
+                    free_bytes -= rumour.size_bytes
                 else:
                     misses += 1
                 if misses > _MISSES_MAX:
@@ -122,26 +122,26 @@ class Rumours:
             if misses > _MISSES_MAX:
                 break
         for rumour in reversed(chosen):  # so that the newest stays the newest in its new bucket
-            told = self.told[rumour.key] + 1
+            transmissions = self.transmissions[rumour.key] + 1
             self.withdraw(rumour.key)
-            if told < told_max:
-                self._insert(rumour, told)
+            if transmissions < transmissions_max:
+                self._insert(rumour, transmissions)
         self._taken = chosen
-        return [rumour.encoded for rumour in chosen], room_bytes
+        return [rumour.encoded for rumour in chosen], free_bytes
 
-    def told_to(self, member: str) -> None:
+    def sent_to(self, member: str) -> None:
         """Note that the rumours taken last go to this member."""
         for rumour in self._taken:
-            rumour.knowers[member] = rumour.knowers.get(member, 0) + 1
+            rumour.recipients[member] = rumour.recipients.get(member, 0) + 1
 
-    def _insert(self, rumour: Rumour, told: int) -> None:
-        while len(self._buckets) <= told:
+    def _insert(self, rumour: Rumour, transmissions: int) -> None:
+        while len(self._buckets) <= transmissions:
             self._buckets.append({})
-        self._buckets[told][rumour.key] = rumour
-        self.told[rumour.key] = told
+        self._buckets[transmissions][rumour.key] = rumour
+        self.transmissions[rumour.key] = transmissions
         self._bytes += rumour.size_bytes
 
-    def _most_told(self) -> str:
+    def _most_transmitted(self) -> str:
         bucket = next(bucket for bucket in reversed(self._buckets) if bucket)
         return next(iter(bucket))
 
@@ -161,7 +161,7 @@ class BroadcastQueue:
     @property
     def has_news(self) -> bool:
         """Whether there are any rumours."""
-        return bool(self._membership.told or self._metadata.told)
+        return bool(self._membership.transmissions or self._metadata.transmissions)
 
     @property
     def dropped(self) -> int:
@@ -183,29 +183,29 @@ class BroadcastQueue:
 
     def has_news_for(self, member: str, present: int) -> bool:
         """Whether there is a rumour that the member may lack, with `present` living members."""
-        times = max(1, TELLINGS // max(1, present - 1))
+        times = max(1, DELIVERIES // max(1, present - 1))
         queues = (self._membership, self._metadata)
         return any(queue.has_news_for(member, times) for queue in queues)
 
     def _class_of(self, update: Update) -> Rumours:
         return self._metadata if isinstance(update, Metadata) else self._membership
 
-    def take(self, room_bytes: int, present: int, to: str = "") -> list[bytes]:
+    def take(self, free_bytes: int, present: int, to: str = "") -> list[bytes]:
         """The rumours for one packet to a member, with `present` living members."""
         # The natural logarithm (SWIM, 4.1): with log10, one of ten nodes often stays uninformed.
         rounds = math.ceil(math.log(present + 1))
-        told_max = max(1, self._retransmit_mult * rounds)
+        transmissions_max = max(1, self._retransmit_mult * rounds)
         # A member that missed metadata gets it with its next ping of the owner.
-        metadata_told_max = min(told_max, rounds + METADATA_SPARE_TELLINGS)
+        metadata_transmissions_max = min(transmissions_max, rounds + METADATA_EXTRA_TRANSMISSIONS)
         # Metadata gets its share, and what membership does not need.
-        share = int(room_bytes * self._metadata_share)
-        unclaimed = room_bytes - self._membership.size_bytes
-        metadata_room = max(share, unclaimed)
-        metadata, left = self._metadata.take(metadata_room, metadata_told_max)
-        membership, _ = self._membership.take(room_bytes - metadata_room + left, told_max)
+        share = int(free_bytes * self._metadata_share)
+        unclaimed = free_bytes - self._membership.size_bytes
+        metadata_bytes = max(share, unclaimed)
+        metadata, left = self._metadata.take(metadata_bytes, metadata_transmissions_max)
+        membership, _ = self._membership.take(free_bytes - metadata_bytes + left, transmissions_max)
         if to:
-            self._membership.told_to(to)
-            self._metadata.told_to(to)
+            self._membership.sent_to(to)
+            self._metadata.sent_to(to)
         return membership + metadata
 
 

@@ -220,7 +220,7 @@ class Core:
         """The first request: which buckets differ?"""
         return Roster(self.ledger.me.id, (), self.members.sums(), start=self._present(now))
 
-    def answer(self, request: Roster, now: float) -> tuple[Roster, list[Effect]]:
+    def respond(self, request: Roster, now: float) -> tuple[Roster, list[Effect]]:
         """The answer to a request: the buckets that differ, or this node's view of some."""
         self.ledger.hear(now)
         if request.sender == self.ledger.me.id:
@@ -233,7 +233,7 @@ class Core:
         return ours, self.merge(request, now)
 
     def conclude(
-        self, request: Roster, answer: Roster, now: float
+        self, request: Roster, response: Roster, now: float
     ) -> tuple[Roster | None, list[Effect]]:
         """Process the answer to a request; returns the next request, if there is one.
 
@@ -241,16 +241,16 @@ class Core:
         and gets ours.
         """
         self.ledger.hear(now)
-        if answer.sender == self.ledger.me.id:
-            return None, self._meet(request.start or self._present(now), answer, now)
-        self.detector.hear_exchange(answer.sender, now)
+        if response.sender == self.ledger.me.id:
+            return None, self._meet(request.start or self._present(now), response, now)
+        self.detector.hear_exchange(response.sender, now)
         is_first = len(self.members) == 1
-        effects = self.merge(answer, now)
+        effects = self.merge(response, now)
         if is_first:
             self.ledger.announce()
-        if not request.sums or answer.buckets == "":
+        if not request.sums or response.buckets == "":
             return None, effects
-        return self._state(answer.buckets, now), effects
+        return self._state(response.buckets, now), effects
 
     def _state(self, buckets: str | None, now: float) -> Roster:
         if buckets is None:

@@ -46,7 +46,7 @@ from peerdisco_gossip.messages import (
 from peerdisco_gossip.outbox import Outbox
 from peerdisco_gossip.suspicion import Suspicion, begin
 
-DEAF_PERIODS: Final = 3
+ISOLATION_PERIODS: Final = 3
 """A node that heard nothing for so many probe intervals was cut off."""
 
 STATS: Final = (
@@ -100,13 +100,13 @@ class Ledger:
         After a silence a backlog follows. Its accusations prove nothing: the accusers may have been
         cut off together with this node, and the refutations arrive last.
         """
-        if self._is_deaf(now):
+        if self._is_isolated(now):
             self._caught_up_at = now + self._config.probe_timeout_s
             self.next_death = min(self.next_death, self._caught_up_at)
         self._heard_at = now
 
-    def _is_deaf(self, now: float) -> bool:
-        return now - self._heard_at > DEAF_PERIODS * self._config.probe_interval_s
+    def _is_isolated(self, now: float) -> bool:
+        return now - self._heard_at > ISOLATION_PERIODS * self._config.probe_interval_s
 
     def apply(self, update: Update, now: float) -> None:
         """Believe an update if it is newer than what is known."""
@@ -120,7 +120,7 @@ class Ledger:
 
     def _apply_claim(self, claim: Claim, now: float) -> None:
         if claim.id == self.me.id:
-            self._answer_claim_about_me(claim)
+            self._on_claim_about_me(claim)
             return
         record = self.members.get(claim.id)
         if record is None:
@@ -153,14 +153,14 @@ class Ledger:
             self._queue.put(claim)
 
     def _add(self, record: Record) -> bool:
-        if len(self.members) >= self._config.members_max and not self._make_room(record):
+        if len(self.members) >= self._config.members_max and not self._evict_for(record):
             self.stats["members_refused"] += 1
             return False
         self.members.add(record)
         self._outbox.changed(MemberChanged(record.snapshot(), None))
         return True
 
-    def _make_room(self, newcomer: Record) -> bool:
+    def _evict_for(self, newcomer: Record) -> bool:
         """Forget the member that has been absent longest, unless the new one has been longer."""
         oldest = self.members.first_absent(besides=self.me)
         if oldest is None or not (newcomer.is_present or oldest.since < newcomer.since):
@@ -206,7 +206,7 @@ class Ledger:
 
     # -- claims of others about this node
 
-    def _answer_claim_about_me(self, claim: Claim) -> None:
+    def _on_claim_about_me(self, claim: Claim) -> None:
         """Refute a claim with higher numbers, unless it is old or our own."""
         if self.is_leaving or self.is_refuted(claim) or claim == self.me.claim():
             return
@@ -296,7 +296,7 @@ class Ledger:
         """
         if suspicion.wanted < max(1, self._config.confirmations):
             return suspicion.deadline
-        if self._is_deaf(now):
+        if self._is_isolated(now):
             return suspicion.deadline + suspicion.longest_s
         return max(suspicion.deadline, self._caught_up_at)
 
@@ -405,7 +405,7 @@ class Ledger:
         return tuple(record.row(now) for record in records)
 
     def merge(self, roster: Roster, now: float) -> None:
-        """Merge a roster, beginning with the member that has been absent longest (`_make_room`)."""
+        """Merge a roster, beginning with the member that has been absent longest (`_evict_for`)."""
         for row in sorted(roster.rows, key=lambda row: -row.absent_s):
             self._merge_row(row, roster.sender, now)
 

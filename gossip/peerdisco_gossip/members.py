@@ -210,8 +210,8 @@ class Members:
         """Update indexes and checksums, after every write to a record."""
         before, record.fingerprint = record.fingerprint, fingerprint(record.facts())
         self._sums[record.id[0]] ^= before ^ record.fingerprint
-        _file(self._absent, record.id, belongs=not record.is_present)
-        _file(self._suspects, record.id, belongs=record.state == MemberState.SUSPECT)
+        _update_index(self._absent, record.id, belongs=not record.is_present)
+        _update_index(self._suspects, record.id, belongs=record.state == MemberState.SUSPECT)
 
     def forget(self, node_id: str) -> None:
         """Remove a record."""
@@ -270,7 +270,7 @@ class Members:
         return b"".join(number.to_bytes(SUM_BYTES, "big") for number in self._sums.values())
 
 
-def _file(index: dict[str, None], node_id: str, *, belongs: bool) -> None:
+def _update_index(index: dict[str, None], node_id: str, *, belongs: bool) -> None:
     if belongs:
         index[node_id] = None
     else:

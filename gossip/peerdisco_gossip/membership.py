@@ -250,15 +250,15 @@ class Membership:
         self._core.restore(decode_roster(roster), self._loop.time())
         self._arm()
 
-    async def answer_exchange(self, sender: str, request: bytes) -> bytes:
+    async def serve_exchange(self, sender: str, request: bytes) -> bytes:
         """The server's side of a push-pull. Raises BadMessage if the request is invalid."""
         roster = decode_roster(request)
         if roster.sender != sender:
             raise BadMessage(f"{sender} sent the member list of {roster.sender}")
-        answer, effects = self._core.answer(roster, self._loop.time())
+        response, effects = self._core.respond(roster, self._loop.time())
         self._perform(effects)
         self._note_duplicate()
-        return encode(answer)
+        return encode(response)
 
     # -- the service
 
@@ -396,10 +396,10 @@ class Membership:
             async with asyncio.timeout(timeout_s):
                 while request is not None:
                     data = await self._exchange(address, encode(request), timeout=timeout_s)
-                    answer, now = decode_roster(data), self._loop.time()
-                    request, effects = self._core.conclude(request, answer, now)
+                    response, now = decode_roster(data), self._loop.time()
+                    request, effects = self._core.conclude(request, response, now)
                     self._perform(effects)
-                    if answer.sender == self._core.ledger.me.id:
+                    if response.sender == self._core.ledger.me.id:
                         self._note_duplicate()
                         raise ConnectionRefusedError("this is the node's own address")
         except (OSError, BadMessage) as error:

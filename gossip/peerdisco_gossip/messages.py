@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 NodeId = Annotated[str, msgspec.Meta(pattern=r"\A[a-z2-7]{32}\Z")]
 Count = Annotated[int, msgspec.Meta(ge=0, le=COUNT_MAX)]
-Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
+PortNumber = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 Key = Annotated[str, msgspec.Meta(min_length=1, max_length=METADATA_KEY_BYTES_MAX)]
 Value = Annotated[bytes, msgspec.Meta(max_length=METADATA_VALUE_BYTES_MAX)]
 Sums = Annotated[bytes, msgspec.Meta(max_length=SUMS_BYTES)]
@@ -69,7 +69,7 @@ class Alive(Message, frozen=True, array_like=True, tag=1):
     generation: Count
     incarnation: Count
     host: str
-    port: Port
+    port: PortNumber
 
     def __post_init__(self) -> None:
         """Refuse host names."""
@@ -165,7 +165,7 @@ class PingRequest(Message, frozen=True, array_like=True, tag=3):
     sequence: Count
     target: NodeId
     host: str
-    port: Port
+    port: PortNumber
     timeout_s: float
 
     def __post_init__(self) -> None:
@@ -215,7 +215,7 @@ class Row(Message, frozen=True, array_like=True):
     incarnation: Count
     state: Annotated[int, msgspec.Meta(ge=1, le=4)]
     host: str
-    port: Port
+    port: PortNumber
     back_in_s: float = 0.0
     metadata: Annotated[tuple[Entry, ...], msgspec.Meta(max_length=METADATA_KEYS_MAX)] = ()
     absent_s: float = 0.0

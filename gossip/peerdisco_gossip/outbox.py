@@ -50,15 +50,15 @@ class Outbox:
 
         `to` is the receiver's id, if the queue shall remember that it has got them.
         """
-        room = PAYLOAD_BYTES_MAX - BODY_BYTES_MAX
+        free_bytes = PAYLOAD_BYTES_MAX - BODY_BYTES_MAX
         updates: list[bytes] = []
         for update in first:
             encoded = encode(update)
-            if len(encoded) + UPDATE_OVERHEAD_BYTES <= room:
+            if len(encoded) + UPDATE_OVERHEAD_BYTES <= free_bytes:
                 updates.append(encoded)
-                room -= len(encoded) + UPDATE_OVERHEAD_BYTES
+                free_bytes -= len(encoded) + UPDATE_OVERHEAD_BYTES
         if self._queue.has_news:
-            rumours = self._queue.take(room, self._members.present_count, to)
+            rumours = self._queue.take(free_bytes, self._members.present_count, to)
             updates += [rumour for rumour in rumours if rumour not in updates]
         self._effects.append(Send(address, Packet(body, tuple(updates))))
 

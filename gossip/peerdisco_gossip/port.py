@@ -163,7 +163,7 @@ class _Sender:
         self.stats["sent"] += 1
         return True
 
-    def judge(self, on_datagram: OnDatagram, address: Address, data: bytes) -> bool:
+    def deliver(self, on_datagram: OnDatagram, address: Address, data: bytes) -> bool:
         """Pass a datagram to the handler, and report its exceptions (5)."""
         self.stats["received"] += 1
         try:
@@ -204,7 +204,7 @@ class _AsyncioPort(asyncio.DatagramProtocol):
             await asyncio.shield(self._lost)
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        self.sender.judge(self._on_datagram, _plain(addr), data)
+        self.sender.deliver(self._on_datagram, _plain(addr), data)
 
     def error_received(self, _exc: Exception) -> None:
         self.stats["socket_errors"] += 1
@@ -288,39 +288,39 @@ class _AioudpPort:
                 self._quiet.set()
             if not connection.is_closing():
                 # Runs just before aioudp's own callback (3).
-                asyncio.get_running_loop().call_soon(self._judge_all, address, queue)
+                asyncio.get_running_loop().call_soon(self._deliver_all, address, queue)
 
     async def _serve(self, address: Address, queue: asyncio.Queue[bytes | None]) -> None:
-        if not self._prove(address, queue):
+        if not self._authenticate(address, queue):
             return
         session = self._open_session(address, queue)
         try:
             while (data := await queue.get()) is not None:
                 self._sessions[address] = (queue, asyncio.get_running_loop().time())
                 self._sessions.move_to_end(address)
-                self._sender.judge(self._on_datagram, address, data)
-                self._cut(queue)
+                self._sender.deliver(self._on_datagram, address, data)
+                self._trim(queue)
         finally:
             if self._sessions.get(address, session)[0] is queue:
                 self._sessions.pop(address, None)
 
-    def _prove(self, address: Address, queue: asyncio.Queue[bytes | None]) -> bool:
+    def _authenticate(self, address: Address, queue: asyncio.Queue[bytes | None]) -> bool:
         """Handle datagrams until one is authentic (2)."""
-        self._cut(queue)
+        self._trim(queue)
         while not queue.empty():
             data = queue.get_nowait()
             if data is None:
                 return False
             if data == _GREETING:
                 self._greeted.set()
-            elif self._sender.judge(self._on_datagram, address, data):
+            elif self._sender.deliver(self._on_datagram, address, data):
                 return True
         return False
 
-    def _judge_all(self, address: Address, queue: asyncio.Queue[bytes | None]) -> None:
+    def _deliver_all(self, address: Address, queue: asyncio.Queue[bytes | None]) -> None:
         """Handle what a queue still holds, without opening a session."""
         while not queue.empty():
-            self._prove(address, queue)
+            self._authenticate(address, queue)
 
     def _open_session(
         self, address: Address, queue: asyncio.Queue[bytes | None]
@@ -339,7 +339,7 @@ class _AioudpPort:
         session = self._sessions[address] = (queue, now)
         return session
 
-    def _cut(self, queue: asyncio.Queue[bytes | None]) -> None:
+    def _trim(self, queue: asyncio.Queue[bytes | None]) -> None:
         """Drop what one source sent beyond its limit in one turn of the loop (4)."""
         while queue.qsize() > SESSION_QUEUE_MAX:
             if queue.get_nowait() is None:
@@ -382,12 +382,12 @@ async def _free_port(host: str) -> int:
     """A port that was free a moment ago (8)."""
     closed = asyncio.get_running_loop().create_future()
 
-    class Probe(asyncio.DatagramProtocol):
+    class Closer(asyncio.DatagramProtocol):
         def connection_lost(self, _exc: Exception | None) -> None:
             closed.set_result(None)
 
     transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
-        Probe, local_addr=(host, 0)
+        Closer, local_addr=(host, 0)
     )
     port: int = transport.get_extra_info("sockname")[1]
     transport.close()

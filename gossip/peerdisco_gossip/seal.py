@@ -71,7 +71,7 @@ class ReplayWindow:
 
 
 @dataclass(slots=True)
-class _Sender:
+class _SenderState:
     """One start of a sender that has authenticated a packet, with the key that it uses."""
 
     key: GossipKey
@@ -95,7 +95,7 @@ class Seal:
         self._salt = salt
         self._counter = 0
         self._mine: tuple[GossipKey, AESGCM] | None = None
-        self._senders: OrderedDict[bytes, _Sender] = OrderedDict()
+        self._senders: OrderedDict[bytes, _SenderState] = OrderedDict()
         self.stats: dict[str, int] = {"malformed": 0, "forged": 0, "replayed": 0, "opened": 0}
 
     def seal(self, payload: bytes) -> bytes:
@@ -132,11 +132,11 @@ class Seal:
             return id_from_bytes(sender), payload
         return self._refuse("forged")
 
-    def _remember(self, boot: bytes, key: GossipKey, cipher: AESGCM) -> _Sender:
+    def _remember(self, boot: bytes, key: GossipKey, cipher: AESGCM) -> _SenderState:
         """The state of a sender that has just authenticated a packet with this key."""
         known = self._senders.get(boot)
         if known is None:
-            known = self._senders[boot] = _Sender(key, cipher)
+            known = self._senders[boot] = _SenderState(key, cipher)
             if len(self._senders) > SENDERS_MAX:
                 self._senders.popitem(last=False)
         else:

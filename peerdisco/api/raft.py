@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 import msgspec
 from aiohttp import web
 
-from peerdisco_election import Dropped, Inspector, Look, Overview, describe_recovery
+from peerdisco_election import Dropped, Inspector, MemberReport, Overview, describe_recovery
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
@@ -65,18 +65,18 @@ class RaftApi:
     async def show(self, name: str) -> GroupDetail:
         """One group, as all its members that answer see it."""
         group = await self._groups.one(name)
-        if not group.looks:
+        if not group.reports:
             raise self._unknown(name, group)
-        newest, looks = group.newest, group.looks
-        nodes = dict.fromkeys((*newest.voters, *newest.outgoing, *newest.learners, *looks))
-        match = looks[group.leader].match if group.leader else {}
+        newest, reports = group.newest, group.reports
+        nodes = dict.fromkeys((*newest.voters, *newest.outgoing, *newest.learners, *reports))
+        match = reports[group.leader].match if group.leader else {}
         forced = group.recovery
         return GroupDetail(
             **msgspec.structs.asdict(self._view(name, group)),
             members=tuple(
-                self._member(node, looks.get(node), newest, match.get(node, -1)) for node in nodes
+                self._member(node, reports.get(node), newest, match.get(node, -1)) for node in nodes
             ),
-            election=self._election(looks),
+            election=self._election(reports),
             era=newest.recoveries,
             recovery="" if forced is None else describe_recovery(forced, self._name_of),
         )
@@ -88,10 +88,10 @@ class RaftApi:
         if another member has a longer log.
         """
         group = await self._groups.one(name)
-        if not group.looks and name not in self._groups.anew:
+        if not group.reports and name not in self._groups.rebuilders:
             raise self._unknown(name, group)
-        kept = self._find(keep, group.looks or self._groups.alive())
-        if group.looks and (objection := group.objection(kept, self._name_of)):
+        kept = self._find(keep, group.reports or self._groups.alive())
+        if group.reports and (objection := group.objection(kept, self._name_of)):
             raise Conflict(objection)
         try:
             done = await self._groups.recover(name, kept, confirmed=confirmed)
@@ -127,7 +127,9 @@ class RaftApi:
             voters=tuple(map(self._name_of, newest.voters)),
         )
 
-    def _member(self, node: str, seen: Look | None, newest: Look, match: int) -> GroupMember:
+    def _member(
+        self, node: str, seen: MemberReport | None, newest: MemberReport, match: int
+    ) -> GroupMember:
         parts = {
             "voter": newest.voters,
             "leaving voter": newest.outgoing,
@@ -150,23 +152,23 @@ class RaftApi:
             match=match,
         )
 
-    def _election(self, looks: Mapping[str, Look]) -> ElectionView | None:
-        stood = [(one.election_term, node) for node, one in looks.items() if one.election_term]
+    def _election(self, reports: Mapping[str, MemberReport]) -> ElectionView | None:
+        stood = [(one.election_term, node) for node, one in reports.items() if one.election_term]
         if not stood:
             return None
         term, node = max(stood)
         return ElectionView(
             node=self._name_of(node),
             term=term,
-            cause=looks[node].election_cause,
-            seconds_ago=looks[node].election_age_s,
+            cause=reports[node].election_cause,
+            seconds_ago=reports[node].election_age_s,
         )
 
     def _unknown(self, name: str, group: Overview) -> NotFound:
         reason = f"no reachable node is a member of group {name}"
         if group.damaged:
             reason += f" with a readable log; damaged on: {self._names(group.damaged)}"
-        if name in self._groups.anew:
+        if name in self._groups.rebuilders:
             reason += f"; to recreate the group, run peerdisco raft recover {name} --keep NODE"
         return NotFound(reason)
 

@@ -13,12 +13,12 @@ from peerdisco.api.failures import translated
 from peerdisco.layout_group import LayoutGroup
 from peerdisco_dht import (
     PARTITIONS,
+    CollectionProgress,
     Command,
     Condition,
     GiveUp,
-    Holding,
+    NodeInventory,
     NodeState,
-    Question,
     Quota,
     RemoveNodes,
     RepairProgress,
@@ -28,11 +28,11 @@ from peerdisco_dht import (
     Storage,
     StorageNode,
     Unavailable,
+    UsageQuery,
     key_of_blob,
     key_of_name,
     partition_of_key,
 )
-from peerdisco_dht import Progress as CollectionProgress
 from peerdisco_dht import QuotaKind as StorageQuotaKind
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -191,7 +191,7 @@ class StorageApi:
         nodes = []
         for node in layout.nodes:
             holding = inventory.holdings.get(node.id)
-            known = holding or Holding(replicas=(-1, -1), leaving=(-1, -1))
+            known = holding or NodeInventory(replicas=(-1, -1), leaving=(-1, -1))
             nodes.append(
                 LayoutNode(
                     id=node.id,
@@ -312,7 +312,7 @@ class StorageApi:
         return json_response(StorageView(nodes=_in_order(nodes)))
 
     def _node_storage(
-        self, node: StorageNode, holding: Holding | None, condition: Condition | None
+        self, node: StorageNode, holding: NodeInventory | None, condition: Condition | None
     ) -> NodeStorage:
         name = self._name_of(node.id)
         if holding is None or condition is None:
@@ -366,7 +366,7 @@ class StorageApi:
         """What the tags hold that begin with `prefix`, or belong to `owner`."""
         prefix, owner = request.query.get("prefix", ""), request.query.get("owner", "")
         with translated():
-            (used,) = await self._storage.usage.count([Question(prefix, owner or None)])
+            (used,) = await self._storage.usage.count([UsageQuery(prefix, owner or None)])
         view = UsageView(
             prefix=prefix,
             owner=owner,
@@ -426,7 +426,7 @@ class StorageApi:
         if storage.kademlia is not None:
             with contextlib.suppress(Unavailable):
                 found = await storage.kademlia.find(digest)
-                told_by, nearest = self._name_of(found.told_by), found.nearest
+                told_by, nearest = self._name_of(found.reported_by), found.nearest
                 if found.epoch > epoch:
                     epoch, replicas = found.epoch, found.replicas
         view = FoundView(

@@ -200,7 +200,7 @@ def load_now(
         since=repair.since,
         copies=repair.fewest,
         spare=spare,
-        groups=_few(groups) if spare < layout.bearable else (),
+        groups=_few(groups) if spare < layout.failures_tolerated else (),
         safe_s=-1 if min(waits) < 0 else _roughly(max(waits)),
     )
 

@@ -90,7 +90,7 @@ def _unsettled(layout: Layout, loads: Mapping[str, NodeLoad]) -> Iterator[Lack]:
         nodes = "one node" if copies == 1 else f"{copies} nodes"
         what = f"some files have copies on {nodes} only; more copies are being made"
         yield Lack(what=what, can_lose=copies - 1, seconds=_longest(rare))
-    for spare in range(layout.bearable):
+    for spare in range(layout.failures_tolerated):
         if weak := _groups(load for load in loads.values() if load.spare == spare):
             yield Lack(what=f"too few Raft voters for {few(weak)}", can_lose=spare)
 

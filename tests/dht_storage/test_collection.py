@@ -23,7 +23,7 @@ from peerdisco_dht.collection.collector import DUE_CHECK_MAX_S
 from peerdisco_dht.collection.marker import MARK
 from peerdisco_dht.collection.participant import BEGIN, SWEEP
 from peerdisco_dht.collection.rules import MEMORY_S, Terms, judge
-from peerdisco_dht.layout.epochs import Answer, Status
+from peerdisco_dht.layout.epochs import EpochResponse, Status
 from peerdisco_dht.registers.acceptors import ACCEPT
 from peerdisco_dht.registers.service import SUBMIT
 from tests.dht_storage.conftest import CONFIG, MemoryDisk, in_cluster
@@ -259,7 +259,7 @@ async def test_a_collection_without_anything_to_read_asks_each_node_once(cluster
 async def test_a_node_that_answers_nonsense_counts_as_silent(cluster):
     async def nonsense(peer, body):
         del peer, body
-        return encode(Answer(Status.DONE, b"\xff nonsense"))
+        return encode(EpochResponse(Status.DONE, b"\xff nonsense"))
 
     cluster[3].rpc.handlers[BEGIN.name] = nonsense
     progress = await collect(cluster)

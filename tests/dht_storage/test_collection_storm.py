@@ -231,8 +231,8 @@ def removes_at_once_although_a_partition_is_missing(patch):
         return Finding(Verdict.REMOVE, "") if at_once else finding
 
     patch.setattr(rules, "judge", judge)
-    patch.setattr(participant._Open, "complete", True)
-    patch.setattr(collector, "_stop_on_failure", lambda outcomes: None)
+    patch.setattr(participant._OpenGeneration, "complete", True)
+    patch.setattr(collector, "_abort_on_failure", lambda outcomes: None)
 
 
 def takes_the_word_of_one_home(patch):

@@ -9,7 +9,7 @@ A, B, C = (chunk_list_of(bytes([number])).id for number in range(3))
 
 
 def told(coverage, *gone, now=0.0):
-    return coverage.tell(RepairProgress(), now, lambda blob: blob not in gone)
+    return coverage.complete(RepairProgress(), now, lambda blob: blob not in gone)
 
 
 def test_the_rarest_blob_counts_until_it_has_a_majority_of_its_copies():

@@ -94,7 +94,7 @@ def test_a_copy_that_takes_longer_to_read_than_a_call_is_read_once(world):
         blob = await put_everywhere(cluster)
         leaver, *others = cluster.nodes.values()
         for node in others:
-            verification = node.storage.blobs._verification
+            verification = node.storage.blobs._verifier
             read = verification._read
 
             async def late(blob, throttle, read=read):
@@ -129,7 +129,7 @@ async def test_a_node_that_is_to_stay_after_all_drops_nothing(cluster):
     before = [blob for blob in blobs if leaver.storage._blob_store.counts(blob)]
     slow = asyncio.Event()
     for node in (cluster[0], cluster[1], cluster[3]):
-        node.storage.blobs._verification._read = _after(slow, node)
+        node.storage.blobs._verifier._read = _after(slow, node)
     cluster.change(SetState(leaver.id, NodeState.DRAINING))
     await asyncio.sleep(10)
     cluster.change(SetState(leaver.id, NodeState.UP))
@@ -141,7 +141,7 @@ async def test_a_node_that_is_to_stay_after_all_drops_nothing(cluster):
 
 def _after(event, node):
     """Reading that waits for the event."""
-    read = node.storage.blobs._verification._read
+    read = node.storage.blobs._verifier._read
 
     async def late(blob, throttle):
         await event.wait()

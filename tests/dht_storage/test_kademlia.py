@@ -11,7 +11,7 @@ from collections.abc import Callable
 import pytest
 
 from peerdisco_common.codec import decode, encode
-from peerdisco_dht import AddNodes, Found, Kademlia, StorageNode, Unavailable
+from peerdisco_dht import AddNodes, Kademlia, LookupResult, StorageNode, Unavailable
 from peerdisco_dht.kademlia.crawl import GIVE_UP_S, HEDGE_S, Crawl
 from peerdisco_dht.kademlia.messages import (
     NODES_BYTES_MAX,
@@ -22,7 +22,7 @@ from peerdisco_dht.kademlia.messages import (
     Ping,
     encode_nodes,
 )
-from peerdisco_dht.kademlia.table import BUCKET_SIZE, Table
+from peerdisco_dht.kademlia.table import BUCKET_SIZE, RoutingTable
 from peerdisco_dht.keys import key_of_node, node_of_key
 from peerdisco_dht.layout.cache import LayoutCache
 from peerdisco_dht.layout.layout import Layout, change
@@ -45,7 +45,7 @@ class Network:
         self.contacts = [
             Contact(self.rng.randbytes(20), f"10.0.{i >> 8}.{i & 255}", 8990) for i in range(size)
         ]
-        self.tables = {contact.key: Table(contact.key) for contact in self.contacts}
+        self.tables = {contact.key: RoutingTable(contact.key) for contact in self.contacts}
         for number, contact in enumerate(self.contacts[1:], start=1):
             table = self.tables[contact.key]
             table.seen(self.contacts[self.rng.randrange(number)])
@@ -80,7 +80,7 @@ class Network:
                 answering.seen(me)
                 table.seen(contact)
                 found = answering.nearest(target, BUCKET_SIZE, exclude=me.key)
-                send(crawl.answered(contact.key, found, now))
+                send(crawl.responded(contact.key, found, now))
             else:
                 now = deadline
                 send(crawl.tick(now))
@@ -118,7 +118,7 @@ def test_the_three_nearest_living_nodes_are_always_found(network, dead, loss):
 def test_neighbours_are_exact_and_buckets_split_by_range():
     rng = random.Random(3)
     me = rng.randbytes(20)
-    table = Table(me)
+    table = RoutingTable(me)
     full = 0
     for number in range(1000):
         full += table.seen(Contact(rng.randbytes(20), "h", number)) is not None
@@ -137,7 +137,7 @@ def test_neighbours_are_exact_and_buckets_split_by_range():
 
 def test_a_full_bucket_keeps_the_old_contact_until_it_is_lost():
     me = bytes(20)
-    table = Table(me)
+    table = RoutingTable(me)
     far = [Contact(b"\xff" + bytes([i]) + bytes(18), "h", i) for i in range(60)]
     oldest = next(o for o in (table.seen(contact) for contact in far) if o is not None)
     assert oldest in table.nearest(oldest.key, 1)
@@ -153,21 +153,21 @@ def test_a_silent_contact_costs_a_hedge_and_is_not_in_the_result():
     silent, living = Contact(b"\x01" * 20, "a", 1), Contact(b"\x02" * 20, "b", 2)
     crawl = Crawl(b"\xff" * 20, bytes(20), [silent, living])
     assert [ask.contact for ask in crawl.start(0.0)] == [silent, living]
-    assert crawl.answered(living.key, [], 0.001) == []
+    assert crawl.responded(living.key, [], 0.001) == []
     assert (crawl.done, crawl.deadline) == (False, HEDGE_S)
     assert crawl.tick(HEDGE_S) == []
     repeated = crawl.tick(crawl.deadline or 0.0)
     assert [ask.contact for ask in repeated] == [silent]
     assert crawl.tick(GIVE_UP_S) == []
     assert (crawl.done, crawl.result(9)) == (True, [living])
-    crawl.answered(silent.key, [], 0.2)
+    crawl.responded(silent.key, [], 0.2)
     assert crawl.result(9) == [silent, living]
 
 
 def test_an_unexpected_answer_is_ignored():
     crawl = Crawl(b"\xff" * 20, bytes(20), [])
     assert crawl.done
-    assert crawl.answered(b"\x09" * 20, [Contact(b"\x08" * 20, "x", 1)], 0.0) == []
+    assert crawl.responded(b"\x09" * 20, [Contact(b"\x08" * 20, "x", 1)], 0.0) == []
     assert crawl.result(9) == []
 
 
@@ -249,7 +249,9 @@ async def test_a_node_that_knows_one_address_finds_the_replica_set_of_a_key(clus
                 names,
                 key=lambda n: int.from_bytes(key_of_node(n), "big") ^ int.from_bytes(key, "big"),
             )
-            assert found == Found(1, informed.replica_set_of_key(key), nearest[0], found.nearest)
+            assert found == LookupResult(
+                1, informed.replica_set_of_key(key), nearest[0], found.nearest
+            )
             assert list(found.nearest[:3]) == nearest[:3]
         bus.handlers[("10.0.0.1", 40)][1](names[0], ("10.0.0.1", 0), b"\xffgarbage")
         short = encode(Nodes(1, (Contact(b"short", "h", 1),)))

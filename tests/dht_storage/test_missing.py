@@ -9,7 +9,7 @@ import pytest
 from peerdisco_dht import Durability
 from peerdisco_dht.blobs.blob_store import ROWS, file_path
 from peerdisco_dht.blobs.messages import Role
-from peerdisco_dht.repair.missing import LOOK
+from peerdisco_dht.repair.missing import CHECK
 from tests.dht_storage.conftest import CONFIG, in_cluster
 from tests.dht_storage.test_scrub import corrupt, scrubbed
 
@@ -123,10 +123,10 @@ async def test_a_cache_restores_replicas_that_have_lost_their_disks(cluster):
 async def test_while_a_replica_has_a_copy_no_other_node_is_asked_for_one(cluster):
     blob, _, replicas = await put_with_a_cache(cluster, SIZES[0])
     corrupt(replicas[0], blob)
-    cluster.network.calls.pop(LOOK.name, None)
+    cluster.network.calls.pop(CHECK.name, None)
     await scrubbed(cluster, replicas[0])
     await cluster.eventually(lambda: is_in_place(blob, replicas), 30.0)
-    assert cluster.network.calls[LOOK.name] <= len(replicas), "the others, and the sender"
+    assert cluster.network.calls[CHECK.name] <= len(replicas), "the others, and the sender"
 
 
 @in_cluster(5, config=UNWALKED)
@@ -137,14 +137,14 @@ async def test_many_missing_copies_share_requests_which_end_when_no_node_has_one
     for blob in blobs:
         for each in cluster.nodes.values():
             corrupt(each, blob)
-    cluster.network.calls.pop(LOOK.name, None)
+    cluster.network.calls.pop(CHECK.name, None)
     await scrubbed(cluster, node)
     await cluster.eventually(lambda: not any(map(cluster.replicas, blobs)), 60.0)
     await asyncio.sleep(10)
-    asked = cluster.network.calls[LOOK.name]
+    asked = cluster.network.calls[CHECK.name]
     assert asked < len(blobs), "some for each node, not for each blob"
     await asyncio.sleep(1000)
-    assert cluster.network.calls[LOOK.name] == asked
+    assert cluster.network.calls[CHECK.name] == asked
 
 
 @in_cluster(3, config=UNWALKED)

@@ -17,9 +17,9 @@ from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.acceptor import accept, prepare
 from peerdisco_dht.registers.messages import (
     Accept,
+    AcceptorResponse,
     AcceptorRow,
     Ballot,
-    Held,
     Operation,
     Peek,
     Prepare,
@@ -29,19 +29,19 @@ from peerdisco_dht.registers.plain import CompareAndSet, Create, Delete, PlainKi
 from peerdisco_dht.registers.promises import PROMISES_BYTES_MAX, PROMISES_MAX, Promise, Promises
 from peerdisco_dht.registers.rows import AcceptorRows, row_key
 from peerdisco_dht.registers.value import (
+    IDLE_S,
     RECENT_MAX,
     REFUSALS_MAX,
-    REST_S,
     SESSIONS_KEPT,
     SESSIONS_MAX,
-    Opened,
+    DecodedValue,
     close_value,
     open_value,
     perform,
 )
 
 KIND = PlainKind()
-EMPTY = Opened(0, None, ())
+EMPTY = DecodedValue(0, None, ())
 
 
 def propose(ballot, value, upcoming=None):
@@ -93,12 +93,12 @@ async def test_a_peek_tells_what_a_crash_would_leave(failing):
     disk.failing = failing
     layouts = SimpleNamespace(epoch=1, unsaved=list, saved=lambda _: None)
     rows = AcceptorRows(disk, layouts)
-    asked = asyncio.create_task(rows.answer([propose(Ballot(3, "a"), b"new")]))
+    asked = asyncio.create_task(rows.respond([propose(Ballot(3, "a"), b"new")]))
     await asyncio.sleep(0)
-    assert (await rows.answer([Peek("r/x")]))[0].accepted == Ballot()
+    assert (await rows.respond([Peek("r/x")]))[0].accepted == Ballot()
     disk.arrived.set()
     await asyncio.wait([asked])
-    told = (await rows.answer([Peek("r/x")]))[0]
+    told = (await rows.respond([Peek("r/x")]))[0]
     assert told.accepted == (Ballot() if failing else Ballot(3, "a"))
     assert (asked.exception() is not None) is failing
 
@@ -116,12 +116,17 @@ def test_a_joint_quorum_needs_a_majority_of_every_set():
 
 def test_a_read_is_settled_only_when_majorities_agree():
     sets = (("a", "b", "c"),)
-    old, new = Held(True, accepted=Ballot(1, "x")), Held(True, accepted=Ballot(2, "x"))
+    old, new = (
+        AcceptorResponse(True, accepted=Ballot(1, "x")),
+        AcceptorResponse(True, accepted=Ballot(2, "x")),
+    )
     assert quorum.settled({"a": old, "b": old}, sets) == old
     assert quorum.settled({"a": old, "b": new}, sets) is None
     assert quorum.settled({"a": old, "b": new, "c": new}, sets) == new
-    assert quorum.settled({"a": Held(True)}, sets) is None
-    assert quorum.settled({"a": Held(True), "b": Held(True)}, sets) == Held(True)
+    assert quorum.settled({"a": AcceptorResponse(True)}, sets) is None
+    assert quorum.settled(
+        {"a": AcceptorResponse(True), "b": AcceptorResponse(True)}, sets
+    ) == AcceptorResponse(True)
 
 
 def write(number, sequence, session="s"):
@@ -145,7 +150,7 @@ def test_a_late_duplicate_of_a_refused_operation_is_refused_for_the_same_reason(
     opened = open_value(close_value(opened, KIND), KIND)
     again, repeated = perform(opened, write(0, 1), KIND)
     assert (again, repeated) == (opened, first)
-    assert (first.result, first.answer) == (Result.REFUSED, b"the current version is 1")
+    assert (first.result, first.output) == (Result.REFUSED, b"the current version is 1")
     _, reply = perform(opened, write(0, 2), KIND)
     assert reply.result is Result.APPLIED
 
@@ -240,7 +245,7 @@ def test_a_crowd_of_writers_is_remembered_for_an_hour():
         opened, _ = perform(opened, late(number, f"s{number}", 1000 + number), KIND)
     assert perform(opened, late(0, "first", 1000 + crowd), KIND) == (opened, first)
     for number in range(crowd, 2 * crowd):
-        opened, _ = perform(opened, late(number, f"s{number}", 1000 + REST_S + number), KIND)
+        opened, _ = perform(opened, late(number, f"s{number}", 1000 + IDLE_S + number), KIND)
     names = [session.name for session in opened.sessions]
     assert names == [f"s{number}" for number in range(crowd, 2 * crowd)]
 
@@ -262,11 +267,11 @@ def test_round_0_is_for_acceptors_without_the_register():
 
 def test_round_0_counts_only_when_all_acceptors_accepted():
     sets = (("a", "b", "c"),)
-    first = Held(True, accepted=Ballot(0, "a/1"))
+    first = AcceptorResponse(True, accepted=Ballot(0, "a/1"))
     assert quorum.unanimous(["a", "b", "c"], sets)
     assert not quorum.unanimous(["a", "b"], sets)
     assert quorum.settled({"a": first, "b": first}, sets) is None
-    assert quorum.settled({"a": first, "b": Held(True)}, sets) is None
+    assert quorum.settled({"a": first, "b": AcceptorResponse(True)}, sets) is None
     assert quorum.settled({"a": first, "b": first, "c": first}, sets) == first
 
 
@@ -303,7 +308,7 @@ def test_two_values_are_never_chosen_one_after_the_other_without_the_first(seed,
             attempt(rows, sets, rng.choice("xyz"), ballots, item, rng, 0.7, chosen)
         for first in firsts:
             first.arrive(rows, rng, chosen)
-        peeked = {n: Held(True, accepted=rows[n].accepted, value=rows[n].value)
+        peeked = {n: AcceptorResponse(True, accepted=rows[n].accepted, value=rows[n].value)
                   for n in quorum.acceptors(sets) if rng.random() < 0.8}  # fmt: skip
         settled = quorum.settled(peeked, sets)
         if settled is not None:
@@ -347,7 +352,7 @@ def attempt(
     """One round of one proposer, each message arriving with some probability."""
     ballots[proposer] += 1
     ballot = Ballot(ballots[proposer], proposer)
-    promises: dict[str, Held] = {}
+    promises: dict[str, AcceptorResponse] = {}
     for name in quorum.acceptors(sets):
         if rng.random() < arrives:
             rows[name], held = prepare(rows[name], Prepare("r/x", ballot))

@@ -8,8 +8,15 @@ import pytest
 
 from peerdisco_common.codec import encode
 from peerdisco_dht import Caller, Conflict, Denied, NoSuchTag
-from peerdisco_dht.capacity.usage import Question
-from peerdisco_dht.registers.value import Change, Keep, Opened, Refuse, close_value, open_value
+from peerdisco_dht.capacity.usage import UsageQuery
+from peerdisco_dht.registers.value import (
+    Change,
+    DecodedValue,
+    NoChange,
+    Refuse,
+    close_value,
+    open_value,
+)
 from peerdisco_dht.tags.head import (
     Append,
     Compact,
@@ -47,7 +54,7 @@ def test_a_deleted_tag_is_there_for_undelete_alone():
     gone = deleted(old)
     assert KIND.is_hidden(gone)
     assert not KIND.is_hidden(old)
-    assert KIND.apply(gone, 4, encode(DeleteTag())) == Keep()
+    assert KIND.apply(gone, 4, encode(DeleteTag())) == NoChange()
     assert isinstance(KIND.apply(gone, 4, encode(DeleteTag(if_version=4))), Refuse)
     assert isinstance(KIND.apply(gone, 4, encode(Compact(0, (("x",),), Segment("b", 1)))), Refuse)
     fresh = KIND.apply(gone, 4, encode(Append((), 8.0, 0)))
@@ -71,7 +78,7 @@ def test_a_quarantine_ends_when_two_generations_ask_for_it():
     assert isinstance(first, Change)
     assert first.quiet
     assert isinstance(first.content, TagHead)
-    assert KIND.apply(first.content, 4, encode(EndQuarantine(4, 7))) == Keep()
+    assert KIND.apply(first.content, 4, encode(EndQuarantine(4, 7))) == NoChange()
     assert KIND.apply(first.content, 4, encode(EndQuarantine(4, 8))) == Change(None, quiet=True)
     much_later = KIND.apply(first.content, 4, encode(EndQuarantine(4, 99)))
     assert isinstance(much_later, Change)
@@ -82,7 +89,7 @@ def test_a_quarantine_ends_when_two_generations_ask_for_it():
 
 def test_nodes_that_know_no_quarantine_see_no_tag():
     """They look at the second field only, and took a deleted tag for a living one."""
-    opened = Opened(4, deleted(TagHead(attributes={"a": "v"})), ())
+    opened = DecodedValue(4, deleted(TagHead(attributes={"a": "v"})), ())
     data = close_value(opened, KIND)
     assert cbor2.loads(data)[:2] == [4, None]
     assert open_value(data, KIND) == opened
@@ -161,7 +168,7 @@ async def test_the_blobs_of_a_deleted_tag_stay_for_its_quarantine_and_go_after_i
     segments = [i.blob for i in (await tags._head("lost", stale_ok=False))[1].items]
     await tags.delete("kept")
     await tags.delete("lost")
-    used = (await cluster[0].storage.usage.count([Question()]))[0]
+    used = (await cluster[0].storage.usage.count([UsageQuery()]))[0]
     assert (used.tags, used.bytes) == (0, 0)
     for number in range(4):
         await asyncio.sleep(LEASE_S + TRASH_S)

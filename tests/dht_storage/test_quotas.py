@@ -7,7 +7,7 @@ import pytest
 from peerdisco_common.codec import encode
 from peerdisco_dht import BadName, Caller, Limit, OverQuota, Quota, QuotaKind
 from peerdisco_dht.capacity import quotas, usage
-from peerdisco_dht.capacity.quotas import COUNT_AGE_S, REGISTER, TABLE_AGE_S, Table
+from peerdisco_dht.capacity.quotas import COUNT_AGE_S, REGISTER, TABLE_AGE_S, QuotaTable
 from tests.dht_storage.conftest import in_cluster
 
 PREFIX = Quota(QuotaKind.PREFIX, "logs:", bytes_max=1000, tags_max=2)
@@ -137,7 +137,7 @@ async def test_a_prefix_that_no_tag_can_have_is_refused_and_harmless_where_it_is
     bad = Quota(QuotaKind.PREFIX, "logs.", tags_max=1)
     with pytest.raises(BadName):
         await cluster[0].storage.quotas.set(bad)
-    await cluster[0].storage.registers.create(REGISTER, encode(Table((bad,))))
+    await cluster[0].storage.registers.create(REGISTER, encode(QuotaTable((bad,))))
     covering = await cluster[0].storage.quotas.covering("logs.2026", "")
     assert covering == [bad]
     await cluster[0].storage.quotas.admit(covering, size=1)

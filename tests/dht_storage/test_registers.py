@@ -18,8 +18,8 @@ from peerdisco_dht import (
 )
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.registers import quorum
-from peerdisco_dht.registers.messages import Held, PartitionsRequest, Peek
-from peerdisco_dht.registers.proposer import PATIENCE_SHARE
+from peerdisco_dht.registers.messages import AcceptorResponse, PartitionsRequest, Peek
+from peerdisco_dht.registers.proposer import TIMEOUT_SHARE
 from peerdisco_dht.registers.rows import (
     NAMES,
     PAGE_ROWS,
@@ -377,7 +377,7 @@ async def test_a_silent_replica_does_not_delay_the_retry_after_a_refusal(cluster
         island[cluster[gone].id] = 1
         began = loop.time()
         await cluster[away].storage.tags.append("a", [[f"{away}-2"]])
-        assert loop.time() - began < PATIENCE_SHARE * cluster.config.call_timeout_s
+        assert loop.time() - began < TIMEOUT_SHARE * cluster.config.call_timeout_s
         await asyncio.sleep(2 * cluster.config.call_timeout_s)
         island.clear()
     assert len(await items(cluster, 0, "a")) == 10
@@ -543,7 +543,7 @@ async def test_a_corrupt_value_on_one_disk_changes_nothing_and_is_replaced(
     row = decode_row(key, rows[key])
     value = row.value.replace(b"agr", b"ugr") if is_readable else b"\xff" + row.value[1:]
     rows[key] = encode_row(key, msgspec.structs.replace(row, value=value))
-    cluster[corrupt].storage._rows._remembered.clear()
+    cluster[corrupt].storage._rows._cached.clear()
     for number in range(3):
         found = await registers[number].read("x")
         assert found is not None
@@ -584,14 +584,14 @@ async def test_a_tag_is_listed_although_one_node_cannot_read_its_entry(cluster, 
 async def test_no_flipped_bit_of_a_row_passes_for_another_promise_or_value(cluster):
     await cluster[0].storage.registers.create("x", b"first")
     await asyncio.sleep(1)
-    [before] = await cluster[0].storage._rows.answer([Peek("r/x")])
+    [before] = await cluster[0].storage._rows.respond([Peek("r/x")])
     rows, key = cluster[0].log.rows, row_key("r/x")
     whole = rows[key]
     for bit in range(8 * len(whole)):
         flipped = bytearray(whole)
         flipped[bit // 8] ^= 1 << bit % 8
         rows[key] = bytes(flipped)
-        [after] = await cluster[0].storage._rows.answer([Peek("r/x")])
+        [after] = await cluster[0].storage._rows.respond([Peek("r/x")])
         assert after.value != before.value
         assert not after.granted or after.accepted == before.accepted
 
@@ -622,7 +622,7 @@ async def test_a_corrupt_value_is_replaced_by_the_next_one(cluster):
     await asyncio.sleep(1)
     rows, key = cluster[2].log.rows, row_key("r/x")
     rows[key] = rows[key].replace(b"first", b"fhrst")
-    cluster[2].storage._rows._remembered.clear()
+    cluster[2].storage._rows._cached.clear()
     assert await registers.compare_and_set("x", 1, b"next")
     await asyncio.sleep(1)
     await cluster.crash("n1")
@@ -638,10 +638,12 @@ async def test_a_corrupt_row_is_not_returned_and_hides_no_other(cluster):
         await cluster[0].storage.registers.create(name, b"first")
     await asyncio.sleep(1)
     cluster[0].log.rows[row_key("r/x")] = b"\xff"
-    corrupt, whole = await cluster[0].storage._rows.answer([Peek("r/x"), Peek("r/y")])
+    corrupt, whole = await cluster[0].storage._rows.respond([Peek("r/x"), Peek("r/y")])
     assert b"first" in whole.value
     sets = (("a", "b", "c"),)
-    assert quorum.settled({"a": corrupt, "b": Held(granted=True)}, sets) is None, "not absent"
+    assert quorum.settled({"a": corrupt, "b": AcceptorResponse(granted=True)}, sets) is None, (
+        "not absent"
+    )
     assert quorum.settled({"a": corrupt}, (("a",),)) is None
     with pytest.raises(Unavailable):
         await cluster[0].storage.registers._router.read_stale("r/x")

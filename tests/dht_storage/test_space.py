@@ -24,7 +24,7 @@ from peerdisco_dht.blobs.messages import Role
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.blobs.service import HOLD
 from peerdisco_dht.capacity import space
-from peerdisco_dht.capacity.space import CACHE_REST_S, EVICTION_INTERVAL_S, state_of
+from peerdisco_dht.capacity.space import CACHE_IDLE_S, EVICTION_INTERVAL_S, state_of
 from peerdisco_dht.tags.head import TAIL_MAX
 from tests.dht_storage.conftest import CONFIG, in_cluster
 
@@ -246,7 +246,7 @@ def test_caches_go_when_space_is_low_and_copies_that_count_stay(world, monkeypat
             ).id
             for n in range(30)
         ]
-        await asyncio.sleep(CACHE_REST_S)
+        await asyncio.sleep(CACHE_IDLE_S)
         for n in range(10):  # their rows stay as a memory for a month, and are the oldest
             released = f"b3-{n:064x}"
             await writer.storage._blob_store.keep_inline(
@@ -280,7 +280,7 @@ async def test_a_cache_that_is_the_last_copy_stays_however_full_the_disk_is(clus
     replica_set = cluster[0].storage.blobs.replica_set(blob)
     writer = next(node for node in cluster.nodes.values() if node.id not in replica_set)
     await writer.storage.blobs.put_bytes(data, durability=Durability.ALL)
-    await asyncio.sleep(CACHE_REST_S)
+    await asyncio.sleep(CACHE_IDLE_S)
     assert _held(writer, [blob])
     for node in replica_set:
         await cluster.crash(cluster.by_id(node).name)

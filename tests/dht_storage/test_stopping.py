@@ -35,7 +35,7 @@ class _Rows:
 class _Silent:
     """Acceptors that never answer."""
 
-    async def ask_everybody(self, *_):
+    async def ask_unanimous(self, *_):
         await asyncio.Event().wait()
         raise AssertionError
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from peerdisco_dht import Caller, Durability, Question, Unavailable, Used
+from peerdisco_dht import Caller, Durability, Unavailable, UsageQuery, Used
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.capacity import usage
 from peerdisco_dht.pacing import STEP
@@ -24,7 +24,7 @@ async def test_each_blob_counts_once_for_each_question(cluster):
     await tags.append("logs:a", [[small], [large]], caller=Caller(name="ann"))
     await tags.append("logs:b", [[small], ["tag://logs:a"], ["http://x/"]])
     await tags.append("other", [[large]], caller=Caller(name="ann"))
-    questions = [Question("logs:"), Question(owner="ann"), Question("o"), Question("none")]
+    questions = [UsageQuery("logs:"), UsageQuery(owner="ann"), UsageQuery("o"), UsageQuery("none")]
     assert await cluster[2].storage.usage.count(questions) == [
         Used(2, 2, 100_010),
         Used(2, 2, 100_010),
@@ -32,7 +32,7 @@ async def test_each_blob_counts_once_for_each_question(cluster):
         Used(),
     ]
     await tags.delete("logs:a")
-    assert await cluster[2].storage.usage.count([Question("logs:")]) == [Used(1, 1, 10)]
+    assert await cluster[2].storage.usage.count([UsageQuery("logs:")]) == [Used(1, 1, 10)]
 
 
 @in_cluster(3)
@@ -40,7 +40,7 @@ async def test_segments_of_long_tags_count_and_protected_tags_too(cluster):
     tags = cluster[0].storage.tags
     urls = [[f"http://x/{number}"] for number in range(1000)]
     await tags.append("long", urls, caller=Caller("secret"))
-    (used,) = await cluster[1].storage.usage.count([Question("long")])
+    (used,) = await cluster[1].storage.usage.count([UsageQuery("long")])
     assert (used.tags, used.blobs, used.unknown) == (1, 1, 0)
     assert used.bytes > 5000
 
@@ -60,7 +60,7 @@ def test_counting_many_blobs_lets_other_tasks_run(world, monkeypatch):
         storage = cluster[0].storage
         urls = [[f"blob:b3-{number:064x}"] for number in range(5000)]
         await storage.tags.replace("t", urls, missing_ok=True)
-        counting = asyncio.create_task(storage.usage.count([Question("t")]))
+        counting = asyncio.create_task(storage.usage.count([UsageQuery("t")]))
         while not counting.done():
             looked_at = 0
             await asyncio.sleep(0)
@@ -76,4 +76,4 @@ async def test_a_count_that_would_be_too_small_is_none(cluster):
     await cluster.crash("n1")
     await cluster.crash("n2")
     with pytest.raises(Unavailable):
-        await cluster[0].storage.usage.count([Question("t")])
+        await cluster[0].storage.usage.count([UsageQuery("t")])

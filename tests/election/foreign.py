@@ -26,15 +26,15 @@ from peerdisco_election.log import Recovered
 from peerdisco_election.membership import configuration
 from peerdisco_election.messages import (
     Append,
-    AppendReply,
+    AppendResponse,
     Entry,
     EntryKind,
     GroupMessage,
     Heartbeat,
-    HeartbeatReply,
+    HeartbeatResponse,
     TimeoutNow,
-    VoteReply,
     VoteRequest,
+    VoteResponse,
 )
 
 # Others ask for votes without asking before, and tell a commit index at once.
@@ -60,14 +60,14 @@ def read(line):
     make: dict[str, Callable[[], GroupMessage]] = {
         "MsgVote": lambda: VoteRequest(term, index, log_term),
         "MsgPreVote": lambda: VoteRequest(term, index, log_term, pre=True),
-        "MsgVoteResp": lambda: VoteReply(term, not rejected),
-        "MsgPreVoteResp": lambda: VoteReply(term, not rejected, pre=True),
+        "MsgVoteResp": lambda: VoteResponse(term, not rejected),
+        "MsgPreVoteResp": lambda: VoteResponse(term, not rejected, pre=True),
         "MsgApp": lambda: Append(term, index, log_term, commit, _entries(found["entries"] or "")),
-        "MsgAppResp": lambda: AppendReply(
+        "MsgAppResp": lambda: AppendResponse(
             term, index, rejected, int(found["at"] or 0), int(found["hint"] or 0)
         ),
         "MsgHeartbeat": lambda: Heartbeat(term, commit),
-        "MsgHeartbeatResp": lambda: HeartbeatReply(term),
+        "MsgHeartbeatResp": lambda: HeartbeatResponse(term),
         "MsgTimeoutNow": lambda: TimeoutNow(term),
     }
     return found["sender"], make[found["kind"]]()
@@ -79,7 +79,7 @@ def write(sender, to, message):
         case VoteRequest():
             kind = "MsgPreVote" if message.pre else "MsgVote"
             rest = f"Log:{message.last_term}/{message.last_index}"
-        case VoteReply():
+        case VoteResponse():
             kind = "MsgPreVoteResp" if message.pre else "MsgVoteResp"
             rest = "Log:0/0" + ("" if message.granted else " Rejected")
         case Append():
@@ -91,14 +91,14 @@ def write(sender, to, message):
                 for one in message.entries
             )
             rest += f" Entries:[{entries}]" if entries else ""
-        case AppendReply():
+        case AppendResponse():
             kind, rest = "MsgAppResp", f"Log:0/{message.index}"
             if message.rejected:
                 rest += f" Rejected (Hint: {message.hint_term}/{message.hint_index})"
         case Heartbeat():
             kind, rest = "MsgHeartbeat", "Log:0/0"
             rest += f" Commit:{message.commit}" if message.commit else ""
-        case HeartbeatReply():
+        case HeartbeatResponse():
             kind, rest = "MsgHeartbeatResp", "Log:0/0"
         case TimeoutNow():
             kind, rest = "MsgTimeoutNow", "Log:0/0"

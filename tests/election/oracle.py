@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from peerdisco_election import quorum
 from peerdisco_election.membership import configuration_of
-from peerdisco_election.messages import Entry, EntryKind, VoteReply
+from peerdisco_election.messages import Entry, EntryKind, VoteResponse
 from peerdisco_election.status import Role
 
 
@@ -94,7 +94,7 @@ class Oracle:
 
     def sent(self, sender, send):
         message = send.message
-        if isinstance(message, VoteReply) and message.granted and not message.pre:
+        if isinstance(message, VoteResponse) and message.granted and not message.pre:
             other = self.votes.setdefault((sender, message.term), send.to)
             assert other == send.to, f"{sender} voted twice in term {message.term}"
 

@@ -10,7 +10,7 @@ import dataclasses
 from peerdisco_election.effects import Send
 from peerdisco_election.errors import Dropped
 from peerdisco_election.leader import Leader
-from peerdisco_election.messages import Append, AppendReply
+from peerdisco_election.messages import Append, AppendResponse
 from tests.election.world import QUICK, Cluster, nothing
 
 
@@ -67,7 +67,7 @@ def acknowledgements_of_old_terms_do_not_count():
     late: list[Send] = []
 
     def keep(sender, send):
-        if sender == "b" and isinstance(send.message, AppendReply):
+        if sender == "b" and isinstance(send.message, AppendResponse):
             late.append(send)
             return True
         return send.to in "cde"
@@ -75,7 +75,7 @@ def acknowledgements_of_old_terms_do_not_count():
     cluster.drop(keep)
     cluster.propose(a, 3)
     cluster.settle()
-    assert late[-1].message == AppendReply(1, 4, commit=1)
+    assert late[-1].message == AppendResponse(1, 4, commit=1)
     cluster.drop(nothing)
     cluster.isolate("a", "b")
     for name in "cde":

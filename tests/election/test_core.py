@@ -10,7 +10,7 @@ from peerdisco_election.effects import Apply, Persist, Send
 from peerdisco_election.errors import Dropped
 from peerdisco_election.messages import (
     Append,
-    AppendReply,
+    AppendResponse,
     Entry,
     EntryKind,
     TimeoutNow,
@@ -139,8 +139,8 @@ def test_an_impossible_message_is_dropped_and_counted():
     b = cluster["b"]
     for message in (gap, junk):
         b.step("a", message)
-    a.step("b", AppendReply(1, 99))
-    a.step("nobody", AppendReply(1, 1))
+    a.step("b", AppendResponse(1, 99))
+    a.step("nobody", AppendResponse(1, 1))
     a.step("b", TimeoutNow(1))
     assert (2, 1) == (b.core.refused, a.core.refused)
     assert a.leads

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_election.messages import (
     Append,
-    AppendReply,
+    AppendResponse,
     Configuration,
     Datagram,
     Descriptor,
@@ -17,17 +17,17 @@ from peerdisco_election.messages import (
     Frame,
     HardState,
     Heartbeat,
-    HeartbeatReply,
-    Leading,
+    HeartbeatResponse,
+    LedGroups,
     NodeHeartbeat,
-    NodeHeartbeatReply,
+    NodeHeartbeatResponse,
     Recovery,
     Snapshot,
     SnapshotChunk,
-    SnapshotReply,
+    SnapshotResponse,
     TimeoutNow,
-    VoteReply,
     VoteRequest,
+    VoteResponse,
 )
 
 ENTRY = Entry(7, 3, EntryKind.COMMAND, b"x")
@@ -43,30 +43,33 @@ GOLDEN = [
         Frame((Envelope("g", VoteRequest(3, 7, 2, True, False, 6, 2)),)),
         "81818462746f61678865766f74653f030702f5f4060200",
     ),
-    (Frame((Envelope("g", VoteReply(3, True)),)), "81818462746f61678664766f746503f5f4000000"),
+    (Frame((Envelope("g", VoteResponse(3, True)),)), "81818462746f61678664766f746503f5f4000000"),
     (
         Frame((Envelope("g", Append(3, 6, 2, 5, (ENTRY,))),)),
         "81818462746f61678666617070656e64030602058184070300417800",
     ),
     (
-        Frame((Envelope("g", AppendReply(3, 6, True, 5, 2, 4)),)),
+        Frame((Envelope("g", AppendResponse(3, 6, True, 5, 2, 4)),)),
         "81818462746f61678768617070656e6465640306f505020400",
     ),
     (Frame((Envelope("g", Heartbeat(3, 5, 9)),)), "81818462746f616784646265617403050900"),
     (
-        Frame((Envelope("g", HeartbeatReply(3, 9, 5)),)),
+        Frame((Envelope("g", HeartbeatResponse(3, 9, 5)),)),
         "81818462746f6167846662656174656e03090500",
     ),
     (
         Frame((Envelope("g", SnapshotChunk(3, 7, 2, MEMBERS, 9, 4, b"s")),)),
         "81818462746f616788656368756e6b03070283826161616282616261638161640904417300",
     ),
-    (Frame((Envelope("g", SnapshotReply(3, 7, 5)),)), "81818462746f616784676368756e6b656403070500"),
+    (
+        Frame((Envelope("g", SnapshotResponse(3, 7, 5)),)),
+        "81818462746f616784676368756e6b656403070500",
+    ),
     (Frame((Envelope("g", TimeoutNow(3)),)), "81818462746f616782636e6f770300"),
-    (Frame((Leading(2, (("g", 3),)),)), "818184656c6561647302818261670380"),
+    (Frame((LedGroups(2, (("g", 3),)),)), "818184656c6561647302818261670380"),
     (Recovery(1, 7, 3, 6, ("b", "c")), "85010703068261626163"),
     (Datagram(NodeHeartbeat(2, 5, 9)), "818465706169723f020509"),
-    (Datagram(NodeHeartbeatReply(5, True)), "8183647061697205f5"),
+    (Datagram(NodeHeartbeatResponse(5, True)), "8183647061697205f5"),
 ]
 
 
@@ -81,7 +84,7 @@ EARLIER = [
     (Descriptor("g", MEMBERS), "8261678382616161628261626163816164"),
     (Descriptor("g", MEMBERS), "836167838261616162826162616381616400"),
     (Frame((Envelope("g", Heartbeat(3, 5, 9)),)), "81818362746f6167846462656174030509"),
-    (Frame((Leading(2, (("g", 3),)),)), "818183656c65616473028182616703"),
+    (Frame((LedGroups(2, (("g", 3),)),)), "818183656c65616473028182616703"),
 ]
 
 

@@ -1,7 +1,7 @@
 """The node-pair heartbeat: two silences, one digest, and doubts that are withdrawn."""
 
 from peerdisco_election.config import RaftConfig
-from peerdisco_election.messages import NodeHeartbeat, NodeHeartbeatReply
+from peerdisco_election.messages import NodeHeartbeat, NodeHeartbeatResponse
 from peerdisco_election.pairs import Due, Pairs, View, digest
 
 CONFIG = RaftConfig(election_timeout=1.0, heartbeat_interval=0.25, evidence_delay_max=0.1)
@@ -49,11 +49,11 @@ def test_unanswered_heartbeats_go_over_the_link_too():
     assert (("b", False),) == pairs.tick(0.0).heartbeats
     pairs.heard("b", 0.2)
     assert (("b", True),) == pairs.tick(0.25).heartbeats
-    assert pairs.answered("b", NodeHeartbeatReply(1, agreed=True)), "an older one"
+    assert pairs.response_received("b", NodeHeartbeatResponse(1, agreed=True)), "an older one"
     assert (("b", True),) == pairs.tick(0.5).heartbeats
-    assert not pairs.answered("b", NodeHeartbeatReply(3, agreed=False))
+    assert not pairs.response_received("b", NodeHeartbeatResponse(3, agreed=False))
     assert (("b", False),) == pairs.tick(0.75).heartbeats
-    assert pairs.answered("stranger", NodeHeartbeatReply(4, agreed=True))
+    assert pairs.response_received("stranger", NodeHeartbeatResponse(4, agreed=True))
 
 
 def test_a_silent_peer_is_reported_once_and_when_it_is_heard_again():
@@ -79,10 +79,10 @@ def test_a_heartbeat_that_agrees_keeps_trust_and_one_that_does_not_asks_for_the_
     """Only agreement proves that the peer still leads."""
     pairs = following()
     good = NodeHeartbeat(3, 1, digest([("g", 1)]))
-    assert (NodeHeartbeatReply(1, True), False) == pairs.heartbeat_received("a", good, 0.5)
+    assert (NodeHeartbeatResponse(1, True), False) == pairs.heartbeat_received("a", good, 0.5)
     assert () == pairs.tick(1.4).missing
     bad = NodeHeartbeat(3, 2, 0)
-    assert (NodeHeartbeatReply(2, False), False) == pairs.heartbeat_received("a", bad, 1.4)
+    assert (NodeHeartbeatResponse(2, False), False) == pairs.heartbeat_received("a", bad, 1.4)
     assert ("a",) == pairs.tick(1.5).missing
     assert pairs.listed("a", 3, 1.6)
     assert () == pairs.tick(2.5).missing
@@ -102,9 +102,9 @@ def test_a_heartbeat_right_after_a_failure_hint_withdraws_nothing():
     pairs = following()
     pairs.doubt("a", 0.5)
     beat = NodeHeartbeat(3, 1, digest([("g", 1)]))
-    assert (NodeHeartbeatReply(1, True), False) == pairs.heartbeat_received("a", beat, 0.55)
-    assert (NodeHeartbeatReply(1, True), True) == pairs.heartbeat_received("a", beat, 0.7)
-    assert (NodeHeartbeatReply(1, True), False) == pairs.heartbeat_received("a", beat, 0.8)
+    assert (NodeHeartbeatResponse(1, True), False) == pairs.heartbeat_received("a", beat, 0.55)
+    assert (NodeHeartbeatResponse(1, True), True) == pairs.heartbeat_received("a", beat, 0.7)
+    assert (NodeHeartbeatResponse(1, True), False) == pairs.heartbeat_received("a", beat, 0.8)
 
 
 def test_the_digest_follows_every_change():
@@ -125,7 +125,7 @@ def test_the_digest_follows_every_change():
 def test_strangers_are_answered():
     """A node that sends heartbeats without being followed is asked what it leads."""
     pairs = Pairs(1, CONFIG)
-    assert (NodeHeartbeatReply(5, False), False) == pairs.heartbeat_received(
+    assert (NodeHeartbeatResponse(5, False), False) == pairs.heartbeat_received(
         "x", NodeHeartbeat(1, 5, 99), 0.0
     )
     assert not pairs.heard("x", 0.0)

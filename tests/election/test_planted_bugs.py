@@ -12,7 +12,7 @@ from peerdisco_election.effects import ReadReady
 from peerdisco_election.log import Log
 from peerdisco_election.membership import enter_joint
 from peerdisco_election.messages import (
-    AppendReply,
+    AppendResponse,
     Configuration,
     Heartbeat,
     Snapshot,
@@ -88,7 +88,7 @@ def accepts_acknowledgements_of_old_terms(patch):
     real = core.Core._admit_term
 
     def admit(self, sender, message, now):
-        if isinstance(message, AppendReply) and message.term < self.term:
+        if isinstance(message, AppendResponse) and message.term < self.term:
             return True
         return real(self, sender, message, now)
 
@@ -139,14 +139,14 @@ def commits_old_terms_by_counting(patch):
 
 
 def votes_twice_in_one_term(patch):
-    real = core.Core._answer_vote_request
+    real = core.Core._on_vote_request
 
     def answer(self, sender, request, now):
         if not request.pre and isinstance(self.role, follower.Follower) and self.leader is None:
             self.vote = None
         real(self, sender, request, now)
 
-    patch.setattr(core.Core, "_answer_vote_request", answer)
+    patch.setattr(core.Core, "_on_vote_request", answer)
 
 
 def truncates_a_suffix_that_matches(patch):

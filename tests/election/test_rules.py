@@ -8,12 +8,12 @@ import pytest
 from peerdisco_election.effects import Persist, Send
 from peerdisco_election.messages import (
     Append,
-    AppendReply,
+    AppendResponse,
     Entry,
     EntryKind,
     Heartbeat,
-    VoteReply,
     VoteRequest,
+    VoteResponse,
 )
 from peerdisco_election.status import Role
 from tests.election.plays import PLAYS
@@ -31,7 +31,7 @@ def test_5_1_a_newer_term_turns_a_leader_into_a_follower():
     cluster = Cluster()
     a = cluster.elect("a")
     cluster.oracle.stood[7] = None
-    a.step("b", AppendReply(7, 0))
+    a.step("b", AppendResponse(7, 0))
     assert (a.core.role.name, a.core.term, a.core.vote) == (Role.FOLLOWER, 7, None)
 
 
@@ -41,7 +41,7 @@ def test_5_1_a_leader_of_an_old_term_is_told_so():
     cluster.elect("a")
     b = cluster["b"]
     effects = b.step("c", Append(0, 0, 0, 0))
-    assert [Send("c", AppendReply(1, 0, commit=1))] == effects
+    assert [Send("c", AppendResponse(1, 0, commit=1))] == effects
 
 
 def test_5_2_a_candidate_with_a_majority_leads_and_all_learn_of_it():
@@ -60,7 +60,7 @@ def test_5_2_a_vote_is_given_once_in_a_term_and_repeated_to_the_same_candidate()
     for candidate in "aba":
         effects = c.step(candidate, VoteRequest(1, 0, 0))
         replies = [effect.message for effect in effects if isinstance(effect, Send)]
-        granted += [reply.granted for reply in replies if isinstance(reply, VoteReply)]
+        granted += [reply.granted for reply in replies if isinstance(reply, VoteResponse)]
     assert [True, False, True] == granted
 
 
@@ -96,7 +96,7 @@ def test_5_3_an_append_behind_a_missing_entry_is_rejected_with_a_hint():
     cluster.elect("a")
     b = cluster["b"]
     effects = b.step("a", Append(1, 9, 1, 1))
-    assert [Send("a", AppendReply(1, 9, True, 1, 1, 1))] == effects
+    assert [Send("a", AppendResponse(1, 9, True, 1, 1, 1))] == effects
 
 
 def test_5_3_a_conflicting_suffix_is_replaced():
@@ -146,7 +146,7 @@ def test_5_3_the_logs_of_a_long_divergence_meet_in_a_few_rounds():
     rejections = []
 
     def count(sender, send):
-        if isinstance(send.message, AppendReply) and send.message.rejected:
+        if isinstance(send.message, AppendResponse) and send.message.rejected:
             rejections.append(send)
         return False
 
@@ -168,14 +168,14 @@ def test_5_4_1_a_candidate_with_an_older_log_gets_no_vote():
     cluster.heal()
     b.run(lambda: b.core.forget_leader(cluster.now))
     reply = b.step("c", VoteRequest(2, 1, 1, pre=True))
-    assert [Send("c", VoteReply(1, granted=False, pre=True, commit=2, commit_term=1))] == reply
+    assert [Send("c", VoteResponse(1, granted=False, pre=True, commit=2, commit_term=1))] == reply
 
 
 def test_5_4_2_a_new_leader_commits_what_its_predecessor_left_by_an_empty_entry():
     """Section 8 asks for it too: only then is the commit index known."""
     cluster = Cluster()
     a = cluster.elect("a")
-    cluster.drop(lambda sender, send: isinstance(send.message, AppendReply))
+    cluster.drop(lambda sender, send: isinstance(send.message, AppendResponse))
     command = cluster.propose(a)
     cluster.settle()
     a.crash()
@@ -226,7 +226,7 @@ def test_5_2_ones_own_vote_counts_when_it_is_durable():
     effects = a.run(lambda: a.core.campaign(0.0))
     requests = [effect for effect in effects if isinstance(effect, Send)]
     assert [1, 1] == [request.after for request in requests]
-    a.step("b", VoteReply(1, granted=True))
+    a.step("b", VoteResponse(1, granted=True))
     assert a.core.role.name is Role.CANDIDATE
     a.sync()
     assert a.leads
@@ -266,5 +266,5 @@ def test_5_5_a_voter_that_crashed_remembers_its_vote():
     assert [False] == [
         effect.message.granted
         for effect in effects
-        if isinstance(effect, Send) and isinstance(effect.message, VoteReply)
+        if isinstance(effect, Send) and isinstance(effect.message, VoteResponse)
     ]

@@ -10,10 +10,10 @@ from peerdisco_election.errors import Dropped, NotLeader
 from peerdisco_election.membership import configuration
 from peerdisco_election.messages import (
     Append,
-    AppendReply,
+    AppendResponse,
     SnapshotChunk,
-    VoteReply,
     VoteRequest,
+    VoteResponse,
 )
 from peerdisco_election.status import Cause, Role
 from tests.election.world import QUICK, Cluster
@@ -93,7 +93,7 @@ def test_6_a_voter_that_hears_its_leader_ignores_candidates_until_it_has_a_failu
     assert [] == b.step("c", ask)
     b.run(lambda: b.core.suspect(cluster.now, Cause.FAILURE_HINT, soon=True))
     effects = b.step("c", ask)
-    assert [Send("c", VoteReply(2, True, True, 1, 1))] == effects
+    assert [Send("c", VoteResponse(2, True, True, 1, 1))] == effects
 
 
 def test_6_learners_receive_the_log_and_never_count():
@@ -156,10 +156,10 @@ def test_8_a_read_is_not_answered_without_a_quorum():
     cluster.read(a)
     cluster.run(0.1)
     assert 0 == cluster.oracle.reads_done
-    effects = a.step("b", AppendReply(1, 1))
+    effects = a.step("b", AppendResponse(1, 1))
     assert not any(isinstance(effect, ReadReady) for effect in effects)
     cluster.oracle.stood[9] = None
-    effects = a.step("b", AppendReply(9, 0))
+    effects = a.step("b", AppendResponse(9, 0))
     assert any(isinstance(effect, ReadFailed) for effect in effects)
 
 
@@ -265,7 +265,7 @@ def test_7_a_stale_snapshot_changes_nothing():
     cluster.settle()
     b = cluster["b"]
     effects = b.step("a", SnapshotChunk(1, 2, 1, ABC, 1, 0, b"x"))
-    assert [Send("a", AppendReply(1, 4, commit=4))] == effects
+    assert [Send("a", AppendResponse(1, 4, commit=4))] == effects
 
 
 def test_7_entries_behind_a_snapshot_that_matches_are_kept():
@@ -274,7 +274,7 @@ def test_7_entries_behind_a_snapshot_that_matches_are_kept():
     a = cluster.elect("a")
     cluster.settle()
     b = cluster["b"]
-    cluster.drop(lambda sender, send: isinstance(send.message, AppendReply))
+    cluster.drop(lambda sender, send: isinstance(send.message, AppendResponse))
     cluster.propose(a, 3)
     cluster.settle()
     cluster.oracle.judging = False

@@ -267,7 +267,7 @@ def test_a_comparison_after_a_silence_is_no_stall():
     while now < 30.0 or core.deadline < now + 1.0:
         now = core.deadline
         core.tick(now)
-    core.answer(m.Roster(A, (), core.members.sums()), now)
+    core.respond(m.Roster(A, (), core.members.sums()), now)
     tick_until(core, now + 0.9)
     core.receive(gossip(), now + 0.9)
     core.tick(now + 0.9)

@@ -35,7 +35,7 @@ class Life:
 def meet(asking, asked_, now):
     """One exchange, over the wire; who has to end."""
     question = m.decode_roster(codec.encode(asking.core.ask(now)))
-    answer, _ = asked_.core.answer(question, now)
+    answer, _ = asked_.core.respond(question, now)
     follow_up, _ = asking.core.conclude(question, m.decode_roster(codec.encode(answer)), now)
     assert follow_up is None
     return asking.core.must_stop, asked_.core.must_stop
@@ -111,7 +111,7 @@ def test_a_cluster_of_one_knows_its_node():
     while only.deadline <= 61.0:
         only.tick(only.deadline)
     question = copy.ask(61.0)
-    answer, _ = only.answer(question, 61.0)
+    answer, _ = only.respond(question, 61.0)
     copy.conclude(question, answer, 61.0)
     assert (False, True) == (only.must_stop, copy.must_stop)
 

@@ -33,7 +33,7 @@ class Switchboard:
         async def exchange(address, request, *, timeout):
             if address not in self.nodes:
                 raise ConnectionRefusedError(f"nobody listens at {address}")
-            return await self.nodes[address].answer_exchange(me, request)
+            return await self.nodes[address].serve_exchange(me, request)
 
         return exchange
 
@@ -267,9 +267,9 @@ async def test_a_flood_does_not_keep_timers_from_firing():
 async def test_a_roster_in_anothers_name_is_refused():
     membership = hand_fed(HandFed())
     with pytest.raises(BadMessage, match="member list of"):
-        await membership.answer_exchange(IDS[1], membership.roster())
+        await membership.serve_exchange(IDS[1], membership.roster())
     with pytest.raises(BadMessage):
-        await membership.answer_exchange(IDS[1], b"garbage")
+        await membership.serve_exchange(IDS[1], b"garbage")
     with pytest.raises(BadMessage):
         membership.restore(b"garbage")
 

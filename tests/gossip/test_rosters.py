@@ -36,7 +36,7 @@ def compare(one, two):
     requests = rows = 0
     request: m.Roster | None = one.ask(0.0)
     while request is not None:
-        answer, _ = two.answer(m.decode_roster(codec.encode(request)), 0.0)
+        answer, _ = two.respond(m.decode_roster(codec.encode(request)), 0.0)
         answer = m.decode_roster(codec.encode(answer))
         requests, rows = requests + 1, rows + len(request.rows) + len(answer.rows)
         request, _ = one.conclude(request, answer, 0.0)
@@ -91,7 +91,7 @@ def test_a_comparison_leaves_both_as_swapping_everything_would(ones, twos):
     whole_one, whole_two = core_of(1, ones), core_of(2, twos)
     compare(one, two)
     request = whole_one.roster(0.0)
-    answer, _ = whole_two.answer(request, 0.0)
+    answer, _ = whole_two.respond(request, 0.0)
     whole_one.conclude(request, answer, 0.0)
     assert known(one) == known(whole_one)
     assert known(two) == known(whole_two)
@@ -128,16 +128,16 @@ def test_who_knows_no_questions_swaps_everything():
     """A node of wire version 1 sees a roster without rows, and answers with all it knows."""
     new, old = fresh(A, B), core_of(1, [row(C, ALIVE)])
     question = new.ask(0.0)
-    answer, _ = old.answer(m.Roster(question.sender, question.rows), 0.0)
+    answer, _ = old.respond(m.Roster(question.sender, question.rows), 0.0)
     follow_up, _ = new.conclude(question, m.Roster(answer.sender, answer.rows), 0.0)
     assert follow_up is not None
     assert follow_up.buckets is None
-    old.answer(m.Roster(follow_up.sender, follow_up.rows), 0.0)
+    old.respond(m.Roster(follow_up.sender, follow_up.rows), 0.0)
     assert known(new) == known(old)
 
 
 def test_sums_of_a_strange_size_mean_that_everything_differs():
-    answer, _ = fresh(A).answer(m.Roster(A, (), b"short"), 0.0)
+    answer, _ = fresh(A).respond(m.Roster(A, (), b"short"), 0.0)
     assert answer.buckets == BUCKETS
     assert answer.rows == ()
 

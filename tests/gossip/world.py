@@ -303,7 +303,7 @@ class World:
         if self._waits(target, lambda: self._answer(source, target, request, until)):
             return
         self._tick_if_due(target)
-        answer, effects = target.core.answer(request, self.now)
+        answer, effects = target.core.respond(request, self.now)
         data = encode(answer)
         self.exchanged_bytes += len(data)
         self._perform(target, effects)

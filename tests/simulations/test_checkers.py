@@ -30,10 +30,10 @@ from peerdisco.worker.tasks import Task
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import StorageError
 from peerdisco_dht.blobs.putting import BlobInfo, Putter
-from peerdisco_dht.blobs.reading import Reading
+from peerdisco_dht.blobs.reading import BlobReader
 from peerdisco_dht.capacity.space import SpaceState
 from peerdisco_dht.kademlia.service import Kademlia
-from peerdisco_dht.repair.missing import Missing
+from peerdisco_dht.repair.missing import MissingCopies
 from peerdisco_election.core import Core
 from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.messages import Alive
@@ -187,7 +187,7 @@ def test_wrong_bytes_of_a_blob_are_a_violation(monkeypatch):
         async for piece in original(self, *args):
             yield piece[:-1] + bytes((piece[-1] ^ 1,)) if piece else piece
 
-    damage(monkeypatch, Reading, "pieces", wrong)
+    damage(monkeypatch, BlobReader, "pieces", wrong)
     assert "B2 wrong bytes" in violations("blobs", duration_s=6.0)
 
 
@@ -293,7 +293,7 @@ def test_a_machine_that_stays_down_and_seems_alive_in_the_calm_is_a_violation(
 
 
 def test_a_corrupt_copy_that_is_not_replaced_is_a_violation(monkeypatch):
-    damage(monkeypatch, Missing, "_on_lost", lambda *_: None)
+    damage(monkeypatch, MissingCopies, "_on_lost", lambda *_: None)
     knobs = {"storage.repair_interval_s": 1000.0, "storage.scrub_period_s": 5.0}
     rot = Fault(1.9, "bit_rot", "n2", {"files": 3})
     assert "is not on its replicas ['n2']" in unrest(rot, monkeypatch, work=["blobs"], knobs=knobs)

@@ -11,7 +11,7 @@ import cbor2
 from peerdisco.messages import WIRE
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import NodeState
-from peerdisco_election.messages import Envelope, Frame, VoteReply
+from peerdisco_election.messages import Envelope, Frame, VoteResponse
 from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, Value, WorkloadSpec
 from peerdisco_sim.workloads.churn import speak_next_version
@@ -84,7 +84,7 @@ def test_an_operator_drains_no_node_when_fewer_than_five_have_data():
 
 
 def test_the_next_version_adds_to_every_message_however_deep_it_is(world, node, run):
-    frame = Frame((Envelope("layout", VoteReply(3, True)),))
+    frame = Frame((Envelope("layout", VoteResponse(3, True)),))
 
     async def say():
         return encode(frame)

@@ -27,9 +27,9 @@ from peerdisco_election.messages import (
     Datagram,
     Envelope,
     Frame,
-    Leading,
+    LedGroups,
     NodeHeartbeat,
-    NodeHeartbeatReply,
+    NodeHeartbeatResponse,
 )
 from peerdisco_sim.scenarios.raft_node import Plan, RaftNode
 from peerdisco_sim.world.cluster import Cluster
@@ -122,13 +122,12 @@ class Scribe:
                 return f"{part.group}: {script.message(part.message)}"
             case NodeHeartbeat():
                 return f"NodeHeartbeat {part.number}, start {part.generation}"
-            case NodeHeartbeatReply():
-                return (
-                    f"NodeHeartbeatReply {part.number} {'agreed' if part.agreed else 'disagrees'}"
-                )
-            case Leading():
+            case NodeHeartbeatResponse():
+                verdict = "agreed" if part.agreed else "disagrees"
+                return f"NodeHeartbeatResponse {part.number} {verdict}"
+            case LedGroups():
                 led = ", ".join(f"{name} in term {term}" for name, term in part.groups)
-                return f"Leading {led or 'nothing'}"
+                return f"LedGroups {led or 'nothing'}"
 
     @staticmethod
     def _is_outcome(line):

@@ -71,7 +71,10 @@ def test_rows_tell_who_was_up_who_led_and_who_was_down(run):
 def test_messages_name_what_they_say(run):
     kinds = {link.text.split(" ")[0] for link in timeline_of(*run).links}
     assert {"Ping", "Ack"} <= kinds
-    assert {"Append", "AppendReply"} & kinds or {"NodeHeartbeat", "NodeHeartbeatReply"} & kinds
+    assert {"Append", "AppendResponse", "NodeHeartbeat", "NodeHeartbeatResponse"} & kinds
+        "NodeHeartbeat",
+        "NodeHeartbeatResponse",
+    } & kinds
 
 
 def test_watching_does_not_change_what_happens(run):

@@ -17,9 +17,9 @@ from peerdisco_dht.blobs.identity import CHUNK_BYTES, check_id, chunk_list_of, p
 from peerdisco_dht.blobs.messages import Held, Ids, Release
 from peerdisco_dht.blobs.pinning import Pinner
 from peerdisco_dht.blobs.putting import BlobInfo, PutOptions, Putter
-from peerdisco_dht.blobs.reading import Reading
+from peerdisco_dht.blobs.reading import BlobReader
 from peerdisco_dht.blobs.service import HAS, RELEASE
-from peerdisco_dht.blobs.verification import Verification
+from peerdisco_dht.blobs.verification import Verifier
 from peerdisco_dht.errors import Limit, Unavailable
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.pacing import Traffic
@@ -37,7 +37,7 @@ class Blobs:
         self,
         site: Site,
         blob_store: BlobStore,
-        verification: Verification,
+        verifier: Verifier,
         putter: Putter,
         pinner: Pinner,
         traffic: Traffic,
@@ -45,7 +45,7 @@ class Blobs:
     ) -> None:
         self._site = site
         self._blob_store = blob_store
-        self._verification = verification
+        self._verifier = verifier
         self._putter = putter
         self._pinner = pinner
         self._traffic = traffic
@@ -73,7 +73,7 @@ class Blobs:
         if not vital:
             await self._admit()
         options = PutOptions(replicas, durability, owner, vital)
-        return await self._noted(options, self._putter.put(source, options))
+        return await self._tracked(options, self._putter.put(source, options))
 
     async def adopt(self, path: str, size: int, *, owner: str = "") -> BlobInfo:
         """Store a file of this node's disk in place; it must not change any more.
@@ -83,14 +83,14 @@ class Blobs:
         """
         await self._admit()
         options = PutOptions(owner=owner)
-        return await self._noted(options, self._putter.adopt(path, size, options))
+        return await self._tracked(options, self._putter.adopt(path, size, options))
 
     async def admit(self, data: bytes) -> str:
         """The id of bytes that are stored elsewhere or later. Raises StorageFull, as `put` does."""
         await self._admit()
         return chunk_list_of(data).id
 
-    async def _noted(self, options: PutOptions, storing: Awaitable[BlobInfo]) -> BlobInfo:
+    async def _tracked(self, options: PutOptions, storing: Awaitable[BlobInfo]) -> BlobInfo:
         """Store a blob in the foreground, and remember that it is pinned."""
         began = asyncio.get_running_loop().time()
         with self._traffic.foreground():
@@ -128,16 +128,18 @@ class Blobs:
         check_id(blob)
         if offset < 0 or (size is not None and size < 0):
             raise Limit("invalid range: offset and size must not be negative")
-        reading = self._reading(blob)
+        reader = self._reader(blob)
         try:
             with self._traffic.foreground():
-                await reading.open(offset, size)
-            async with aclosing(self._given(reading.pieces(offset, size))) as pieces:
+                await reader.open(offset, size)
+            async with aclosing(self._in_foreground(reader.pieces(offset, size))) as pieces:
                 yield pieces
         finally:
-            reading.close()
+            reader.close()
 
-    async def _given(self, pieces: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+    async def _in_foreground(
+        self, pieces: AsyncGenerator[bytes, None]
+    ) -> AsyncGenerator[bytes, None]:
         """The pieces. Repair yields only while a piece is being waited for."""
         async with aclosing(pieces):
             while True:
@@ -152,11 +154,11 @@ class Blobs:
         row = self._blob_store.row(check_id(blob)) if self._blob_store.holds(blob) else None
         if row is not None:
             return row.size
-        reading = self._reading(blob)
+        reader = self._reader(blob)
         try:
-            return await reading.open(0, 0)
+            return await reader.open(0, 0)
         finally:
-            reading.close()
+            reader.close()
 
     async def read(self, blob: str, *, limit_bytes: int) -> bytes:
         """The whole blob in memory; raises Limit when it is larger, else as `get`."""
@@ -176,7 +178,7 @@ class Blobs:
         It is read first, unless it was recently, since a process that opens the file verifies
         nothing.
         """
-        if not await self._verification.is_good(check_id(blob)):
+        if not await self._verifier.is_good(check_id(blob)):
             return None
         return await self._blob_store.path(blob)
 
@@ -198,8 +200,8 @@ class Blobs:
         """
         if self._blob_store.holds(check_id(blob)):
             return True
-        holders, all_answered = await self._find_holders(blob)
-        if not holders and not all_answered:
+        holders, all_responded = await self._find_holders(blob)
+        if not holders and not all_responded:
             raise Unavailable(f"no reachable node has {blob}")
         return bool(holders)
 
@@ -214,11 +216,11 @@ class Blobs:
             *self.replica_set(blob),
             *self._site.layouts.earlier_replicas(partition_of_blob(blob)),
         ]
-        answers = await ask_all(
+        responses = await ask_all(
             list(dict.fromkeys([*nodes, self._site.me])),
             lambda node: self._site.call(node, RELEASE, Release(blob, owner)),
         )
-        if all(isinstance(answers[node], Exception) for node in self.replica_set(blob)):
+        if all(isinstance(responses[node], Exception) for node in self.replica_set(blob)):
             raise Unavailable(f"no replica of {blob} is reachable")
 
     def local(self, *, after: str = "", limit: int = 1000) -> list[tuple[str, int]]:
@@ -226,9 +228,9 @@ class Blobs:
         rows = self._blob_store.scan(after, limit)
         return [(blob, row.size) for blob, row in rows if self._blob_store.holds(blob)]
 
-    def _reading(self, blob: str) -> Reading:
+    def _reader(self, blob: str) -> BlobReader:
         sources = self._sources(blob)
-        return Reading(
+        return BlobReader(
             self._site, blob, self._blob_store, sources, lambda: self._find_holders(blob)
         )
 
@@ -250,9 +252,9 @@ class Blobs:
         """All nodes, alive or in the layout, that have a copy, and whether all responded."""
         layout = [node.id for node in self._site.layouts.layout.nodes]
         all_nodes = list(dict.fromkeys([*self._site.members.alive(), *layout]))
-        answers = await ask_all(all_nodes, lambda node: self._site.call(node, HAS, Ids((blob,))))
-        held = {node: each.held for node, each in answers.items() if isinstance(each, Held)}
-        return [node for node, has in held.items() if any(has)], len(held) == len(answers)
+        responses = await ask_all(all_nodes, lambda node: self._site.call(node, HAS, Ids((blob,))))
+        held = {node: each.held for node, each in responses.items() if isinstance(each, Held)}
+        return [node for node, has in held.items() if any(has)], len(held) == len(responses)
 
 
 __all__ = ["CHUNK_BYTES", "BlobInfo", "Blobs", "CorruptCopy", "Durability"]

@@ -85,16 +85,16 @@ class Ids(Message, frozen=True, array_like=True):
     ids: tuple[str, ...]
 
 
-class Look(Message, frozen=True, array_like=True):
+class CheckRequest(Message, frozen=True, array_like=True):
     """Ask which of these blobs a node has, and let it repair them.
 
     Attributes:
         ids: The blobs.
-        only_tell: Repair nothing, and report only copies that count as replicas.
+        report_only: Repair nothing, and report only copies that count as replicas.
     """
 
     ids: tuple[str, ...]
-    only_tell: bool = False
+    report_only: bool = False
 
 
 class Held(Message, frozen=True, array_like=True):
@@ -165,7 +165,7 @@ class Stored(Message, frozen=True, array_like=True):
     trashed: bool = False
 
 
-class PinAsks(Message, frozen=True, array_like=True):
+class PinRequest(Message, frozen=True, array_like=True):
     """Something is about to name these blobs: keep your copies of them, with a fresh lease.
 
     Attributes:
@@ -180,7 +180,7 @@ class PinAsks(Message, frozen=True, array_like=True):
 
 
 class StoredItems(Message, frozen=True, array_like=True):
-    """Answers to Holds or PinAsks, in order."""
+    """Answers to Holds or PinRequest, in order."""
 
     items: tuple[Stored, ...]
 

@@ -18,9 +18,9 @@ from collections.abc import Callable, Sequence
 from peerdisco_dht.blobs.acknowledgement import QUORUM_COPIES
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import check_id, partition_of_blob
-from peerdisco_dht.blobs.messages import BATCH_MAX, Copy, PinAsks, Stored, StoredItems
+from peerdisco_dht.blobs.messages import BATCH_MAX, Copy, PinRequest, Stored, StoredItems
 from peerdisco_dht.blobs.pins import pin
-from peerdisco_dht.blobs.verification import Verification
+from peerdisco_dht.blobs.verification import Verifier
 from peerdisco_dht.calls import Method, complete
 from peerdisco_dht.errors import BadName, NoSuchBlob, Unavailable
 from peerdisco_dht.fanout import ask_all
@@ -28,7 +28,7 @@ from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.site import Site
 
-PIN = Method("dht/blob/pin", PinAsks, StoredItems)
+PIN = Method("dht/blob/pin", PinRequest, StoredItems)
 URL = "blob:"
 EPOCH_CHANGES_MAX = 4
 """Layouts that may come in between before a pinning is given up."""
@@ -47,7 +47,7 @@ class Pinner:
 
     Args:
         blob_store: The copies on this node.
-        verification: Knows which of them are good.
+        verifier: Knows which of them are good.
         repair: Called with each blob here that has too few replicas.
     """
 
@@ -55,15 +55,15 @@ class Pinner:
         self,
         site: Site,
         blob_store: BlobStore,
-        verification: Verification,
+        verifier: Verifier,
         repair: Callable[[str], None],
     ) -> None:
         self._site = site
         self._repair = repair
         self._blob_store = blob_store
-        self._verification = verification
+        self._verifier = verifier
         self._recent: OrderedDict[tuple[str, str], float] = OrderedDict()
-        site.epochs.serve(PIN, self._answer)
+        site.epochs.serve(PIN, self._serve)
 
     def note_put(self, blob: str, owner: str, began: float) -> None:
         """A put that began then was acknowledged: a tag may name its blob without another pin."""
@@ -147,28 +147,28 @@ class Pinner:
             await asyncio.sleep(self._site.config.retry_s)
 
     async def _ask(
-        self, whom: dict[str, tuple[NodeId, ...]], name: str, *, read: bool = False
+        self, nodes_by_blob: dict[str, tuple[NodeId, ...]], name: str, *, read: bool = False
     ) -> tuple[dict[str, int], list[NodeId]]:
         """How many nodes have each blob and pinned it, and which nodes did not respond.
 
         The only requested copy of a blob counts as a quorum.
         """
         asks: dict[NodeId, list[str]] = {}
-        for blob, nodes in whom.items():
+        for blob, nodes in nodes_by_blob.items():
             for node in nodes:
                 asks.setdefault(node, []).append(blob)
-        answers = await ask_all(
+        responses = await ask_all(
             list(asks), lambda node: self._ask_node(node, asks[node], name, read=read)
         )
         held: dict[str, int] = {}
         silent: list[NodeId] = []
-        for node, answer in answers.items():
-            if isinstance(answer, StaleEpoch):
-                raise answer
-            if isinstance(answer, Exception):
+        for node, response in responses.items():
+            if isinstance(response, StaleEpoch):
+                raise response
+            if isinstance(response, Exception):
                 silent.append(node)
                 continue
-            for blob, replicas in answer:
+            for blob, replicas in response:
                 held[blob] = held.get(blob, 0) + (QUORUM_COPIES if replicas == 1 else 1)
         return held, silent
 
@@ -179,14 +179,14 @@ class Pinner:
         held = []
         for start in range(0, len(blobs), BATCH_MAX):
             some = blobs[start : start + BATCH_MAX]
-            request = PinAsks(tuple(some), name, read)
+            request = PinRequest(tuple(some), name, read)
             timeout_s = self._site.config.call_timeout_s
             stored = await self._site.epochs.call(node, PIN, request, timeout_s=timeout_s)
-            answers = zip(some, complete(node, stored.items, some), strict=True)
-            held += [(blob, each.replicas) for blob, each in answers if each.copy is Copy.HELD]
+            responses = zip(some, complete(node, stored.items, some), strict=True)
+            held += [(blob, each.replicas) for blob, each in responses if each.copy is Copy.HELD]
         return held
 
-    async def _answer(self, _peer: NodeId, request: PinAsks) -> StoredItems:
+    async def _serve(self, _peer: NodeId, request: PinRequest) -> StoredItems:
         """All at once, so that the changed rows share one commit."""
         async with asyncio.TaskGroup() as group:
             tasks = [
@@ -198,7 +198,7 @@ class Pinner:
     async def _pin_one(self, blob: str, name: str, *, read: bool) -> Stored:
         try:
             within_s = LONE_COPY_READ_S if read else 0.0
-            if not await self._verification.may_count(blob, within_s=within_s):
+            if not await self._verifier.may_count(blob, within_s=within_s):
                 return Stored(Copy.MISSING)
             stored = await self._blob_store.pin(check_id(blob), name)
             if read and stored.copy is Copy.HELD:

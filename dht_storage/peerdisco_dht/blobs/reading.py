@@ -52,7 +52,7 @@ class _Pump:
             self.task.cancel()
 
 
-class Reading:
+class BlobReader:
     """One read of one blob.
 
     Args:
@@ -77,8 +77,8 @@ class Reading:
         self._tried: dict[NodeId, int] = {}
         self._again: list[NodeId] = []
         self._find_holders = find_holders
-        self._everybody_asked = False
-        self._all_answered = False
+        self._all_asked = False
+        self._all_responded = False
         self._found = False
         self._pump: _Pump | None = None
         self._running: list[_Pump] = []
@@ -156,9 +156,9 @@ class Reading:
             self._again.append(pump.node)
 
     async def _more_sources(self) -> None:
-        if not self._everybody_asked:
-            self._everybody_asked = True
-            holders, self._all_answered = await self._find_holders()
+        if not self._all_asked:
+            self._all_asked = True
+            holders, self._all_responded = await self._find_holders()
             self._found = bool(holders)
             self._sources.extend(node for node in holders if node not in self._tried)
         if not self._sources:
@@ -167,7 +167,7 @@ class Reading:
             self._again.clear()
         if self._sources:
             return
-        if self._all_answered and not self._found:
+        if self._all_responded and not self._found:
             raise NoSuchBlob(self._blob)
         raise Unavailable(f"no replica of {self._blob} is readable at the moment")
 

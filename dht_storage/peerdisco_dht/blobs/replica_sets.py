@@ -71,8 +71,8 @@ def raised(attributes: Mapping[str, str] | None, replicas: int, usual: int) -> d
 
     A request never reduces the number. `usual` is that of a tag without the attribute.
     """
-    standing = 0 if attributes is None else replicas_of(attributes) or usual
-    changed = {ATTRIBUTE: str(replicas)} if replicas > standing else {}
+    current = 0 if attributes is None else replicas_of(attributes) or usual
+    changed = {ATTRIBUTE: str(replicas)} if replicas > current else {}
     return {**(attributes or {}), **changed}
 
 

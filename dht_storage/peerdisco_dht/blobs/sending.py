@@ -16,7 +16,7 @@ from peerdisco_dht.pacing import Throttle
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.site import Site
 
-UNASKED_BYTES_MAX = 4 << 20
+UNOFFERED_BYTES_MAX = 4 << 20
 """A blob of a client that is larger, or any that repair sends, is offered before it is sent: the
 peer may have it. A smaller one is rarely there, and asking costs as much as a part of it."""
 
@@ -54,7 +54,7 @@ class Sender:
                 keep = Keep(blob, pins, data, row.lease, row.replicas)
                 return await self.send_small(peer, keep)
             background = throttle is not None
-            if background or chunks.size > UNASKED_BYTES_MAX:
+            if background or chunks.size > UNOFFERED_BYTES_MAX:
                 held = (await self.hold(peer, [Hold(blob, pins, row.lease, row.replicas)]))[0]
                 if held.copy is not Copy.MISSING or (held.arriving and background):
                     return held

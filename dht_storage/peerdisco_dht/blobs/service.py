@@ -42,7 +42,7 @@ from peerdisco_dht.blobs.messages import (
     Where,
 )
 from peerdisco_dht.blobs.replica_sets import ReplicaSets
-from peerdisco_dht.blobs.verification import Verification
+from peerdisco_dht.blobs.verification import Verifier
 from peerdisco_dht.calls import Method
 from peerdisco_dht.pacing import Throttle, Traffic
 from peerdisco_dht.ports import NodeId
@@ -65,7 +65,7 @@ class BlobService:
 
     Args:
         blob_store: The copies on this node.
-        verification: Knows which of them are good.
+        verifier: Knows which of them are good.
         replica_sets: Which nodes should have copies, and which know the requested number.
         refusal: Why this node accepts no new copy now, vital or not; empty when it does.
         traffic: Records foreground work.
@@ -76,7 +76,7 @@ class BlobService:
         self,
         site: Site,
         blob_store: BlobStore,
-        verification: Verification,
+        verifier: Verifier,
         replica_sets: ReplicaSets,
         refusal: Callable[[bool], Awaitable[str]],
         traffic: Traffic,
@@ -84,7 +84,7 @@ class BlobService:
     ) -> None:
         self._site = site
         self._blob_store = blob_store
-        self._verification = verification
+        self._verifier = verifier
         self._replica_sets = replica_sets
         self._refusal = refusal
         self._traffic = traffic
@@ -118,9 +118,9 @@ class BlobService:
     async def _hold_one(self, peer: NodeId, item: Hold) -> Stored:
         try:
             if item.read_within_s:
-                good = await self._verification.may_replace(item.id, within_s=item.read_within_s)
+                good = await self._verifier.may_replace(item.id, within_s=item.read_within_s)
             else:
-                good = await self._verification.may_count(item.id)
+                good = await self._verifier.may_count(item.id)
             if not good:
                 return await self._full() or self._missing(item.id)
             replicas = (

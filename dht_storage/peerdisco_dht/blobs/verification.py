@@ -34,7 +34,7 @@ DEPARTURES_MAX = 4
 """Copies that are read at a time because another is to go; clients wait for none of them."""
 
 
-class Verification:
+class Verifier:
     """Knows which copies on this node are good.
 
     Args:

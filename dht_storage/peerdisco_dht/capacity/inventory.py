@@ -25,7 +25,7 @@ from peerdisco_dht.site import Site
 PAGE_ROWS = 500
 
 
-class Holding(Message, frozen=True, array_like=True):
+class NodeInventory(Message, frozen=True, array_like=True):
     """What one node stores.
 
     Attributes:
@@ -47,7 +47,7 @@ class Holding(Message, frozen=True, array_like=True):
     since: int | None = None
 
 
-COUNT = Method("dht/census", Nothing, Holding)
+COUNT = Method("dht/census", Nothing, NodeInventory)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class Inventory:
         silent: Nodes of the layout that did not answer, or counted by another placement.
     """
 
-    holdings: Mapping[NodeId, Holding]
+    holdings: Mapping[NodeId, NodeInventory]
     silent: tuple[NodeId, ...]
 
     def undrained(self, node: NodeId, entry: StorageNode | None) -> str:
@@ -90,14 +90,14 @@ class Inventory:
         return sizes
 
 
-class Counter:
+class InventoryCounter:
     """Counts this node's copies, and asks the others for theirs."""
 
     def __init__(self, site: Site, blob_store: BlobStore, replica_sets: ReplicaSets) -> None:
         self._site = site
         self._blob_store = blob_store
         self._replica_sets = replica_sets
-        site.serve(COUNT, self._answer)
+        site.serve(COUNT, self._serve)
 
     async def inventory(self) -> Inventory:
         """Ask all nodes that are in the layout or alive."""
@@ -105,18 +105,19 @@ class Counter:
         all_nodes = list(dict.fromkeys([*layout, *self._site.members.alive()]))
         timeout_s = self._site.config.mark_timeout_s
         alive = dict.fromkeys(self._site.members.alive())
-        answers = await ask_all(
+        responses = await ask_all(
             [node for node in all_nodes if node in alive],
             lambda node: self._site.call(node, COUNT, NOTHING, timeout_s=timeout_s),
         )
         holdings = {
             node: each
-            for node, each in answers.items()
-            if isinstance(each, Holding) and each.since in (None, self._site.layouts.layout.since)
+            for node, each in responses.items()
+            if isinstance(each, NodeInventory)
+            and each.since in (None, self._site.layouts.layout.since)
         }
         return Inventory(holdings, tuple(node for node in layout if node not in holdings))
 
-    async def count(self) -> Holding:
+    async def count(self) -> NodeInventory:
         """Count this node's copies."""
         tally = _Tally()
         after, since = "", self._site.layouts.layout.since
@@ -129,7 +130,7 @@ class Counter:
             await asyncio.sleep(0)
         return tally.holding(since)
 
-    async def _answer(self, _peer: NodeId, _request: Nothing) -> Holding:
+    async def _serve(self, _peer: NodeId, _request: Nothing) -> NodeInventory:
         return await self.count()
 
 
@@ -157,6 +158,6 @@ class _Tally:
         blobs, total = self._sums.get(what, (0, 0))
         self._sums[what] = blobs + 1, total + size
 
-    def holding(self, since: int) -> Holding:
+    def holding(self, since: int) -> NodeInventory:
         partitions = tuple((p, *self._partitions[p]) for p in sorted(self._partitions))
-        return Holding(**self._sums, partitions=partitions, since=since)
+        return NodeInventory(**self._sums, partitions=partitions, since=since)

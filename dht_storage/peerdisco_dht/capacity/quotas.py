@@ -21,7 +21,7 @@ from itertools import islice
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.background import Background
 from peerdisco_dht.blobs.identity import digest_of
-from peerdisco_dht.capacity.usage import Question, Usage, Used
+from peerdisco_dht.capacity.usage import Usage, UsageQuery, Used
 from peerdisco_dht.errors import Limit, OverQuota, StorageError, Unavailable
 from peerdisco_dht.pacing import in_steps
 from peerdisco_dht.registers.registers import Registers
@@ -66,11 +66,11 @@ class Quota(Message, frozen=True, array_like=True):
     tags_max: int | None = None
 
     @property
-    def question(self) -> Question:
+    def query(self) -> UsageQuery:
         """What has to be counted."""
         if self.kind is QuotaKind.OWNER:
-            return Question(owner=self.name)
-        return Question(self.name)
+            return UsageQuery(owner=self.name)
+        return UsageQuery(self.name)
 
     def refusal(self, used_bytes: int, used_tags: int, size: int, tags: int) -> str:
         """Why so much more is too much; empty when it is not."""
@@ -82,7 +82,7 @@ class Quota(Message, frozen=True, array_like=True):
         return ""
 
 
-class Table(Message, frozen=True, array_like=True):
+class QuotaTable(Message, frozen=True, array_like=True):
     """All quotas, in order of kind and name."""
 
     items: tuple[Quota, ...] = ()
@@ -118,7 +118,7 @@ class Quotas:
         self._registers = registers
         self._usage = usage
         self._background = background
-        self._table = Table()
+        self._table = QuotaTable()
         self._read_at: float | None = None
         self._counts: _Counts | None = None
         self._counting: asyncio.Task[None] | None = None
@@ -147,7 +147,7 @@ class Quotas:
         quotas = await self.all()
         if not quotas:
             return []
-        used = await self._usage.count([quota.question for quota in quotas])
+        used = await self._usage.count([quota.query for quota in quotas])
         return list(zip(quotas, used, strict=True))
 
     async def covering(self, tag: str, owner: str) -> list[Quota]:
@@ -161,7 +161,7 @@ class Quotas:
             refreshing = self._background.start(self._refresh())
             if is_first:
                 await asyncio.wait([refreshing], timeout=FIRST_READ_S)
-        return [quota for quota in self._table.items if quota.question.covers(tag, owner)]
+        return [quota for quota in self._table.items if quota.query.covers(tag, owner)]
 
     async def admit(
         self, quotas: Sequence[Quota], *, size: int = 0, tags: int = 0, named: Sequence[str] = ()
@@ -212,7 +212,7 @@ class Quotas:
         """Begin a count that is due, and wait only for a first one."""
         now, counts = asyncio.get_running_loop().time(), self._counts
         lacks = counts is None or any(_key(quota) not in counts.of for quota in quotas)
-        due = counts is None or now - counts.at >= _good_for_s(counts.took_s)
+        due = counts is None or now - counts.at >= _valid_for_s(counts.took_s)
         idle = self._counting is None or self._counting.done()
         if (lacks or due) and idle and now >= self._uncountable_until:
             self._counting = self._background.start(self._count(self._table.items))
@@ -229,10 +229,10 @@ class Quotas:
             for key, each in before.items()
         }
         try:
-            used = await self._usage.count([quota.question for quota in quotas])
+            used = await self._usage.count([quota.query for quota in quotas])
         except StorageError as error:
             logger.warning(f"event=quotas_not_counted error={error}")
-            self._uncountable_until = loop.time() + _good_for_s(loop.time() - began)
+            self._uncountable_until = loop.time() + _valid_for_s(loop.time() - began)
             if not isinstance(error, Unavailable):
                 # Counting may never succeed again, and old counts only grow.
                 self._counts = None
@@ -256,12 +256,12 @@ class Quotas:
         except StorageError as error:
             logger.warning(f"event=quotas_unknown error={error}")
 
-    async def _read(self) -> tuple[int, Table]:
+    async def _read(self) -> tuple[int, QuotaTable]:
         found = await self._registers.read(REGISTER)
         if found is None:
-            return 0, Table()
+            return 0, QuotaTable()
         try:
-            return found.version, decode(found.value, Table)
+            return found.version, decode(found.value, QuotaTable)
         except BadMessage as error:
             raise Unavailable(f"cannot read the quotas: {error}") from error
 
@@ -272,14 +272,14 @@ class Quotas:
             items += [quota] if quota is not None else []
             if len(items) > QUOTAS_MAX:
                 raise Limit(f"too many quotas: a cluster can have at most {QUOTAS_MAX}")
-            changed = Table(tuple(sorted(items, key=_key)))
+            changed = QuotaTable(tuple(sorted(items, key=_key)))
             if await self._registers.compare_and_set(REGISTER, version, encode(changed)):
                 self._read_at = None
                 return
         raise Unavailable("too many concurrent changes of the quotas; retry")
 
 
-def _good_for_s(took_s: float) -> float:
+def _valid_for_s(took_s: float) -> float:
     """How long a count, or a failed one, of this duration prevents the next."""
     return max(COUNT_AGE_S, COUNT_SHARE * took_s)
 

@@ -27,12 +27,12 @@ logger = logging.getLogger(__name__)
 AGE_S = 1.0
 """The disk is asked again when the last answer is older."""
 EVICTION_INTERVAL_S = 30.0
-EVICTION_REST = 4
+EVICTION_PAUSE = 4
 """The pause between two scans, as a multiple of their duration: they may take minutes."""
 EVICTIONS_MAX = 20_000
 """Caches that are dropped after one look."""
 PAGE_ROWS = 500
-CACHE_REST_S = 600.0
+CACHE_IDLE_S = 600.0
 """A cache that was made or used for a put more recently is not evicted: it may be in use."""
 
 
@@ -79,7 +79,7 @@ class DiskSpace:
         self._where = ""
         self.space = Space()
 
-    async def look(self) -> Space:
+    async def measure(self) -> Space:
         """The space as it is, or was a moment ago."""
         now = asyncio.get_running_loop().time()
         if now - self._asked_at >= AGE_S:
@@ -98,7 +98,7 @@ class DiskSpace:
 
     async def check_put(self) -> None:
         """Raises StorageFull when no blob may be put through this node."""
-        space = await self.look()
+        space = await self.measure()
         if space.state is SpaceState.READ_ONLY:
             raise StorageFull(
                 f"the disk of this node is full: {self._where or 'it'} has {space.free >> 20} "
@@ -107,7 +107,7 @@ class DiskSpace:
 
     async def refusal(self, vital: bool) -> str:
         """Why this node takes no new copy; empty when it does."""
-        space = await self.look()
+        space = await self.measure()
         if space.state is SpaceState.OK or (vital and space.state is SpaceState.LOW):
             return ""
         return f"low disk space: {space.free} of {space.total} bytes free"
@@ -154,7 +154,7 @@ class Evictor:
     ) -> None:
         self._disk_space = disk_space
         self._blob_store = blob_store
-        self._held_at_home = replicated_elsewhere
+        self._replicated_elsewhere = replicated_elsewhere
         self._is_swept = is_swept
         self._wall_time = wall_time
         self._lease_s = lease_s
@@ -165,17 +165,17 @@ class Evictor:
         while True:
             took_s = 0.0
             try:
-                is_low = (await self._disk_space.look()).state is not SpaceState.OK
+                is_low = (await self._disk_space.measure()).state is not SpaceState.OK
                 if is_low or not self._is_swept():
                     began = loop.time()
                     now = self._wall_time()
-                    newest = now + self._lease_s - CACHE_REST_S if is_low else now
+                    newest = now + self._lease_s - CACHE_IDLE_S if is_low else now
                     caches = await self._find(newest)
                     took_s = loop.time() - began
-                    await self._evict(caches, until_room=is_low)
+                    await self._evict(caches, until_ok=is_low)
             except OSError as error:
                 logger.warning(f"event=eviction_interrupted error={error}")
-            await asyncio.sleep(max(EVICTION_INTERVAL_S, EVICTION_REST * took_s))
+            await asyncio.sleep(max(EVICTION_INTERVAL_S, EVICTION_PAUSE * took_s))
 
     async def _find(self, newest: float) -> list[str]:
         """Caches whose lease ends no later than that, the oldest first."""
@@ -193,13 +193,13 @@ class Evictor:
             await asyncio.sleep(0)
         return [blob for _, blob in sorted(caches)[:EVICTIONS_MAX]]
 
-    async def _evict(self, caches: Sequence[str], *, until_room: bool) -> None:
+    async def _evict(self, caches: Sequence[str], *, until_ok: bool) -> None:
         """Evict caches of blobs that a replica has."""
         for start in range(0, len(caches), BATCH_MAX):
             some = caches[start : start + BATCH_MAX]
-            held = await self._held_at_home(some)
+            held = await self._replicated_elsewhere(some)
             for blob in (blob for blob in some if blob in held):
-                if until_room and (await self._disk_space.look()).state is SpaceState.OK:
+                if until_ok and (await self._disk_space.measure()).state is SpaceState.OK:
                     return
                 if await self._blob_store.evict(blob):
                     logger.info(f"event=cache_evicted blob={blob}")

@@ -30,7 +30,7 @@ PAGE = 1000
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class UsageQuery:
     """Whose tags are meant.
 
     Attributes:
@@ -66,8 +66,8 @@ class Used:
 
 
 @dataclass(slots=True)
-class _Answer:
-    question: Question
+class _UsageTally:
+    query: UsageQuery
     tags: int = 0
     blobs: dict[str, None] = field(default_factory=dict)
 
@@ -87,14 +87,14 @@ class Usage:
         self._site = site
         self._tags = tags
 
-    async def count(self, questions: Sequence[Question]) -> list[Used]:
+    async def count(self, queries: Sequence[UsageQuery]) -> list[Used]:
         """Answer all questions at once, in their order.
 
         Raises Unavailable when a part of the tags cannot be read, and Limit when there are more
         than BLOBS_MAX blobs.
         """
-        answers = [_Answer(question) for question in questions]
-        prefix = _common_prefix([each.prefix for each in questions])
+        tallies = [_UsageTally(query) for query in queries]
+        prefix = _common_prefix([each.prefix for each in queries])
         seen: dict[str, None] = {}
         after: str | None = ""
         while after is not None:
@@ -104,13 +104,13 @@ class Usage:
                     f"partition {page.missing[0]} of the tags is not readable at the moment"
                 )
             for start in range(0, len(page.names), TAGS_AT_A_TIME):
-                await self._read(page.names[start : start + TAGS_AT_A_TIME], answers, seen)
+                await self._read(page.names[start : start + TAGS_AT_A_TIME], tallies, seen)
             after = page.next
         sizes = await self.sizes(list(seen))
-        return [await answer.used(sizes) for answer in answers]
+        return [await tally.used(sizes) for tally in tallies]
 
     async def _read(
-        self, names: Sequence[str], answers: Sequence[_Answer], seen: dict[str, None]
+        self, names: Sequence[str], tallies: Sequence[_UsageTally], seen: dict[str, None]
     ) -> None:
         async def read(name: str) -> tuple[str, Sequence[str]] | None:
             try:
@@ -124,13 +124,13 @@ class Usage:
             if contents is None:
                 continue
             owner, blobs = contents
-            covering = [answer for answer in answers if answer.question.covers(name, owner)]
-            for answer in covering:
-                answer.tags += 1
+            covering = [tally for tally in tallies if tally.query.covers(name, owner)]
+            for tally in covering:
+                tally.tags += 1
             async for blob in in_steps(blobs if covering else ()):
                 seen[blob] = None
-                for answer in covering:
-                    answer.blobs[blob] = None
+                for tally in covering:
+                    tally.blobs[blob] = None
         if len(seen) > BLOBS_MAX:
             raise Limit(f"too many blobs to count (more than {BLOBS_MAX}): use a narrower prefix")
 
@@ -148,18 +148,18 @@ class Usage:
                 ]
                 if turn < len(replica_set):
                     asks.setdefault(replica_set[turn], []).append(blob)
-            answers = await ask_all(list(asks), lambda node: self._ask(node, asks[node]))  # noqa: B023 - awaited in this turn
-            for answer in answers.values():
-                if not isinstance(answer, Exception):
-                    sizes |= answer
+            responses = await ask_all(list(asks), lambda node: self._ask(node, asks[node]))  # noqa: B023 - awaited in this turn
+            for response in responses.values():
+                if not isinstance(response, Exception):
+                    sizes |= response
         return sizes
 
     async def _ask(self, node: NodeId, blobs: Sequence[str]) -> dict[str, int]:
         sizes: dict[str, int] = {}
         for start in range(0, len(blobs), BATCH_MAX):
             some = blobs[start : start + BATCH_MAX]
-            answer = await self._site.call(node, SIZES, Ids(tuple(some)))
-            found = zip(some, complete(node, answer.sizes, some), strict=True)
+            response = await self._site.call(node, SIZES, Ids(tuple(some)))
+            found = zip(some, complete(node, response.sizes, some), strict=True)
             sizes |= {blob: size for blob, size in found if size >= 0}
         return sizes
 

@@ -23,10 +23,10 @@ from peerdisco_dht.calls import NOTHING, A, Method, Nothing, Q
 from peerdisco_dht.collection.marker import MARK
 from peerdisco_dht.collection.messages import (
     Begin,
+    CollectionProgress,
+    CollectionResult,
+    CollectionState,
     MarkPartitions,
-    Progress,
-    Result,
-    State,
     Sweep,
     Swept,
 )
@@ -45,7 +45,7 @@ from peerdisco_dht.site import Site
 logger = logging.getLogger(__name__)
 
 REGISTER = "ddfs/collection"
-STATUS = Method("dht/collection/status", Nothing, Progress)
+STATUS = Method("dht/collection/status", Nothing, CollectionProgress)
 PARTITIONS_AT_A_TIME = 128
 """Partitions that a node reads in one step; while they hold few registers, twice as many next."""
 PARTITIONS_AT_A_TIME_MAX = 1024
@@ -60,7 +60,7 @@ RETRY_S_MIN = 60.0
 """So soon a collection that failed is tried again; the pause doubles, up to the usual interval."""
 
 
-class Stopped(Exception):
+class Aborted(Exception):
     """The generation ended early, without marking anything for deletion wrongly."""
 
 
@@ -73,11 +73,11 @@ class Collector:
         self._site = site
         self._registers = registers
         self._is_low = is_low
-        self._progress = Progress()
+        self._progress = CollectionProgress()
         self._running = False
         self._began = -math.inf
         """When the newest collection began of which this node knows, by the calendar."""
-        site.epochs.serve(STATUS, self._answer_status)
+        site.epochs.serve(STATUS, self._serve_status)
 
     async def run(self) -> None:
         """Start a collection whenever one is due and this node is the first, until cancelled."""
@@ -107,21 +107,23 @@ class Collector:
         generation = await self._claim(dry_run=dry_run)
         self._site.background.start(self._run(generation, dry_run=dry_run))
 
-    async def collect(self, *, dry_run: bool = False) -> Progress:
+    async def collect(self, *, dry_run: bool = False) -> CollectionProgress:
         """Run a collection to its end, however it ends; raises as `start`."""
         await self._run(await self._claim(dry_run=dry_run), dry_run=dry_run)
         return self._progress
 
-    async def hold(self, *, held: bool) -> State:
+    async def hold(self, *, held: bool) -> CollectionState:
         """Forbid collections, or allow them again. One that runs stops before its next step."""
         return await self._change(lambda state: msgspec.structs.replace(state, held=held))
 
-    async def state(self) -> State:
+    async def state(self) -> CollectionState:
         """The agreed state of collections."""
         versioned = await self._registers.read(REGISTER)
-        return decode(versioned.value, State) if versioned is not None else State()
+        return (
+            decode(versioned.value, CollectionState) if versioned is not None else CollectionState()
+        )
 
-    async def progress(self) -> Progress:
+    async def progress(self) -> CollectionProgress:
         """Progress of the newest collection, wherever it runs; empty when it is unknown."""
         collector = (await self.state()).collector
         if collector in ("", self._site.me):
@@ -130,9 +132,9 @@ class Collector:
             timeout_s = self._site.config.call_timeout_s
             return await self._site.epochs.call(collector, STATUS, NOTHING, timeout_s=timeout_s)
         except (OSError, StaleEpoch, BadMessage):
-            return Progress(failed=f"its collector {collector} does not respond")
+            return CollectionProgress(failed=f"its collector {collector} does not respond")
 
-    async def _answer_status(self, _peer: NodeId, _request: Nothing) -> Progress:
+    async def _serve_status(self, _peer: NodeId, _request: Nothing) -> CollectionProgress:
         return self._progress
 
     # -- when
@@ -148,9 +150,9 @@ class Collector:
         The first waits as long, too. None waits long while some node is low on space.
         """
         interval_s = self._site.config.collection_interval_s
-        if self._is_ago(self._began, TRASH_S_LOW) and await self._is_low():
+        if self._has_elapsed(self._began, TRASH_S_LOW) and await self._is_low():
             interval_s = min(interval_s, TRASH_S_LOW)
-        if not self._is_ago(self._began, interval_s):
+        if not self._has_elapsed(self._began, interval_s):
             return False  # whatever began since makes it later still
         state = await self.state()
         if not state.began:
@@ -160,9 +162,9 @@ class Collector:
         if self._has_failed(state):
             return not state.held
         self._began = state.began
-        return not state.held and self._is_ago(state.began, interval_s)
+        return not state.held and self._has_elapsed(state.began, interval_s)
 
-    def _has_failed(self, state: State) -> bool:
+    def _has_failed(self, state: CollectionState) -> bool:
         """Whether the newest collection came to no good end, and no longer can."""
         if state.last is not None and state.last.finished >= state.began:
             return bool(state.last.failed)
@@ -170,7 +172,7 @@ class Collector:
             return False
         return state.collector == self._site.me or state.collector not in self._site.members.alive()
 
-    def _is_ago(self, began: float, interval_s: float) -> bool:
+    def _has_elapsed(self, began: float, interval_s: float) -> bool:
         """Whether a date is so far away.
 
         One that is as far ahead is from a clock that was wrong, and would be waited for for ever;
@@ -184,7 +186,7 @@ class Collector:
             raise Conflict("garbage collection is already running on this node")
         self._running = True
 
-        def claimed(state: State) -> State:
+        def claimed(state: CollectionState) -> CollectionState:
             if state.held:
                 raise Conflict("garbage collection is on hold")
             return msgspec.structs.replace(
@@ -201,10 +203,16 @@ class Collector:
             self._running = False
             raise
 
-    async def _change(self, change: Callable[[State], State]) -> State:
+    async def _change(
+        self, change: Callable[[CollectionState], CollectionState]
+    ) -> CollectionState:
         for _ in range(CHANGES_MAX):
             versioned = await self._registers.read(REGISTER)
-            state = change(decode(versioned.value, State) if versioned is not None else State())
+            state = change(
+                decode(versioned.value, CollectionState)
+                if versioned is not None
+                else CollectionState()
+            )
             version = versioned.version if versioned is not None else 0
             if await self._registers.compare_and_set(REGISTER, version, encode(state)):
                 return state
@@ -213,12 +221,12 @@ class Collector:
     # -- how
 
     async def _run(self, generation: int, *, dry_run: bool) -> None:
-        self._progress = Progress(generation, "begin", dry_run)
+        self._progress = CollectionProgress(generation, "begin", dry_run)
         try:
             participants = await self._begin(generation)
             await self._mark(generation, participants, dry_run=dry_run)
             await self._sweep(generation, participants, dry_run=dry_run)
-        except (Stopped, StorageError) as error:
+        except (Aborted, StorageError) as error:
             self._note(failed=str(error))
         finally:
             self._running = False
@@ -229,7 +237,9 @@ class Collector:
             f"counts={progress.counts} failed={progress.failed!r}"
         )
         if not dry_run:
-            result = Result(generation, self._site.wall_time(), progress.counts, progress.failed)
+            result = CollectionResult(
+                generation, self._site.wall_time(), progress.counts, progress.failed
+            )
             try:
                 await self._change(lambda state: msgspec.structs.replace(state, last=result))
             except Unavailable as error:
@@ -238,23 +248,23 @@ class Collector:
     async def _begin(self, generation: int) -> tuple[NodeId, ...]:
         """Open the generation on every storage node; those that respond take part."""
         if self._site.layouts.layout.previous:
-            raise Stopped(
+            raise Aborted(
                 "the storage layout is changing; garbage collection starts when this is complete"
             )
         nodes = [candidate.id for candidate in self._site.layouts.layout.placement.candidates()]
         alive = dict.fromkeys(self._site.members.alive())
         asked = [node for node in nodes if node in alive]
         began = []
-        answers = await ask_all(asked, lambda node: self._call(node, BEGIN, Begin(generation)))
-        for node, answer in answers.items():
-            if isinstance(answer, Exception):
-                logger.info(f"event=collection_without node={node} reason={answer!r}")
+        responses = await ask_all(asked, lambda node: self._call(node, BEGIN, Begin(generation)))
+        for node, response in responses.items():
+            if isinstance(response, Exception):
+                logger.info(f"event=collection_without node={node} reason={response!r}")
                 continue
-            if answer.refused:
-                raise Stopped(f"{node}: {answer.refused}")
+            if response.refused:
+                raise Aborted(f"{node}: {response.refused}")
             began.append(node)
         if not began:
-            raise Stopped("no node takes part in the garbage collection")
+            raise Aborted("no node takes part in the garbage collection")
         self._note(phase="mark", participants=len(began))
         return tuple(began)
 
@@ -264,7 +274,7 @@ class Collector:
         """Let all partitions report what their registers name."""
         work = self._divide(participants)
         first_size = PARTITIONS_AT_A_TIME
-        if await self._is_little():
+        if await self._has_few_registers():
             # Each node that reads asks all replicas and reports to all participants, so one does it
             # best.
             marker = self._site.me if self._site.me in participants else participants[0]
@@ -274,7 +284,7 @@ class Collector:
         async def drive(marker: NodeId) -> str:
             left, size = work[marker], first_size
             while left:
-                if left is not work[marker] and (reason := await self._why_stop(generation)):
+                if left is not work[marker] and (reason := await self._abort_reason(generation)):
                     return reason
                 some, left = tuple(left[:size]), left[size:]
                 request = MarkPartitions(generation, some, participants, dry_run)
@@ -291,7 +301,7 @@ class Collector:
                 size = min(2 * size, PARTITIONS_AT_A_TIME_MAX) if is_quick else PARTITIONS_AT_A_TIME
             return ""
 
-        _stop_on_failure(await ask_all(list(work), drive))
+        _abort_on_failure(await ask_all(list(work), drive))
 
     def _divide(self, participants: Sequence[NodeId]) -> dict[NodeId, list[int]]:
         """For each participant the partitions of which it is the first participating replica."""
@@ -302,11 +312,11 @@ class Collector:
         for replica_set in sorted(alike, key=sorted):  # partitions that are read together
             marker = next((node for node in replica_set if node in participants), None)
             if marker is None:
-                raise Stopped(f"no replica of partition {alike[replica_set][0]} takes part")
+                raise Aborted(f"no replica of partition {alike[replica_set][0]} takes part")
             work.setdefault(marker, []).extend(alike[replica_set])
         return work
 
-    async def _is_little(self) -> bool:
+    async def _has_few_registers(self) -> bool:
         """Whether there are so few registers that dividing them costs more than reading them."""
         request = NamesRequest("", "", REGISTERS_OF_ONE)
         page = await list_names(self._site.epochs, self._site.layouts, self._site.config, request)
@@ -326,7 +336,7 @@ class Collector:
         async def drive(node: NodeId) -> str:
             after = ""
             while True:
-                if after and (reason := await self._why_stop(generation)):
+                if after and (reason := await self._abort_reason(generation)):
                     return reason
                 swept = await self._call(node, SWEEP, Sweep(generation, after, dry_run))
                 self._add(swept)
@@ -337,14 +347,14 @@ class Collector:
                     return ""
                 after = swept.after
 
-        _stop_on_failure(await ask_all(participants, drive))
+        _abort_on_failure(await ask_all(participants, drive))
 
     async def _check(self, generation: int) -> None:
         """Raise Stopped when there is a reason, once for all nodes that are asked next."""
-        if reason := await self._why_stop(generation):
-            raise Stopped(reason)
+        if reason := await self._abort_reason(generation):
+            raise Aborted(reason)
 
-    async def _why_stop(self, generation: int) -> str:
+    async def _abort_reason(self, generation: int) -> str:
         """Why not to go on: an operator says so, or a newer generation began; else empty."""
         try:
             state = await self.state()
@@ -367,10 +377,10 @@ class Collector:
         self._progress = msgspec.structs.replace(self._progress, **changes)
 
 
-def _stop_on_failure(outcomes: dict[NodeId, str | Exception]) -> None:
+def _abort_on_failure(outcomes: dict[NodeId, str | Exception]) -> None:
     for node, outcome in outcomes.items():
         if outcome:
-            raise Stopped(outcome if isinstance(outcome, str) else f"{node}: {outcome!r}")
+            raise Aborted(outcome if isinstance(outcome, str) else f"{node}: {outcome!r}")
 
 
-__all__ = ["Collector", "Progress", "State"]
+__all__ = ["Collector", "CollectionProgress", "CollectionState"]

@@ -29,7 +29,7 @@ from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.acceptors import ACCEPT
 from peerdisco_dht.registers.handover import names_at_replicas
-from peerdisco_dht.registers.messages import Asks, Held, Peek, RegisterValue
+from peerdisco_dht.registers.messages import AcceptorRequests, AcceptorResponse, Peek, RegisterValue
 from peerdisco_dht.registers.router import Router
 from peerdisco_dht.site import Site
 
@@ -124,13 +124,13 @@ class Marker:
             partition: self._site.layouts.quorum_sets(partition) for partition in partitions
         }
         acceptors = functools.cache(quorum.acceptors)
-        answers = await names_at_replicas(
+        responses = await names_at_replicas(
             self._site.epochs,
             {partition: acceptors(sets) for partition, sets in quorum_sets.items()},
             self._site.config.call_timeout_s,
         )
-        _raise_stale(answers)
-        named = {node: names for node, names in answers.items() if isinstance(names, list)}
+        _raise_stale(responses)
+        named = {node: names for node, names in responses.items() if isinstance(names, list)}
         if not all(quorum.reached(named, sets) for sets in dict.fromkeys(quorum_sets.values())):
             raise Incomplete(f"too few replicas of partition {partitions[0]} and later respond")
         names = dict.fromkeys(name for names in named.values() for name in names)
@@ -144,18 +144,18 @@ class Marker:
             for node in quorum.acceptors(sets):
                 asks.setdefault(node, []).append(name)
 
-        async def peek(node: NodeId) -> dict[str, Held]:
+        async def peek(node: NodeId) -> dict[str, AcceptorResponse]:
             names = asks[node]
-            peeks = Asks(tuple(Peek(name) for name in names))
+            peeks = AcceptorRequests(tuple(Peek(name) for name in names))
             timeout_s = self._site.config.call_timeout_s
             held = await self._site.epochs.call(node, ACCEPT, peeks, timeout_s=timeout_s)
             return dict(zip(names, complete(node, held.items, names), strict=True))
 
-        answers = await ask_all(list(asks), peek)
-        _raise_stale(answers)
-        answered = {node: items for node, items in answers.items() if isinstance(items, dict)}
+        responses = await ask_all(list(asks), peek)
+        _raise_stale(responses)
+        succeeded = {node: items for node, items in responses.items() if isinstance(items, dict)}
         for name, sets in quorum_sets.items():
-            held = {node: items[name] for node, items in answered.items() if name in items}
+            held = {node: items[name] for node, items in succeeded.items() if name in items}
             settled = quorum.settled(held, sets)
             if settled is None:
                 value = await self._router.read(name)
@@ -183,8 +183,8 @@ class Marker:
                     requested.append((digest, replicas))
                     if len(requested) >= IDS_MAX:
                         del report.requested[replica]
-                        answered = Marks(report.generation, requested=tuple(requested))
-                        await self._send(replica, answered)
+                        marks = Marks(report.generation, requested=tuple(requested))
+                        await self._send(replica, marks)
                     continue
                 ids = report.ids.setdefault(replica, [])
                 ids.append(digest)
@@ -194,12 +194,12 @@ class Marker:
 
     async def _send(self, participant: NodeId, marks: Marks) -> None:
         timeout_s = self._site.config.call_timeout_s
-        taken = await self._site.epochs.call(participant, MARKS, marks, timeout_s=timeout_s)
-        if taken.refused:
-            raise Incomplete(f"{participant}: {taken.refused}")
+        ack = await self._site.epochs.call(participant, MARKS, marks, timeout_s=timeout_s)
+        if ack.refused:
+            raise Incomplete(f"{participant}: {ack.refused}")
 
 
-def _raise_stale(answers: Mapping[NodeId, object]) -> None:
-    for answer in answers.values():
-        if isinstance(answer, StaleEpoch):
-            raise answer
+def _raise_stale(responses: Mapping[NodeId, object]) -> None:
+    for response in responses.values():
+        if isinstance(response, StaleEpoch):
+            raise response

@@ -60,7 +60,7 @@ class Marks(Message, frozen=True, array_like=True):
     requested: tuple[tuple[bytes, int], ...] = ()
 
 
-class Taken(Message, frozen=True, array_like=True):
+class Ack(Message, frozen=True, array_like=True):
     """Whether a participant took a Begin or Marks, and why not."""
 
     refused: str = ""
@@ -96,7 +96,7 @@ class Swept(Message, frozen=True, array_like=True):
     refused: str = ""
 
 
-class Result(Message, frozen=True, array_like=True):
+class CollectionResult(Message, frozen=True, array_like=True):
     """How a generation ended.
 
     Attributes:
@@ -112,7 +112,7 @@ class Result(Message, frozen=True, array_like=True):
     failed: str = ""
 
 
-class State(Message, frozen=True, array_like=True):
+class CollectionState(Message, frozen=True, array_like=True):
     """The register of the collection.
 
     Attributes:
@@ -128,11 +128,11 @@ class State(Message, frozen=True, array_like=True):
     began: float = 0.0
     collector: str = ""
     held: bool = False
-    last: Result | None = None
+    last: CollectionResult | None = None
     dry_run: bool = False
 
 
-class Progress(Message, frozen=True, array_like=True):
+class CollectionProgress(Message, frozen=True, array_like=True):
     """A collection that runs, or the last one of its collector.
 
     Attributes:

@@ -24,7 +24,7 @@ from peerdisco_dht.blobs.replica_sets import USUAL, ReplicaSets
 from peerdisco_dht.calls import Method
 from peerdisco_dht.capacity.space import DiskSpace, SpaceState
 from peerdisco_dht.collection import rules
-from peerdisco_dht.collection.messages import Begin, Marks, Sweep, Swept, Taken
+from peerdisco_dht.collection.messages import Ack, Begin, Marks, Sweep, Swept
 from peerdisco_dht.collection.rules import TRASH_S_LOW, Finding, Terms
 from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.ports import NodeId
@@ -33,8 +33,8 @@ from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
-BEGIN = Method("dht/collection/begin", Begin, Taken)
-MARKS = Method("dht/collection/marks", Marks, Taken)
+BEGIN = Method("dht/collection/begin", Begin, Ack)
+MARKS = Method("dht/collection/marks", Marks, Ack)
 SWEEP = Method("dht/collection/sweep", Sweep, Swept)
 GENERATION_ROW = b"dht/collection/generation"
 PAGE_ROWS = BATCH_MAX
@@ -44,7 +44,7 @@ SAMPLE_MAX = 100
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenGeneration:
     """A generation that is open here."""
 
     terms: Terms
@@ -82,7 +82,7 @@ class Participant:
         self._repair = repair.check_soon
         self._replicated_elsewhere = repair.missing.replicated_elsewhere
         self._disk_space = disk_space
-        self._open: _Open | None = None
+        self._open: _OpenGeneration | None = None
         self._last: tuple[Terms, dict[str, Terms | None]] | None = None
         """The last generation with reports of all partitions, and its owners."""
         row = site.index.get(GENERATION_ROW)
@@ -91,13 +91,13 @@ class Participant:
         site.epochs.serve(MARKS, self._marks)
         site.epochs.serve(SWEEP, self._sweep)
 
-    async def _begin(self, peer: NodeId, request: Begin) -> Taken:
+    async def _begin(self, peer: NodeId, request: Begin) -> Ack:
         number = request.generation
         newest = self._leases.generation
         if number <= newest:
-            return Taken(f"generation {newest} has already started here")
+            return Ack(f"generation {newest} has already started here")
         if self._site.layouts.layout.previous:
-            return Taken("the storage layout is changing")
+            return Ack("the storage layout is changing")
         # Raised before it is durable, and acknowledged only when it is: what is touched from here
         # on has the new number even if the node restarts.
         self._leases.generation = number
@@ -105,44 +105,44 @@ class Participant:
         await self._site.index.commit([(GENERATION_ROW, b"%d" % number)])
         await self._blob_store.settle()
         expected = await self._count()
-        is_low = (await self._disk_space.look()).state is not SpaceState.OK
+        is_low = (await self._disk_space.measure()).state is not SpaceState.OK
         if number != self._leases.generation:
-            return Taken("superseded by a newer generation")
+            return Ack("superseded by a newer generation")
         trash_s = min(self._site.config.trash_s, TRASH_S_LOW if is_low else math.inf)
         terms = Terms(number, self._leases.wall_time(), trash_s)
         since = self._site.layouts.layout.since
-        self._open = _Open(terms, since, BloomFilter(expected, seed=number))
+        self._open = _OpenGeneration(terms, since, BloomFilter(expected, seed=number))
         logger.info(f"event=collection_begins generation={number} collector={peer} rows={expected}")
-        return Taken()
+        return Ack()
 
-    async def _marks(self, _peer: NodeId, marks: Marks) -> Taken:
-        now = self._current(marks.generation)
-        if now is None:
-            return Taken("this generation has not started here")
+    async def _marks(self, _peer: NodeId, marks: Marks) -> Ack:
+        current = self._current(marks.generation)
+        if current is None:
+            return Ack("this generation has not started here")
         for digest in marks.ids:
-            now.marks.add(digest)
+            current.marks.add(digest)
         for digest, replicas in marks.requested:
-            now.requested[digest] = max(replicas, now.requested.get(digest, 0))
+            current.requested[digest] = max(replicas, current.requested.get(digest, 0))
         for owner in marks.owners:
-            now.owners.setdefault(owner, None)
-        now.reported.update(dict.fromkeys(marks.partitions))
-        return Taken()
+            current.owners.setdefault(owner, None)
+        current.reported.update(dict.fromkeys(marks.partitions))
+        return Ack()
 
     async def _sweep(self, _peer: NodeId, request: Sweep) -> Swept:
-        now = self._current(request.generation)
-        if now is None:
+        current = self._current(request.generation)
+        if current is None:
             return Swept({}, refused="this generation has not started here")
-        if not now.complete:
-            missing = PARTITIONS - len(now.reported)
+        if not current.complete:
+            missing = PARTITIONS - len(current.reported)
             return Swept({}, refused=f"{missing} partitions have not reported their references")
-        self._compare_owners(now)
+        self._compare_owners(current)
         rows = self._blob_store.scan(request.after, PAGE_ROWS)
         # Only a cache needs a copy elsewhere to go, and only one that would go is asked about.
         caches = [
             blob
             for blob, row in rows
             if row.role is Role.CACHE
-            and self._judge(blob, row, now, spare=True).verdict is Verdict.REMOVE
+            and self._judge(blob, row, current, spare=True).verdict is Verdict.REMOVE
         ]
         spare = await self._replicated_elsewhere(caches) if caches else ()
         counts: dict[str, tuple[int, int]] = {}
@@ -151,7 +151,7 @@ class Participant:
             if self._current(request.generation) is None:
                 return Swept(counts, refused="the storage layout has changed since")
             finding = await self._apply(
-                blob, row, now, spare=blob in spare, dry_run=request.dry_run
+                blob, row, current, spare=blob in spare, dry_run=request.dry_run
             )
             bytes_here = row.size if row.where is not Where.NOWHERE else 0
             copies, size = counts.get(finding.verdict, (0, 0))
@@ -163,23 +163,23 @@ class Participant:
             await self._remove_orphans()
         return Swept(counts, after, tuple(sample[:SAMPLE_MAX]))
 
-    def _compare_owners(self, now: _Open) -> None:
+    def _compare_owners(self, current: _OpenGeneration) -> None:
         """Note which of the living owners are new since the last generation."""
-        if self._last is not None and self._last[0] is not now.terms:
+        if self._last is not None and self._last[0] is not current.terms:
             terms, owners = self._last
-            now.owners = {owner: owners.get(owner, terms) for owner in now.owners}
-        self._last = now.terms, now.owners
+            current.owners = {owner: owners.get(owner, terms) for owner in current.owners}
+        self._last = current.terms, current.owners
 
     async def _apply(
-        self, blob: str, row: BlobRow, now: _Open, *, spare: bool, dry_run: bool
+        self, blob: str, row: BlobRow, current: _OpenGeneration, *, spare: bool, dry_run: bool
     ) -> Finding:
         """Judge a row, and unless it is a dry run do so again under its lock and act.
 
         A lease that ends later than any could is from a clock that was wrong, and begins anew.
         """
         if not dry_run:
-            row = await self._set_replicas(blob, row, now)
-        finding = self._judge(blob, row, now, spare=spare)
+            row = await self._set_replicas(blob, row, current)
+        finding = self._judge(blob, row, current, spare=spare)
         is_settled = finding.verdict is Verdict.KEEP and finding.trashed == row.trashed
         if dry_run or (is_settled and row.lease <= self._leases.fresh()):
             return finding
@@ -187,7 +187,7 @@ class Participant:
 
         def judgement(blob: str, row: BlobRow) -> tuple[Verdict, BlobRow]:
             nonlocal latest
-            latest = self._judge(blob, row, now, spare=spare)
+            latest = self._judge(blob, row, current, spare=spare)
             lease = min(row.lease, self._leases.fresh())
             judged = msgspec.structs.replace(row, trashed=latest.trashed, lease=lease)
             return latest.verdict, judged
@@ -199,18 +199,18 @@ class Participant:
         if latest.verdict is not Verdict.KEEP:
             logger.info(
                 f"event=collected verdict={latest.verdict} blob={blob} bytes={row.size} "
-                f"generation={now.terms.number} reason={latest.reason!r}"
+                f"generation={current.terms.number} reason={latest.reason!r}"
             )
         return latest
 
-    async def _set_replicas(self, blob: str, row: BlobRow, now: _Open) -> BlobRow:
+    async def _set_replicas(self, blob: str, row: BlobRow, current: _OpenGeneration) -> BlobRow:
         """Note how many copies of a blob its tags want together, and let repair see to it."""
         if self._site.me not in self._site.layouts.replica_set(partition_of_blob(blob)):
             return row
         digest = digest_of(blob)
         usual = self._site.layouts.layout.replicas
-        replicas = now.requested.get(digest)
-        if digest in now.marks:
+        replicas = current.requested.get(digest)
+        if digest in current.marks:
             replicas = max(usual, replicas or usual)
         if replicas is None:
             return row
@@ -221,20 +221,20 @@ class Participant:
             self._repair(blob)
         return self._blob_store.row(blob) or row
 
-    def _judge(self, blob: str, row: BlobRow, now: _Open, *, spare: bool) -> Finding:
+    def _judge(self, blob: str, row: BlobRow, current: _OpenGeneration, *, spare: bool) -> Finding:
         digest = digest_of(blob)
         is_in_set = self._site.me in self._site.layouts.replica_set(partition_of_blob(blob))
         return rules.judge(
             row,
-            now.terms,
+            current.terms,
             is_replica=is_in_set and self._site.me in self._replica_sets.nodes(blob, row.replicas),
-            named=digest in now.marks or digest in now.requested,
-            held=any(owner_of(each) in now.owners for each in row.pins.live)
-            or (SHARED in row.pins.live and rules.may_be_held(row, now.owners.values())),
+            named=digest in current.marks or digest in current.requested,
+            held=any(owner_of(each) in current.owners for each in row.pins.live)
+            or (SHARED in row.pins.live and rules.may_be_held(row, current.owners.values())),
             spare=spare,
         )
 
-    def _current(self, generation: int) -> _Open | None:
+    def _current(self, generation: int) -> _OpenGeneration | None:
         """The open generation, if it is this one and the placement is the one it began under."""
         layout = self._site.layouts.layout
         if self._open is not None and (self._open.since != layout.since or layout.previous):

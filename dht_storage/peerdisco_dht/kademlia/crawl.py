@@ -5,7 +5,7 @@ occupies a place, so the dead cost nearly nothing; it is repeated once, since da
 and given up later. The crawl is done when the nearest `wanted` candidates that were not given up
 have all answered. Only nodes that answered are in the result.
 
-The driver performs the `Ask`s, feeds answers, and calls `tick` at `deadline`.
+The driver performs the `Query`s, feeds answers, and calls `tick` at `deadline`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ WANTED = 8
 CANDIDATES_MAX = 2000
 
 
-class State(enum.Enum):
+class CandidateState(enum.Enum):
     """What we know of a candidate."""
 
     KNOWN = "known"
@@ -32,17 +32,25 @@ class State(enum.Enum):
     SLOW = "slow"
     """Asked, and silent for longer than the hedge."""
     REPEATED = "repeated"
-    ANSWERED = "answered"
+    RESPONDED = "responded"
     SILENT = "silent"
     """Given up; an answer that comes after all still counts."""
 
 
-_PATIENCE = {State.ASKED: HEDGE_S, State.SLOW: REPEAT_S, State.REPEATED: GIVE_UP_S}
-_NEXT = {State.ASKED: State.SLOW, State.SLOW: State.REPEATED, State.REPEATED: State.SILENT}
+_TIMEOUTS = {
+    CandidateState.ASKED: HEDGE_S,
+    CandidateState.SLOW: REPEAT_S,
+    CandidateState.REPEATED: GIVE_UP_S,
+}
+_NEXT = {
+    CandidateState.ASKED: CandidateState.SLOW,
+    CandidateState.SLOW: CandidateState.REPEATED,
+    CandidateState.REPEATED: CandidateState.SILENT,
+}
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class Query:
     """Ask this contact for its neighbours of the target."""
 
     contact: Contact
@@ -52,7 +60,7 @@ class Ask:
 class _Candidate:
     contact: Contact
     distance: int
-    state: State = State.KNOWN
+    state: CandidateState = CandidateState.KNOWN
     asked_at: float = 0.0
 
 
@@ -79,49 +87,49 @@ class Crawl:
     @property
     def done(self) -> bool:
         """Whether the result is final."""
-        return all(candidate.state is State.ANSWERED for candidate in self._front())
+        return all(candidate.state is CandidateState.RESPONDED for candidate in self._front())
 
     @property
     def deadline(self) -> float | None:
         """When to call `tick`; None when nothing is awaited."""
         return min(
             (
-                candidate.asked_at + _PATIENCE[candidate.state]
+                candidate.asked_at + _TIMEOUTS[candidate.state]
                 for candidate in self._candidates.values()
-                if candidate.state in _PATIENCE
+                if candidate.state in _TIMEOUTS
             ),
             default=None,
         )
 
     def result(self, count: int) -> list[Contact]:
         """The nearest contacts that answered, nearest first."""
-        answered = [c for c in self._candidates.values() if c.state is State.ANSWERED]
-        return [c.contact for c in sorted(answered, key=lambda c: c.distance)[:count]]
+        responded = [c for c in self._candidates.values() if c.state is CandidateState.RESPONDED]
+        return [c.contact for c in sorted(responded, key=lambda c: c.distance)[:count]]
 
-    def start(self, now: float) -> list[Ask]:
+    def start(self, now: float) -> list[Query]:
         """The first questions."""
         return self._ask(now)
 
-    def answered(self, key: bytes, contacts: Sequence[Contact], now: float) -> list[Ask]:
+    def responded(self, key: bytes, contacts: Sequence[Contact], now: float) -> list[Query]:
         """A candidate answered with its neighbours of the target."""
         candidate = self._candidates.get(key)
-        if candidate is None or candidate.state is State.KNOWN:
+        if candidate is None or candidate.state is CandidateState.KNOWN:
             return []
-        candidate.state = State.ANSWERED
+        candidate.state = CandidateState.RESPONDED
         self._add(contacts)
         return self._ask(now)
 
-    def tick(self, now: float) -> list[Ask]:
+    def tick(self, now: float) -> list[Query]:
         """Time has passed."""
         repeats = []
         for candidate in self._candidates.values():
             while (
-                candidate.state in _PATIENCE
-                and now >= candidate.asked_at + _PATIENCE[candidate.state]
+                candidate.state in _TIMEOUTS
+                and now >= candidate.asked_at + _TIMEOUTS[candidate.state]
             ):
                 candidate.state = _NEXT[candidate.state]
-                if candidate.state is State.REPEATED:
-                    repeats.append(Ask(candidate.contact))
+                if candidate.state is CandidateState.REPEATED:
+                    repeats.append(Query(candidate.contact))
         return [*repeats, *self._ask(now)]
 
     def _add(self, contacts: Sequence[Contact]) -> None:
@@ -133,7 +141,9 @@ class Crawl:
 
     def _front(self) -> list[_Candidate]:
         """The nearest candidates that were not given up: they decide whether we are done."""
-        return self._nearest([c for c in self._candidates.values() if c.state is not State.SILENT])
+        return self._nearest(
+            [c for c in self._candidates.values() if c.state is not CandidateState.SILENT]
+        )
 
     def _prompt(self) -> list[_Candidate]:
         """The nearest candidates without those that are slow: they are worth asking.
@@ -141,20 +151,20 @@ class Crawl:
         The candidate after a slow one is asked at once, so that several dead ones near the target
         cost one timeout and not one each.
         """
-        prompt = (State.KNOWN, State.ASKED, State.ANSWERED)
+        prompt = (CandidateState.KNOWN, CandidateState.ASKED, CandidateState.RESPONDED)
         return self._nearest([c for c in self._candidates.values() if c.state in prompt])
 
     def _nearest(self, candidates: list[_Candidate]) -> list[_Candidate]:
         return sorted(candidates, key=lambda c: c.distance)[: self._wanted]
 
-    def _ask(self, now: float) -> list[Ask]:
-        in_flight = sum(c.state is State.ASKED for c in self._candidates.values())
-        asks: list[Ask] = []
+    def _ask(self, now: float) -> list[Query]:
+        in_flight = sum(c.state is CandidateState.ASKED for c in self._candidates.values())
+        asks: list[Query] = []
         for candidate in self._prompt():
             if in_flight + len(asks) >= ALPHA:
                 break
-            if candidate.state is State.KNOWN:
-                candidate.state = State.ASKED
+            if candidate.state is CandidateState.KNOWN:
+                candidate.state = CandidateState.ASKED
                 candidate.asked_at = now
-                asks.append(Ask(candidate.contact))
+                asks.append(Query(candidate.contact))
         return asks

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.errors import Unavailable
-from peerdisco_dht.kademlia.crawl import Ask, Crawl
+from peerdisco_dht.kademlia.crawl import Crawl, Query
 from peerdisco_dht.kademlia.messages import (
     Contact,
     Datagram,
@@ -30,7 +30,7 @@ from peerdisco_dht.kademlia.messages import (
     check_key,
     encode_nodes,
 )
-from peerdisco_dht.kademlia.table import BUCKET_SIZE, Table
+from peerdisco_dht.kademlia.table import BUCKET_SIZE, RoutingTable
 from peerdisco_dht.keys import KEY_BYTES, key_of_node, node_of_key
 from peerdisco_dht.layout.cache import LayoutCache
 from peerdisco_dht.ports import Address, Datagrams, Members, NodeId
@@ -40,31 +40,31 @@ logger = logging.getLogger(__name__)
 CHANNEL = 1
 REFRESH_FIRST_S = 1.0
 REFRESH_S = 600.0
-PING_PATIENCE_S = 1.0
-REPLICAS_PATIENCE_S = 0.25
+PING_TIMEOUT_S = 1.0
+REPLICAS_TIMEOUT_S = 0.25
 LOOKUP_S_MAX = 5.0
 WAITING_MAX = 10_000
 """Questions in flight; the oldest is forgotten when there are more."""
 PINGS_MAX = 64
 REFRESHED_BUCKETS_MAX = 20
 
-_Answer = tuple[bytes, Datagram]
+_Response = tuple[bytes, Datagram]
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class LookupResult:
     """Where a key is stored, as another node computes it.
 
     Attributes:
         epoch: The layout epoch of that node.
         replicas: The replica set, first choice first.
-        told_by: That node.
+        reported_by: That node.
         nearest: The nodes nearest to the key that answered.
     """
 
     epoch: int
     replicas: tuple[NodeId, ...]
-    told_by: NodeId
+    reported_by: NodeId
     nearest: tuple[NodeId, ...]
 
 
@@ -84,8 +84,8 @@ class Kademlia:
         self._members = members
         self._layouts = layouts
         self._rng = rng
-        self._table = Table(self._me)
-        self._waiting: dict[int, asyncio.Queue[_Answer]] = {}
+        self._table = RoutingTable(self._me)
+        self._waiting: dict[int, asyncio.Queue[_Response]] = {}
         self._pings: asyncio.Queue[Contact] = asyncio.Queue(PINGS_MAX)
         self.malformed = 0
         datagrams.subscribe(CHANNEL, self._receive)
@@ -103,29 +103,29 @@ class Kademlia:
     async def lookup(self, key: bytes, count: int = BUCKET_SIZE) -> list[Contact]:
         """The contacts nearest to a key that answer, nearest first; this node is left out."""
         crawl = Crawl(self._me, key, self._seeds(key))
-        answers: asyncio.Queue[_Answer] = asyncio.Queue()
+        responses: asyncio.Queue[_Response] = asyncio.Queue()
         request = self._number()
-        self._await_answer(request, answers)
+        self._expect_response(request, responses)
         try:
             async with asyncio.timeout(LOOKUP_S_MAX):
-                await self._drive(crawl, request, answers)
+                await self._drive(crawl, request, responses)
         except TimeoutError:
             logger.debug("event=lookup_aborted reason=too_long")
         finally:
             self._waiting.pop(request, None)
         return crawl.result(count)
 
-    async def find(self, key: bytes) -> Found:
+    async def find(self, key: bytes) -> LookupResult:
         """Where a key is stored; raises Unavailable when no node that answers has a layout."""
         nearest = await self.lookup(key)
         names = tuple(node_of_key(contact.key) for contact in nearest)
         for contact in nearest:
             replicas = await self._ask_replicas(contact, key)
             if replicas is not None and replicas.epoch:
-                return Found(replicas.epoch, replicas.nodes, node_of_key(contact.key), names)
+                return LookupResult(replicas.epoch, replicas.nodes, node_of_key(contact.key), names)
         raise Unavailable("no reachable node has a storage layout")
 
-    async def _drive(self, crawl: Crawl, request: int, answers: asyncio.Queue[_Answer]) -> None:
+    async def _drive(self, crawl: Crawl, request: int, responses: asyncio.Queue[_Response]) -> None:
         loop = asyncio.get_running_loop()
         asks = crawl.start(loop.time())
         while True:
@@ -138,32 +138,32 @@ class Kademlia:
                 continue
             try:
                 async with asyncio.timeout_at(deadline):
-                    key, answer = await answers.get()
+                    key, response = await responses.get()
             except TimeoutError:
                 asks = crawl.tick(loop.time())
                 continue
             asks = []
-            if isinstance(answer, Nodes):
-                asks = crawl.answered(key, answer.contacts, loop.time())
+            if isinstance(response, Nodes):
+                asks = crawl.responded(key, response.contacts, loop.time())
 
-    def _perform(self, asks: Sequence[Ask], request: int, target: bytes) -> None:
+    def _perform(self, asks: Sequence[Query], request: int, target: bytes) -> None:
         data = encode(FindNode(request, target))
         for ask in asks:
             self._send((ask.contact.host, ask.contact.port), data)
 
     async def _ask_replicas(self, contact: Contact, key: bytes) -> Replicas | None:
-        answers: asyncio.Queue[_Answer] = asyncio.Queue()
+        responses: asyncio.Queue[_Response] = asyncio.Queue()
         request = self._number()
-        self._await_answer(request, answers)
+        self._expect_response(request, responses)
         try:
             for _ in range(2):
                 self._send((contact.host, contact.port), encode(FindReplicas(request, key)))
                 try:
-                    async with asyncio.timeout(REPLICAS_PATIENCE_S):
-                        _, answer = await answers.get()
+                    async with asyncio.timeout(REPLICAS_TIMEOUT_S):
+                        _, response = await responses.get()
                 except TimeoutError:
                     continue
-                return answer if isinstance(answer, Replicas) else None
+                return response if isinstance(response, Replicas) else None
             return None
         finally:
             self._waiting.pop(request, None)
@@ -213,14 +213,14 @@ class Kademlia:
                 self._deliver(request, sender, message)
 
     def _deliver(self, request: int, sender: bytes, message: Datagram) -> None:
-        answers = self._waiting.get(request)
-        if answers is not None:
-            answers.put_nowait((sender, message))
+        responses = self._waiting.get(request)
+        if responses is not None:
+            responses.put_nowait((sender, message))
 
-    def _await_answer(self, request: int, answers: asyncio.Queue[_Answer]) -> None:
+    def _expect_response(self, request: int, responses: asyncio.Queue[_Response]) -> None:
         if len(self._waiting) >= WAITING_MAX:
             del self._waiting[next(iter(self._waiting))]
-        self._waiting[request] = answers
+        self._waiting[request] = responses
 
     def _send(self, address: Address, data: bytes) -> None:
         if not self._datagrams.send(address, CHANNEL, data):
@@ -233,13 +233,13 @@ class Kademlia:
         """Ping the oldest contact of full buckets, and drop those that do not answer."""
         while True:
             contact = await self._pings.get()
-            answers: asyncio.Queue[_Answer] = asyncio.Queue()
+            responses: asyncio.Queue[_Response] = asyncio.Queue()
             request = self._number()
-            self._await_answer(request, answers)
+            self._expect_response(request, responses)
             self._send((contact.host, contact.port), encode(Ping(request)))
             try:
-                async with asyncio.timeout(PING_PATIENCE_S):
-                    await answers.get()
+                async with asyncio.timeout(PING_TIMEOUT_S):
+                    await responses.get()
             except TimeoutError:
                 self._table.lost(contact.key)
             finally:

@@ -24,7 +24,7 @@ SPLIT_DEPTH = 5
 KEY_BITS = 8 * KEY_BYTES
 
 
-class Table:
+class RoutingTable:
     """Contacts, many near us and few far away.
 
     Args:

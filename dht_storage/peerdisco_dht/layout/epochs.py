@@ -36,7 +36,7 @@ class Status(enum.StrEnum):
     MALFORMED = "malformed"
 
 
-class Request(Message, frozen=True, array_like=True):
+class EpochRequest(Message, frozen=True, array_like=True):
     """A body that is valid in one epoch."""
 
     epoch: int
@@ -44,7 +44,7 @@ class Request(Message, frozen=True, array_like=True):
     layout: bytes = b""
 
 
-class Answer(Message, frozen=True, array_like=True):
+class EpochResponse(Message, frozen=True, array_like=True):
     """The answer, or why there is none."""
 
     status: Status
@@ -80,14 +80,14 @@ class EpochRpc:
         layout = b""
         for _ in range(2):
             current = self._layouts.epoch if epoch is None else epoch
-            framed = encode(Request(current, pack(request), layout))
+            framed = encode(EpochRequest(current, pack(request), layout))
             data = await self._rpc.call(peer, method.name, framed, timeout=timeout_s)
-            answer = _decode_answer(peer, data)
-            match answer.status:
+            response = _decode_response(peer, data)
+            match response.status:
                 case Status.DONE:
-                    return unpack(answer.body, method.answer)
+                    return unpack(response.body, method.response)
                 case Status.STALE:
-                    self._adopt(peer, answer.layout)
+                    self._adopt(peer, response.layout)
                     raise StaleEpoch
                 case Status.BEHIND:
                     layout = encode(self._layouts.layout)
@@ -100,25 +100,25 @@ class EpochRpc:
 
         async def guarded(peer: NodeId, data: bytes) -> bytes:
             try:
-                request = decode(data, Request)
+                request = decode(data, EpochRequest)
                 refusal = self._refusal(request)
                 if refusal is None:
-                    answer = await handler(peer, unpack(request.body, method.request))
-                return encode(refusal or Answer(Status.DONE, pack(answer)))
+                    response = await handler(peer, unpack(request.body, method.request))
+                return encode(refusal or EpochResponse(Status.DONE, pack(response)))
             except BadMessage as error:
                 logger.warning(f"event=bad_request {peer=} method={method.name} {error=}")
-                return encode(Answer(Status.MALFORMED))
+                return encode(EpochResponse(Status.MALFORMED))
 
         self._rpc.serve(method.name, guarded)
 
-    def _refusal(self, request: Request) -> Answer | None:
+    def _refusal(self, request: EpochRequest) -> EpochResponse | None:
         """The answer to a request of another epoch; adopts a newer layout that comes with it."""
         if request.epoch > self._layouts.epoch and request.layout:
             self._layouts.adopt(decode(request.layout, Layout))
         if request.epoch > self._layouts.epoch:
-            return Answer(Status.BEHIND)
+            return EpochResponse(Status.BEHIND)
         if request.epoch < self._layouts.epoch:
-            return Answer(Status.STALE, layout=encode(self._layouts.layout))
+            return EpochResponse(Status.STALE, layout=encode(self._layouts.layout))
         return None
 
     def _adopt(self, peer: NodeId, data: bytes) -> None:
@@ -130,8 +130,8 @@ class EpochRpc:
             logger.debug(f"event=layout_not_newer peer={peer} epoch={layout.epoch}")
 
 
-def _decode_answer(peer: NodeId, data: bytes) -> Answer:
+def _decode_response(peer: NodeId, data: bytes) -> EpochResponse:
     try:
-        return decode(data, Answer)
+        return decode(data, EpochResponse)
     except BadMessage as error:
         raise ConnectionError(f"invalid response from {peer}") from error

@@ -107,7 +107,7 @@ class Layout(Message, frozen=True, array_like=True):
         return Placement(self.since, self.nodes, self.replicas)
 
     @property
-    def bearable(self) -> int:
+    def failures_tolerated(self) -> int:
         """How many nodes may be lost at a time, once everything is in its place."""
         return (min(self.replicas, len(self.placement.candidates())) - 1) // 2
 

@@ -28,7 +28,7 @@ ZONES_ALWAYS = 2
 POINT_BITS = 64
 IDS_PER_BLOCK = 6
 """Virtual ids that a partition sorts first, at least on average: enough for most replica sets."""
-NODES_REMEMBERED = 512
+NODES_CACHED_MAX = 512
 TABLES_CACHED_MAX = 16
 
 Table = tuple[tuple[str, ...], ...]
@@ -59,10 +59,10 @@ def place(candidates: Sequence[Candidate], replicas: int) -> Table:
 def _table(nodes: tuple[Candidate, ...], replicas: int) -> Table:
     if len(nodes) < 2:
         return (tuple(node.id for node in nodes),) * PARTITIONS
-    return _Placing(nodes, min(replicas, len(nodes))).run()
+    return _TableBuilder(nodes, min(replicas, len(nodes))).run()
 
 
-class _Placing:
+class _TableBuilder:
     """One computation of a table.
 
     A node is a power of two in here, so that a set of nodes is an integer and one operation finds
@@ -100,19 +100,19 @@ class _Placing:
         """How many further blocks of the ring have been ranked for each partition."""
 
     def run(self) -> Table:
-        room = {
+        limits = {
             node: min(PARTITIONS, math.ceil(LOAD_SLACK * share))
             for node, share in self._share.items()
         }
         for _ in range(self._replicas):
-            self._choose_next(room)
+            self._choose_next(limits)
         names = self._names
         replica_sets = list(
             zip(*[[names[n] for n in chosen] for chosen in self._chosen], strict=True)
         )
         return tuple([replica_sets[turn] for turn in _TURNS])
 
-    def _choose_next(self, room: Mapping[int, int]) -> None:
+    def _choose_next(self, limits: Mapping[int, int]) -> None:
         """Let every partition choose one more node: the nearest with room, in a new zone."""
         apart, elsewhere, load = self._apart, self._elsewhere, self._load
         chosen: list[int] = []
@@ -123,14 +123,14 @@ class _Placing:
                 if node & eligible:
                     break
             else:
-                node = self._look_further(turn, eligible) if eligible else self._make_do(turn)
+                node = self._search_further(turn, eligible) if eligible else self._fall_back(turn)
             chosen.append(node)
             apart[turn] &= elsewhere[node]
             load[node] += 1
-            if load[node] == room[node]:
+            if load[node] == limits[node]:
                 self._open ^= node
 
-    def _look_further(self, turn: int, eligible: int) -> int:
+    def _search_further(self, turn: int, eligible: int) -> int:
         """The nearest eligible node, when none is among those ranked so far."""
         while True:
             self._distance[turn] += 1
@@ -140,14 +140,14 @@ class _Placing:
                 if node & eligible:
                     return node
 
-    def _make_do(self, turn: int) -> int:
+    def _fall_back(self, turn: int) -> int:
         """Choose although no zone that is new to the partition has room."""
         if len(self._chosen) <= min(ZONES_ALWAYS, self._zones):
             return self._least_loaded(self._apart[turn])
         others = sum(self._names) - sum(chosen[turn] for chosen in self._chosen[:-1])
         if eligible := others & self._open:
             near = (node for node in self._ranked[turn] if node & eligible)
-            return next(near, 0) or self._look_further(turn, eligible)
+            return next(near, 0) or self._search_further(turn, eligible)
         return self._least_loaded(others)
 
     def _least_loaded(self, eligible: int) -> int:
@@ -260,7 +260,7 @@ def _forks(ids: Sequence[int]) -> int:
     return forks
 
 
-@functools.lru_cache(NODES_REMEMBERED)
+@functools.lru_cache(NODES_CACHED_MAX)
 def _virtual_ids(node: str, capacity: int) -> tuple[int, ...]:
     """Remembered, since most nodes of a layout were in the one before it."""
     return tuple([_point(f"{node}/{each}") for each in range(VIRTUAL_IDS_PER_UNIT * capacity)])

@@ -23,9 +23,9 @@ from peerdisco_dht.layout.layout import (
 )
 
 DEAD_AFTER_S = 600.0
-REMOVED_UNASKED_SHARE = 5
+AUTO_REMOVED_SHARE = 5
 """At most one in this many nodes is missing at a time because it was removed automatically."""
-REBUILD_PATIENCES = 6
+REBUILD_TIMEOUTS = 6
 """For this multiple of `dead_after_s` a removed node counts: the others rebuild its data."""
 
 
@@ -85,7 +85,7 @@ class LostNodes:
 
     def recent(self, now: float, config: PlannerConfig) -> tuple[StorageNode, ...]:
         """Those whose copies may not be rebuilt yet."""
-        rebuild_s = REBUILD_PATIENCES * config.dead_after_s
+        rebuild_s = REBUILD_TIMEOUTS * config.dead_after_s
         self._lost = {name: lost for name, lost in self._lost.items() if now - lost[1] < rebuild_s}
         return tuple(node for node, _ in self._lost.values())
 
@@ -174,17 +174,17 @@ def _silent(
     all_nodes = [*up.values(), *lost]
     chosen: list[str] = []
     for _, name in silent[: max(0, len(up) - layout.replicas)]:
-        if _is_bearable([*lost, *(up[each] for each in chosen), up[name]], all_nodes):
+        if _is_tolerable([*lost, *(up[each] for each in chosen), up[name]], all_nodes):
             chosen.append(name)
     return tuple(sorted(chosen))
 
 
-def _is_bearable(lost: Sequence[StorageNode], all_nodes: Sequence[StorageNode]) -> bool:
+def _is_tolerable(lost: Sequence[StorageNode], all_nodes: Sequence[StorageNode]) -> bool:
     """Whether these may be missing at once: a fifth, or one zone where two others remain.
 
     More silent nodes rather suggest a network failure, and the rest could not store all their data.
     """
-    if len(lost) <= max(1, len(all_nodes) // REMOVED_UNASKED_SHARE):
+    if len(lost) <= max(1, len(all_nodes) // AUTO_REMOVED_SHARE):
         return True
     return len({*map(_zone, lost)}) == 1 and len({*map(_zone, all_nodes)}) > 2
 

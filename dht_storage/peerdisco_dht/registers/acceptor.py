@@ -13,30 +13,32 @@ it.
 
 from __future__ import annotations
 
-from peerdisco_dht.registers.messages import Accept, AcceptorRow, Held, Prepare
+from peerdisco_dht.registers.messages import Accept, AcceptorResponse, AcceptorRow, Prepare
 
 BLANK = AcceptorRow()
 """The row of a register that this acceptor has never heard of."""
 
 
-def prepare(row: AcceptorRow, request: Prepare) -> tuple[AcceptorRow, Held]:
+def prepare(row: AcceptorRow, request: Prepare) -> tuple[AcceptorRow, AcceptorResponse]:
     """Phase one: promise a ballot that is higher than all promised so far."""
     if request.ballot <= row.promised:
-        return row, Held(granted=False, promised=row.promised)
+        return row, AcceptorResponse(granted=False, promised=row.promised)
     promised = AcceptorRow(request.ballot, row.accepted, row.value)
     return promised, peek(promised)
 
 
-def accept(row: AcceptorRow, request: Accept) -> tuple[AcceptorRow, Held]:
+def accept(row: AcceptorRow, request: Accept) -> tuple[AcceptorRow, AcceptorResponse]:
     """Phase two: accept a ballot that is not below the promise, and promise the upcoming one."""
     taken = request.ballot.round == 0 and row != BLANK
     if taken or request.ballot < row.promised or request.ballot <= row.accepted:
-        return row, Held(granted=False, promised=row.promised)
+        return row, AcceptorResponse(granted=False, promised=row.promised)
     promised = max(request.ballot, request.upcoming)
     accepted = AcceptorRow(promised, request.ballot, request.value)
-    return accepted, Held(granted=True, promised=promised, accepted=request.ballot)
+    return accepted, AcceptorResponse(granted=True, promised=promised, accepted=request.ballot)
 
 
-def peek(row: AcceptorRow) -> Held:
+def peek(row: AcceptorRow) -> AcceptorResponse:
     """What the acceptor holds."""
-    return Held(granted=True, promised=row.promised, accepted=row.accepted, value=row.value)
+    return AcceptorResponse(
+        granted=True, promised=row.promised, accepted=row.accepted, value=row.value
+    )

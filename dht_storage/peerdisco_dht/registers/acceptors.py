@@ -19,11 +19,17 @@ from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers import quorum
 from peerdisco_dht.registers.batching import Batcher
-from peerdisco_dht.registers.messages import Accept, Ask, Asks, Held, HeldItems
+from peerdisco_dht.registers.messages import (
+    Accept,
+    AcceptorRequest,
+    AcceptorRequests,
+    AcceptorResponse,
+    AcceptorResponses,
+)
 from peerdisco_dht.registers.rows import AcceptorRows
 from peerdisco_dht.site import Site
 
-ACCEPT = Method("dht/register/accept", Asks, HeldItems)
+ACCEPT = Method("dht/register/accept", AcceptorRequests, AcceptorResponses)
 CALLS_MAX = 2
 """Calls to one acceptor at the same time: one that syncs there and one on its way."""
 UNANIMITY_S = 1.0
@@ -32,9 +38,9 @@ REFUSED_S = 0.25
 """How long a round continues after a refusal: the next one, with a higher ballot, does not need a
 silent acceptor, and the caller's timeout is shorter than a call to one."""
 
-_Question = tuple[int, Ask]
+_EpochRequest = tuple[int, AcceptorRequest]
 """An epoch, and what is asked in it."""
-_Note = Callable[[NodeId, Held | None], bool]
+_Collect = Callable[[NodeId, AcceptorResponse | None], bool]
 """Takes an acceptor's answer, None for a failure; True when no more answers are needed."""
 
 
@@ -49,44 +55,46 @@ class Acceptors:
         self._site = site
         self._rows = rows
         self._timeout_s = site.config.call_timeout_s
-        self._batcher: Batcher[_Question, Held] = Batcher(
+        self._batcher: Batcher[_EpochRequest, AcceptorResponse] = Batcher(
             self._send, _size, site.background, CALLS_MAX
         )
 
-    async def ask(self, sets: QuorumSets, ask: Ask) -> dict[NodeId, Held]:
+    async def ask(self, sets: QuorumSets, ask: AcceptorRequest) -> dict[NodeId, AcceptorResponse]:
         """Answers until a quorum granted the request or none is possible any more.
 
         After a refusal, for REFUSED_S at most. Raises StaleEpoch when an acceptor knew a newer
         layout.
         """
-        held: dict[NodeId, Held] = {}
+        held: dict[NodeId, AcceptorResponse] = {}
         granted: list[NodeId] = []
         lost: list[NodeId] = []
         loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
 
-        def note(node: NodeId, answer: Held | None) -> bool:
-            if answer is not None:
-                held[node] = answer
-                if not answer.granted and limit.when() is None:
+        def collect(node: NodeId, response: AcceptorResponse | None) -> bool:
+            if response is not None:
+                held[node] = response
+                if not response.granted and limit.when() is None:
                     limit.reschedule(loop.time() + REFUSED_S)
-            (granted if answer is not None and answer.granted else lost).append(node)
+            (granted if response is not None and response.granted else lost).append(node)
             return quorum.reached(granted, sets) or quorum.hopeless(lost, sets)
 
         with suppress(TimeoutError):
             async with limit:
-                await self._poll(sets, ask, note)
+                await self._poll(sets, ask, collect)
         return held
 
-    async def ask_everybody(self, sets: QuorumSets, ask: Ask) -> dict[NodeId, Held]:
+    async def ask_unanimous(
+        self, sets: QuorumSets, ask: AcceptorRequest
+    ) -> dict[NodeId, AcceptorResponse]:
         """Answers until one does not grant the request, or for as long as UNANIMITY_S."""
-        held: dict[NodeId, Held] = {}
+        held: dict[NodeId, AcceptorResponse] = {}
 
-        def note(node: NodeId, answer: Held | None) -> bool:
-            if answer is not None:
-                held[node] = answer
-            return answer is None or not answer.granted
+        def collect(node: NodeId, response: AcceptorResponse | None) -> bool:
+            if response is not None:
+                held[node] = response
+            return response is None or not response.granted
 
-        done = self._poll(sets, ask, note)
+        done = self._poll(sets, ask, collect)
         # An acceptor without an answer has not granted it. Each new register needs this timeout,
         # and a bare timer costs a third of `asyncio.timeout`.
         timer = asyncio.get_running_loop().call_later(UNANIMITY_S, _end, done)
@@ -96,16 +104,18 @@ class Acceptors:
             timer.cancel()
         return held
 
-    async def peek(self, sets: QuorumSets, ask: Ask, *, hurry: bool = False) -> dict[NodeId, Held]:
+    async def peek(
+        self, sets: QuorumSets, ask: AcceptorRequest, *, hurry: bool = False
+    ) -> dict[NodeId, AcceptorResponse]:
         """Answers until they show a settled value, or all acceptors answered or failed.
 
         With `hurry`, a quorum does not wait for dead acceptors: a lost machine refuses nothing.
         """
-        held: dict[NodeId, Held] = {}
+        held: dict[NodeId, AcceptorResponse] = {}
 
-        def note(node: NodeId, answer: Held | None) -> bool:
-            if answer is not None and answer.granted:
-                held[node] = answer
+        def collect(node: NodeId, response: AcceptorResponse | None) -> bool:
+            if response is not None and response.granted:
+                held[node] = response
             if quorum.settled(held, sets) is not None:
                 return True
             if not (hurry and quorum.reached(held, sets)):
@@ -113,16 +123,18 @@ class Acceptors:
             alive = self._site.members.alive()
             return all(one in held or one not in alive for one in quorum.acceptors(sets))
 
-        await self._poll(sets, ask, note)
+        await self._poll(sets, ask, collect)
         return held
 
-    def _poll(self, sets: QuorumSets, ask: Ask, note: _Note) -> asyncio.Future[None]:
-        """Ask all acceptors; done when `note` has enough, or all of them answered or failed."""
+    def _poll(
+        self, sets: QuorumSets, ask: AcceptorRequest, collect: _Collect
+    ) -> asyncio.Future[None]:
+        """Ask all acceptors; done when `collect` has enough, or all of them answered or failed."""
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         all_nodes = quorum.acceptors(sets)
         missing = len(all_nodes)
 
-        def answered(node: NodeId, future: asyncio.Future[Held]) -> None:
+        def on_response(node: NodeId, future: asyncio.Future[AcceptorResponse]) -> None:
             nonlocal missing
             missing -= 1
             failure = True if future.cancelled() else future.exception()
@@ -130,24 +142,26 @@ class Acceptors:
                 return
             if isinstance(failure, StaleEpoch):
                 done.set_exception(failure)
-            elif note(node, None if failure else future.result()) or not missing:
+            elif collect(node, None if failure else future.result()) or not missing:
                 done.set_result(None)
 
         for node in all_nodes:
-            question = (self._site.epochs.epoch, ask)
-            self._batcher.ask(node, question).add_done_callback(partial(answered, node))
+            request = (self._site.epochs.epoch, ask)
+            self._batcher.ask(node, request).add_done_callback(partial(on_response, node))
         return done
 
-    async def _send(self, node: NodeId, questions: Sequence[_Question]) -> Sequence[Held]:
+    async def _send(
+        self, node: NodeId, requests: Sequence[_EpochRequest]
+    ) -> Sequence[AcceptorResponse]:
         epoch = self._site.epochs.epoch
-        if any(asked_in != epoch for asked_in, _ in questions):
+        if any(asked_in != epoch for asked_in, _ in requests):
             raise StaleEpoch
-        asks = tuple(ask for _, ask in questions)
+        asks = tuple(ask for _, ask in requests)
         if node == self._site.me:
             async with asyncio.timeout(self._timeout_s):
-                return await self._rows.answer(asks)
+                return await self._rows.respond(asks)
         held = await self._site.epochs.call(
-            node, ACCEPT, Asks(asks), timeout_s=self._timeout_s, epoch=epoch
+            node, ACCEPT, AcceptorRequests(asks), timeout_s=self._timeout_s, epoch=epoch
         )
         return held.items
 
@@ -157,6 +171,6 @@ def _end(done: asyncio.Future[None]) -> None:
         done.set_result(None)
 
 
-def _size(question: _Question) -> int:
-    _, ask = question
+def _size(request: _EpochRequest) -> int:
+    _, ask = request
     return len(ask.value) if isinstance(ask, Accept) else 0

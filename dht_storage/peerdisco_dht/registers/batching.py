@@ -58,7 +58,7 @@ class Batcher(Generic[Q, A]):
         self._workers: dict[NodeId, dict[int, list[tuple[Q, asyncio.Future[A]]]]] = {}
         self._started = 0
 
-    def ask(self, peer: NodeId, question: Q) -> asyncio.Future[A]:
+    def ask(self, peer: NodeId, request: Q) -> asyncio.Future[A]:
         """The answer to come; it fails with OSError, StaleEpoch or BadMessage.
 
         Raises Unavailable when the service does not run.
@@ -68,7 +68,7 @@ class Batcher(Generic[Q, A]):
         if len(waiting) >= WAITING_MAX:
             future.set_exception(ConnectionError(f"too many pending requests to {peer}"))
             return future
-        waiting.append((question, future))
+        waiting.append((request, future))
         workers = self._workers.setdefault(peer, {})
         if len(workers) < self._calls_max:
             self._started += 1
@@ -102,14 +102,14 @@ class Batcher(Generic[Q, A]):
         while waiting:
             self._workers[peer][number] = batch = self._next_batch(waiting)
             try:
-                answers = await self._send(peer, [question for question, _ in batch])
-                complete(peer, answers, batch)
+                responses = await self._send(peer, [request for request, _ in batch])
+                complete(peer, responses, batch)
             except (OSError, StaleEpoch, BadMessage) as error:
                 _fail(batch, error)
                 continue
-            for (_, future), answer in zip(batch, answers, strict=True):
+            for (_, future), response in zip(batch, responses, strict=True):
                 if not future.done():
-                    future.set_result(answer)
+                    future.set_result(response)
 
     def _next_batch(
         self, waiting: deque[tuple[Q, asyncio.Future[A]]]
@@ -117,10 +117,10 @@ class Batcher(Generic[Q, A]):
         batch: list[tuple[Q, asyncio.Future[A]]] = []
         size = 0
         while waiting and len(batch) < ITEMS_MAX and size < BYTES_MAX:
-            question, future = waiting.popleft()
+            request, future = waiting.popleft()
             if not future.done():
-                batch.append((question, future))
-                size += self._size(question)
+                batch.append((request, future))
+                size += self._size(request)
         return batch
 
     def _ended(self, peer: NodeId, number: int) -> None:

@@ -64,7 +64,7 @@ class Handover:
         """While these live there is nothing left for this node to do."""
         self._changed = asyncio.Event()
         site.layouts.subscribe(self._on_layout)
-        site.epochs.serve(DONE, self._answer_done)
+        site.epochs.serve(DONE, self._serve_done)
 
     async def run(self) -> None:
         """Hand over whatever is this node's duty, for every layout, until cancelled."""
@@ -83,14 +83,14 @@ class Handover:
         if not layout.previous:
             return True
         timeout_s = self._site.config.call_timeout_s
-        answers = await ask_all(
+        responses = await ask_all(
             self._site.members.alive(),
             lambda node: self._site.epochs.call(node, DONE, NOTHING, timeout_s=timeout_s),
         )
         union = 0
-        for answer in answers.values():
-            if isinstance(answer, HandedOver) and answer.since == layout.since:
-                union |= int.from_bytes(answer.bits, "big")
+        for response in responses.values():
+            if isinstance(response, HandedOver) and response.since == layout.since:
+                union |= int.from_bytes(response.bits, "big")
         return all(union >> partition & 1 for partition in self._site.layouts.moving_partitions())
 
     def left_s(self) -> float:
@@ -121,7 +121,7 @@ class Handover:
         del layout
         self._changed.set()
 
-    async def _answer_done(self, _peer: NodeId, _request: Nothing) -> HandedOver:
+    async def _serve_done(self, _peer: NodeId, _request: Nothing) -> HandedOver:
         bits = sum(1 << partition for partition in self._done)
         return HandedOver(self._since, bits.to_bytes(PARTITIONS // 8, "big"))
 
@@ -158,29 +158,29 @@ class Handover:
         """Hand over partitions; returns those that are through, the others must be repeated."""
         since = self._site.layouts.layout.since
         old = {partition: self._site.layouts.quorum_sets(partition)[1:] for partition in partitions}
-        ask = functools.cache(self._whom_to_ask)
-        answers = await names_at_replicas(
+        ask = functools.cache(self._nodes_to_ask)
+        responses = await names_at_replicas(
             self._site.epochs,
             {partition: ask(sets) for partition, sets in old.items()},
             self._site.config.call_timeout_s,
         )
         if self._site.layouts.layout.since != since:
             return []
-        named = {node: names for node, names in answers.items() if isinstance(names, list)}
+        named = {node: names for node, names in responses.items() if isinstance(names, list)}
 
         @functools.cache
-        def told(sets: QuorumSets) -> bool:
+        def has_quorum(sets: QuorumSets) -> bool:
             # Others may have answered too, but about other partitions: they say nothing of these.
             return quorum.reached([node for node in ask(sets) if node in named], sets)
 
-        names: dict[QuorumSets, list[str]] = {sets: [] for sets in old.values() if told(sets)}
+        names: dict[QuorumSets, list[str]] = {sets: [] for sets in old.values() if has_quorum(sets)}
         for name in dict.fromkeys(name for some in named.values() for name in some):
             if (sets := old.get(partition_of_name(name), ())) in names:
                 names[sets].append(name)
-        through = {sets: await self._rounds(some) for sets, some in names.items()}
-        return [partition for partition, sets in old.items() if through.get(sets)]
+        is_done = {sets: await self._rounds(some) for sets, some in names.items()}
+        return [partition for partition, sets in old.items() if is_done.get(sets)]
 
-    def _whom_to_ask(self, old: QuorumSets) -> tuple[NodeId, ...]:
+    def _nodes_to_ask(self, old: QuorumSets) -> tuple[NodeId, ...]:
         """The old replicas; only the living ones when they suffice.
 
         A call to a dead one takes until its timeout.

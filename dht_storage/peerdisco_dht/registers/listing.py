@@ -68,12 +68,12 @@ async def list_names(
         complete(node, page.entries, page.names)
         return page
 
-    answers = await ask_all(list(nodes), ask)
-    pages = {node: page for node, page in answers.items() if isinstance(page, NamesPage)}
+    responses = await ask_all(list(nodes), ask)
+    pages = {node: page for node, page in responses.items() if isinstance(page, NamesPage)}
     if not pages:
         raise Unavailable("no storage node responds")
     names, following = merge(pages, request.limit, hidden=hidden)
-    missing = () if len(pages) == len(nodes) else _unanswered(layouts, pages)
+    missing = () if len(pages) == len(nodes) else _without_quorum(layouts, pages)
     return Page(names, following, missing)
 
 
@@ -112,7 +112,7 @@ def merge(
     return tuple(names), horizon
 
 
-def _unanswered(layouts: LayoutCache, pages: Mapping[NodeId, NamesPage]) -> tuple[int, ...]:
+def _without_quorum(layouts: LayoutCache, pages: Mapping[NodeId, NamesPage]) -> tuple[int, ...]:
     return tuple(
         partition
         for partition in range(PARTITIONS)

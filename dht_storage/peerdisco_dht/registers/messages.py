@@ -78,16 +78,16 @@ class Peek(Message, frozen=True, array_like=True, tag="peek"):
     name: str
 
 
-Ask = Prepare | Accept | Peek
+AcceptorRequest = Prepare | Accept | Peek
 
 
-class Asks(Message, frozen=True, array_like=True):
+class AcceptorRequests(Message, frozen=True, array_like=True):
     """Requests to one acceptor."""
 
-    items: tuple[Ask, ...]
+    items: tuple[AcceptorRequest, ...]
 
 
-class Held(Message, frozen=True, array_like=True):
+class AcceptorResponse(Message, frozen=True, array_like=True):
     """An acceptor's answer.
 
     Attributes:
@@ -103,10 +103,10 @@ class Held(Message, frozen=True, array_like=True):
     value: bytes = b""
 
 
-class HeldItems(Message, frozen=True, array_like=True):
+class AcceptorResponses(Message, frozen=True, array_like=True):
     """Answers in the order of the requests."""
 
-    items: tuple[Held, ...]
+    items: tuple[AcceptorResponse, ...]
 
 
 class Refusal(Message, frozen=True, array_like=True):
@@ -186,29 +186,29 @@ class Result(enum.StrEnum):
     KEPT = "kept"
     """It holds without a change: a read, or nothing to do."""
     REFUSED = "refused"
-    """Its condition did not hold, or it asked for too much; see `answer` for the reason."""
+    """Its condition did not hold, or it asked for too much; see `output` for the reason."""
     FORGOTTEN = "forgotten"
     """The retry came too late to be recognised. It was not applied now."""
 
 
-class Reply(Message, frozen=True, array_like=True):
+class OperationResponse(Message, frozen=True, array_like=True):
     """The result of one operation.
 
     Attributes:
         result: What became of it.
         version: The register's version after it (for a retry: after its first try).
-        answer: What the action returns.
+        output: What the action returns.
     """
 
     result: Result
     version: int
-    answer: bytes = b""
+    output: bytes = b""
 
 
-class Replies(Message, frozen=True, array_like=True):
+class SubmitResponse(Message, frozen=True, array_like=True):
     """Results in order, or why the proposer reached none (`unavailable`)."""
 
-    items: tuple[Reply, ...] = ()
+    items: tuple[OperationResponse, ...] = ()
     unavailable: str = ""
 
 
@@ -218,10 +218,10 @@ class Submits(Message, frozen=True, array_like=True):
     items: tuple[Submit, ...]
 
 
-class RepliesItems(Message, frozen=True, array_like=True):
+class SubmitResponses(Message, frozen=True, array_like=True):
     """Answers to Submits, in order."""
 
-    items: tuple[Replies, ...]
+    items: tuple[SubmitResponse, ...]
 
 
 class NamesRequest(Message, frozen=True, array_like=True):

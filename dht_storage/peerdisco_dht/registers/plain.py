@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from peerdisco_common.codec import BadMessage, Message, decode
-from peerdisco_dht.registers.value import Change, Keep, Refuse, Verdict, is_past
+from peerdisco_dht.registers.value import Change, Decision, NoChange, Refuse, is_past
 
 VALUE_BYTES_MAX = 1 << 20
 
@@ -45,7 +45,7 @@ class PlainKind:
         del content
         return False
 
-    def apply(self, content: object | None, version: int, action: bytes) -> Verdict:
+    def apply(self, content: object | None, version: int, action: bytes) -> Decision:
         """Create, compare and set, or delete."""
         request: Action = decode(action, Action)  # type: ignore[arg-type]  # mypy has no type of union types
         if not isinstance(request, Delete) and len(request.value) > VALUE_BYTES_MAX:
@@ -53,12 +53,12 @@ class PlainKind:
         match request:
             case Create(value):
                 if content is not None:
-                    return Keep(self.dump(content))
+                    return NoChange(self.dump(content))
                 return Change(value, value)
             case CompareAndSet(expected, value):
-                standing = version if content is not None else 0
-                if standing != expected:
-                    return Refuse(f"the current version is {standing}", is_past(expected, version))
+                current = version if content is not None else 0
+                if current != expected:
+                    return Refuse(f"the current version is {current}", is_past(expected, version))
                 return Change(value)
             case Delete():
-                return Keep() if content is None else Change(None)
+                return NoChange() if content is None else Change(None)

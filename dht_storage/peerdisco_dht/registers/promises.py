@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from peerdisco_dht.layout.cache import QuorumSets
 from peerdisco_dht.registers.messages import Ballot
-from peerdisco_dht.registers.value import Opened
+from peerdisco_dht.registers.value import DecodedValue
 
 PROMISES_MAX = 4096
 PROMISES_BYTES_MAX = 32 << 20
@@ -31,7 +31,7 @@ class Promise:
 
     sets: QuorumSets
     ballot: Ballot
-    opened: Opened
+    opened: DecodedValue
     size: int = 0
 
 

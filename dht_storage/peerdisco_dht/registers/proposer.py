@@ -28,15 +28,15 @@ from peerdisco_dht.registers.messages import (
     Accept,
     Ballot,
     Operation,
+    OperationResponse,
     Peek,
     Prepare,
-    Replies,
-    Reply,
     Submit,
+    SubmitResponse,
 )
 from peerdisco_dht.registers.promises import Promise, Promises
 from peerdisco_dht.registers.rows import AcceptorRows, row_key
-from peerdisco_dht.registers.value import Kind, Opened, close_value, open_value, perform
+from peerdisco_dht.registers.value import DecodedValue, Kind, close_value, open_value, perform
 from peerdisco_dht.site import Site
 
 BATCH_MAX = 256
@@ -53,9 +53,9 @@ immediate retry would only cost a sync here and refused connections there."""
 SILENCE_BACKOFF_S_MAX = 0.5
 NO_UNANIMITY_S = 5.0
 """How long nothing is proposed in round 0 after an acceptor failed to answer there."""
-PATIENCE_SHARE = 0.75
+TIMEOUT_SHARE = 0.75
 """The part of a caller's timeout after which an undecided operation is reported as such."""
-NEVER_WRITTEN = Opened(0, None, ())
+NEVER_WRITTEN = DecodedValue(0, None, ())
 
 KindOf = Callable[[str], Kind]
 """The kind of a register, by its name; raises BadMessage when there is none."""
@@ -67,7 +67,7 @@ class _TooFewReachable(Exception):
     """A round failed without a refusal: too few acceptors can be reached."""
 
 
-_Outcome = asyncio.Future[tuple[Reply, ...]]
+_Outcome = asyncio.Future[tuple[OperationResponse, ...]]
 _Waiting = tuple[tuple[Operation, ...], _Outcome]
 """Operations and the future of their replies."""
 
@@ -107,7 +107,9 @@ class Proposer:
         self._firsts = 0
         self._no_unanimity_until = 0.0
 
-    async def submit(self, name: str, operations: Sequence[Operation]) -> tuple[Reply, ...]:
+    async def submit(
+        self, name: str, operations: Sequence[Operation]
+    ) -> tuple[OperationResponse, ...]:
         """Perform operations on a register, in order, in one round.
 
         Raises Unavailable when no quorum could be reached; the operations may or may not have
@@ -115,23 +117,25 @@ class Proposer:
         """
         return await self._begin(name, operations)
 
-    async def answer(self, requests: Sequence[Submit], patience_s: float) -> tuple[Replies, ...]:
+    async def respond(
+        self, requests: Sequence[Submit], timeout_s: float
+    ) -> tuple[SubmitResponse, ...]:
         """The replies to each request, or why there are none.
 
         Those that share a call do not wait for each other without end: what is undecided after
-        `patience_s` is answered as such.
+        `timeout_s` is answered as such.
         """
-        outcomes: list[_Outcome | Replies] = []
+        outcomes: list[_Outcome | SubmitResponse] = []
         for request in requests:
             try:
                 outcomes.append(self._begin(request.name, request.operations))
             except (Unavailable, BadMessage) as error:
-                outcomes.append(Replies(unavailable=str(error)))
+                outcomes.append(SubmitResponse(unavailable=str(error)))
         begun = [outcome for outcome in outcomes if isinstance(outcome, asyncio.Future)]
         try:
             if begun:
-                await asyncio.wait(begun, timeout=patience_s)
-            return tuple(map(_replies, outcomes))
+                await asyncio.wait(begun, timeout=timeout_s)
+            return tuple(map(_response_of, outcomes))
         finally:
             for outcome in begun:
                 outcome.cancel()
@@ -163,13 +167,13 @@ class Proposer:
                 batch = _next_batch(queue)
                 operations = [operation for each, _ in batch for operation in each]
                 try:
-                    replies = iter(await self._commit(name, operations))
+                    responses = iter(await self._commit(name, operations))
                 except Unavailable as error:
                     for _, future in batch:
                         _fail(future, str(error), unknown=error.unknown)
                     continue
                 for each, future in batch:
-                    mine = tuple(next(replies) for _ in each)
+                    mine = tuple(next(responses) for _ in each)
                     if not future.done():
                         future.set_result(mine)
         finally:
@@ -183,7 +187,7 @@ class Proposer:
         for _, future in (*batch, *queue.waiting):
             _fail(future, "the storage is stopping", unknown=True)
 
-    async def _commit(self, name: str, operations: Sequence[Operation]) -> list[Reply]:
+    async def _commit(self, name: str, operations: Sequence[Operation]) -> list[OperationResponse]:
         """Have a batch chosen, whatever number of rounds that takes within the limit."""
         kind = self._kind_of(name)
         partition = partition_of_name(name)
@@ -200,12 +204,12 @@ class Proposer:
                 if promise is not None and promise.sets == self._site.layouts.quorum_sets(
                     partition
                 ):
-                    opened, replies = _perform_all(promise.opened, operations, kind)
+                    opened, responses = _perform_all(promise.opened, operations, kind)
                     proposed = True
                     floor = promise.ballot.round + 1
                     if await self._accept(name, kind, promise, opened):
                         self._observe(name, opened.content)
-                        return replies
+                        return responses
                     if promise.ballot.round == 0:
                         continue
             except StaleEpoch:
@@ -242,11 +246,11 @@ class Proposer:
     ) -> tuple[int, Promise | None]:
         """Phase one with a ballot above `floor`; returns the highest round seen and the promise."""
         ballot = Ballot(floor + 1, self._site.me)
-        answers = await self._acceptors.ask(sets, Prepare(name, ballot))
-        highest = max([floor + 1, *(held.promised.round for held in answers.values())])
-        granted = {node: held for node, held in answers.items() if held.granted}
+        responses = await self._acceptors.ask(sets, Prepare(name, ballot))
+        highest = max([floor + 1, *(held.promised.round for held in responses.values())])
+        granted = {node: held for node, held in responses.items() if held.granted}
         if not quorum.reached(granted, sets):
-            if len(granted) == len(answers):
+            if len(granted) == len(responses):
                 raise _TooFewReachable
             return highest, None
         if quorum.is_disputed(granted):
@@ -259,7 +263,7 @@ class Proposer:
             raise Unavailable(f"cannot decode the value of {name}: {error}") from error
         return highest, Promise(sets, ballot, opened)
 
-    async def _accept(self, name: str, kind: Kind, promise: Promise, opened: Opened) -> bool:
+    async def _accept(self, name: str, kind: Kind, promise: Promise, opened: DecodedValue) -> bool:
         """Phase two; on success the next ballot is ours already."""
         upcoming = Ballot(promise.ballot.round + 1, self._site.me)
         value = close_value(opened, kind)
@@ -277,20 +281,20 @@ class Proposer:
 
     async def _accept_first(self, sets: QuorumSets, request: Accept) -> bool:
         """Round 0: all acceptors or nothing."""
-        answers = await self._acceptors.ask_everybody(sets, request)
-        granted = [node for node, held in answers.items() if held.granted]
+        responses = await self._acceptors.ask_unanimous(sets, request)
+        granted = [node for node, held in responses.items() if held.granted]
         if quorum.unanimous(granted, sets):
             return True
-        if len(granted) == len(answers):
+        if len(granted) == len(responses):
             self._no_unanimity_until = asyncio.get_running_loop().time() + NO_UNANIMITY_S
         return False
 
     async def _accept_later(self, sets: QuorumSets, request: Accept) -> bool:
-        answers = await self._acceptors.ask(sets, request)
-        granted = [node for node, held in answers.items() if held.granted]
+        responses = await self._acceptors.ask(sets, request)
+        granted = [node for node, held in responses.items() if held.granted]
         if quorum.reached(granted, sets):
             return True
-        if len(granted) == len(answers):
+        if len(granted) == len(responses):
             raise _TooFewReachable
         return False
 
@@ -306,13 +310,13 @@ def _next_batch(queue: _Queue) -> list[_Waiting]:
 
 
 def _perform_all(
-    opened: Opened, operations: Sequence[Operation], kind: Kind
-) -> tuple[Opened, list[Reply]]:
-    replies = []
+    opened: DecodedValue, operations: Sequence[Operation], kind: Kind
+) -> tuple[DecodedValue, list[OperationResponse]]:
+    responses = []
     for operation in operations:
-        opened, reply = perform(opened, operation, kind)
-        replies.append(reply)
-    return opened, replies
+        opened, response = perform(opened, operation, kind)
+        responses.append(response)
+    return opened, responses
 
 
 def _fail(future: _Outcome, reason: str, *, unknown: bool) -> None:
@@ -321,10 +325,14 @@ def _fail(future: _Outcome, reason: str, *, unknown: bool) -> None:
         future.exception()  # the caller may be gone already
 
 
-def _replies(outcome: _Outcome | Replies) -> Replies:
-    if isinstance(outcome, Replies):
+def _response_of(outcome: _Outcome | SubmitResponse) -> SubmitResponse:
+    if isinstance(outcome, SubmitResponse):
         return outcome
     if not outcome.done():
-        return Replies(unavailable="timed out; the outcome is unknown")
+        return SubmitResponse(unavailable="timed out; the outcome is unknown")
     error = outcome.exception()
-    return Replies(outcome.result()) if error is None else Replies(unavailable=str(error))
+    return (
+        SubmitResponse(outcome.result())
+        if error is None
+        else SubmitResponse(unavailable=str(error))
+    )

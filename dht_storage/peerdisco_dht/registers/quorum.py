@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 
 from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.layout.cache import ABSENT, QuorumSets
-from peerdisco_dht.registers.messages import CORRUPT, ZERO, Held, RegisterValue
+from peerdisco_dht.registers.messages import CORRUPT, ZERO, AcceptorResponse, RegisterValue
 
 
 def acceptors(sets: QuorumSets) -> tuple[str, ...]:
@@ -33,27 +33,27 @@ def hopeless(lost: Collection[str], sets: QuorumSets) -> bool:
     return any(sum(node not in lost for node in members) <= len(members) // 2 for members in sets)
 
 
-def newest(answers: Mapping[str, Held]) -> Held:
+def newest(responses: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
     """The answer with the highest accepted ballot: the value to go on from.
 
     Those of one ballot are equal, unless a disk has changed one: then what most hold counts.
     """
-    latest = _latest(answers)
-    if not is_disputed(answers):
+    latest = _latest(responses)
+    if not is_disputed(responses):
         return latest[0]
     values = [held.value for held in latest if held.value != CORRUPT]
     return max(latest, key=lambda held: (values.count(held.value), _is_readable(held.value)))
 
 
-def is_disputed(answers: Mapping[str, Held]) -> bool:
+def is_disputed(responses: Mapping[str, AcceptorResponse]) -> bool:
     """Whether an acceptor's value of the newest ballot is corrupt, or differs from another's."""
-    first, *others = _latest(answers)
+    first, *others = _latest(responses)
     return first.value == CORRUPT or any(held.value != first.value for held in others)
 
 
-def _latest(answers: Mapping[str, Held]) -> list[Held]:
-    ballot = max(held.accepted for held in answers.values())
-    return [held for held in answers.values() if held.accepted == ballot]
+def _latest(responses: Mapping[str, AcceptorResponse]) -> list[AcceptorResponse]:
+    ballot = max(held.accepted for held in responses.values())
+    return [held for held in responses.values() if held.accepted == ballot]
 
 
 def _is_readable(value: bytes) -> bool:
@@ -64,17 +64,17 @@ def _is_readable(value: bytes) -> bool:
     return True
 
 
-def settled(answers: Mapping[str, Held], sets: QuorumSets) -> Held | None:
+def settled(responses: Mapping[str, AcceptorResponse], sets: QuorumSets) -> AcceptorResponse | None:
     """The value that is certainly chosen, when these answers show one.
 
     A majority of every set reports the same accepted ballot and value, so it is chosen; no later
     one was chosen before the first of them was asked (a later one would intersect them). A ballot
     of round 0 is chosen only when all acceptors report it.
     """
-    best = newest(answers) if answers else Held(granted=True)
+    best = newest(responses) if responses else AcceptorResponse(granted=True)
     same = [
         node
-        for node, held in answers.items()
+        for node, held in responses.items()
         if held.accepted == best.accepted and held.value == best.value
     ]
     first = best.accepted.round == 0 and not is_absent(best)
@@ -82,6 +82,6 @@ def settled(answers: Mapping[str, Held], sets: QuorumSets) -> Held | None:
     return best if is_good and (unanimous if first else reached)(same, sets) else None
 
 
-def is_absent(held: Held) -> bool:
+def is_absent(held: AcceptorResponse) -> bool:
     """Whether nothing was ever accepted."""
     return held.accepted == ZERO

@@ -48,8 +48,8 @@ class Registers:
 
         Of several concurrent creators exactly one wins, and all get its value.
         """
-        reply = await self._router.submit(PREFIX + key, Operation(encode(Create(value))))
-        return reply.answer
+        response = await self._router.submit(PREFIX + key, Operation(encode(Create(value))))
+        return response.output
 
     async def read(self, key: str) -> Versioned | None:
         """The newest value, or None when the register does not exist."""
@@ -62,14 +62,14 @@ class Registers:
         Raises Forgotten when it stayed unanswered so long that its effect is unknown.
         """
         action = encode(CompareAndSet(expected_version, value))
-        reply = await self._router.submit(PREFIX + key, self._router.numbered(action))
-        if reply.result is Result.FORGOTTEN:
+        response = await self._router.submit(PREFIX + key, self._router.numbered(action))
+        if response.result is Result.FORGOTTEN:
             raise Forgotten(key)
-        return reply.result is Result.APPLIED
+        return response.result is Result.APPLIED
 
     async def delete(self, key: str) -> None:
         """Delete the register; a missing one is no error."""
         action = encode(Delete())
-        reply = await self._router.submit(PREFIX + key, self._router.numbered(action))
-        if reply.result is Result.FORGOTTEN:
+        response = await self._router.submit(PREFIX + key, self._router.numbered(action))
+        if response.result is Result.FORGOTTEN:
             raise Forgotten(key)

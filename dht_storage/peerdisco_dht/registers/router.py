@@ -21,14 +21,14 @@ from peerdisco_dht.registers.acceptors import Acceptors
 from peerdisco_dht.registers.batching import Batcher
 from peerdisco_dht.registers.messages import (
     Operation,
+    OperationResponse,
     Peek,
     RegisterValue,
-    Replies,
-    Reply,
     Submit,
+    SubmitResponse,
     Submits,
 )
-from peerdisco_dht.registers.proposer import PATIENCE_SHARE, Proposer
+from peerdisco_dht.registers.proposer import TIMEOUT_SHARE, Proposer
 from peerdisco_dht.registers.service import SUBMIT
 from peerdisco_dht.registers.value import READ
 from peerdisco_dht.site import Site
@@ -51,7 +51,7 @@ class Router:
         self._site = site
         self._proposer = proposer
         self._acceptors = acceptors
-        self._batcher: Batcher[Submit, Replies] = Batcher(
+        self._batcher: Batcher[Submit, SubmitResponse] = Batcher(
             self._send, _size, site.background, CALLS_MAX
         )
         self._session = site.unique()
@@ -64,7 +64,7 @@ class Router:
 
     async def submit(
         self, name: str, operation: Operation, timeout_s: float | None = None
-    ) -> Reply:
+    ) -> OperationResponse:
         """Perform an operation; raises Unavailable when no proposer could in time."""
         request = Submit(name, (operation,))
         failures: list[str] = []
@@ -73,9 +73,9 @@ class Router:
                 while True:
                     epoch = self._site.layouts.epoch
                     for node in self._order(name):
-                        replies = await self._try(node, request, failures)
-                        if replies is not None:
-                            return replies[0]
+                        responses = await self._try(node, request, failures)
+                        if responses is not None:
+                            return responses[0]
                         if self._site.layouts.epoch != epoch:
                             break
                     await asyncio.sleep(self._site.rng.uniform(0, PAUSE_S))
@@ -85,13 +85,13 @@ class Router:
 
     async def _try(
         self, node: NodeId, request: Submit, failures: list[str]
-    ) -> tuple[Reply, ...] | None:
+    ) -> tuple[OperationResponse, ...] | None:
         """The proposer's replies, or None with the reason noted."""
         try:
             if node == self._site.me:  # spares a fifth of the CPU time that batched calls take
-                async with asyncio.timeout(PATIENCE_SHARE * self._site.config.call_timeout_s):
+                async with asyncio.timeout(TIMEOUT_SHARE * self._site.config.call_timeout_s):
                     return await self._proposer.submit(request.name, request.operations)
-            replies = await self._batcher.ask(node, request)
+            responses = await self._batcher.ask(node, request)
         except StaleEpoch:
             return None
         except (OSError, BadMessage, Unavailable) as error:
@@ -99,13 +99,13 @@ class Router:
                 raise Unavailable("the storage is not running", unknown=True) from error
             failures.append(f"{node}: {str(error) or 'timed out'}")
         else:
-            if not replies.unavailable:
-                return replies.items
-            failures.append(f"{node}: {replies.unavailable}")
+            if not responses.unavailable:
+                return responses.items
+            failures.append(f"{node}: {responses.unavailable}")
         del failures[:-1]
         return None
 
-    async def _send(self, node: NodeId, requests: Sequence[Submit]) -> Sequence[Replies]:
+    async def _send(self, node: NodeId, requests: Sequence[Submit]) -> Sequence[SubmitResponse]:
         submits, timeout_s = Submits(tuple(requests)), self._site.config.call_timeout_s
         return (await self._site.epochs.call(node, SUBMIT, submits, timeout_s=timeout_s)).items
 
@@ -134,8 +134,8 @@ class Router:
                 return _value(name, chosen.value)
             if not quorum.reached(held, sets):
                 timeout_s = self._site.config.call_timeout_s
-        reply = await self.submit(name, Operation(READ), timeout_s)
-        return _value(name, reply.answer)
+        response = await self.submit(name, Operation(READ), timeout_s)
+        return _value(name, response.output)
 
     async def read_stale(self, name: str) -> RegisterValue:
         """The newest value among the replicas that respond.

@@ -25,10 +25,10 @@ from peerdisco_dht.registers.messages import (
     NAME_BYTES_MAX,
     ZERO,
     Accept,
+    AcceptorRequest,
+    AcceptorResponse,
     AcceptorRow,
-    Ask,
     Ballot,
-    Held,
     NameEntry,
     NamesPage,
     NamesRequest,
@@ -47,17 +47,17 @@ PAGE_ROWS = 500
 SCAN_ROWS = 50
 """Rows that are read before others have their turn: they come with their values, some of which are
 large."""
-UNREADABLE = Held(granted=False, accepted=Ballot(0, "?"))
+UNREADABLE = AcceptorResponse(granted=False, accepted=Ballot(0, "?"))
 """The answer for a corrupt row. No proposer uses its ballot, so it passes for no new register."""
 _HEAD = struct.Struct(">IIH")
-REMEMBERED_MAX = 4096
+ROWS_CACHED_MAX = 4096
 """Rows that need not be read again, the missing ones included; then all are forgotten."""
-REMEMBERED_BYTES_MAX = 4 << 10
+CACHED_BYTES_MAX = 4 << 10
 """Rows with longer values are not remembered."""
 NAMES_PAGE_MAX = 10_000
-ENTRIES_REMEMBERED_MAX = 256
+ENTRIES_CACHED_MAX = 256
 """Listing entries that need not be encoded again: those of all new names are equal."""
-KEYS_REMEMBERED_MAX = 4096
+KEYS_CACHED_MAX = 4096
 """Storage keys of names: each operation asks for that of its register several times."""
 
 
@@ -73,7 +73,7 @@ class AcceptorRows:
         self._store = store
         self._layouts = layouts
         self._rows = _PendingWrites(store)
-        self._remembered: dict[bytes, AcceptorRow] = {}
+        self._cached: dict[bytes, AcceptorRow] = {}
         self._listeners: list[Callable[[str], None]] = []
 
     def subscribe(self, listener: Callable[[str], None]) -> None:
@@ -92,7 +92,7 @@ class AcceptorRows:
         except BadMessage:
             return False
 
-    async def answer(self, asks: Sequence[Ask]) -> tuple[Held, ...]:
+    async def respond(self, asks: Sequence[AcceptorRequest]) -> tuple[AcceptorResponse, ...]:
         """Answer requests; what the answers promise and contain is durable when this returns.
 
         A peek returns the committed row, as if it had come before writes that are still being
@@ -112,8 +112,8 @@ class AcceptorRows:
                 logger.warning(f"event=corrupt_register name={ask.name} {error=}")
                 held.append(UNREADABLE)
                 continue
-            after, answer = _apply(row, ask)
-            held.append(answer)
+            after, response = _apply(row, ask)
+            held.append(response)
             if after is not row:
                 changed[key] = after
                 writes.append((key, encode_row(key, after)))
@@ -126,7 +126,7 @@ class AcceptorRows:
                     for listener in self._listeners:
                         listener(ask.name)
         for key, row in changed.items():
-            self._remember(key, row)
+            self._cache(key, row)
         await self._commit(writes)
         return tuple(held)
 
@@ -169,21 +169,21 @@ class AcceptorRows:
         return NamesPage(names, entries, more=len(found) > limit)
 
     def _row(self, key: bytes) -> AcceptorRow:
-        known = self._remembered.get(key)
+        known = self._cached.get(key)
         if known is not None:
             return known
         row = decode_row(key, self._rows.get(key))
-        self._remember(key, row)
+        self._cache(key, row)
         return row
 
-    def _remember(self, key: bytes, row: AcceptorRow) -> None:
+    def _cache(self, key: bytes, row: AcceptorRow) -> None:
         """Keep the newest row that was handed to the store, unless it is a large one."""
-        if len(self._remembered) >= REMEMBERED_MAX:
-            self._remembered.clear()
-        if len(row.value) <= REMEMBERED_BYTES_MAX:
-            self._remembered[key] = row
+        if len(self._cached) >= ROWS_CACHED_MAX:
+            self._cached.clear()
+        if len(row.value) <= CACHED_BYTES_MAX:
+            self._cached[key] = row
         else:
-            self._remembered.pop(key, None)
+            self._cached.pop(key, None)
 
 
 class _PendingWrites:
@@ -215,7 +215,7 @@ class _PendingWrites:
                 del self._ahead[key]
 
 
-@lru_cache(ENTRIES_REMEMBERED_MAX)
+@lru_cache(ENTRIES_CACHED_MAX)
 def _encoded(entry: NameEntry) -> bytes:
     return encode(entry)
 
@@ -245,7 +245,7 @@ def decode_row(key: bytes, data: bytes | None) -> AcceptorRow:
     return AcceptorRow(promised, accepted, value if crc32(value) == value_check else CORRUPT)
 
 
-def _apply(row: AcceptorRow, ask: Prepare | Accept) -> tuple[AcceptorRow, Held]:
+def _apply(row: AcceptorRow, ask: Prepare | Accept) -> tuple[AcceptorRow, AcceptorResponse]:
     if isinstance(ask, Prepare):
         return acceptor.prepare(row, ask)
     return acceptor.accept(row, ask)
@@ -284,7 +284,7 @@ def _next_start(partitions: Sequence[int], after: bytes) -> bytes:
     return max(start_of(partitions[place]), after + b"\0") if place < len(partitions) else b""
 
 
-@lru_cache(KEYS_REMEMBERED_MAX)
+@lru_cache(KEYS_CACHED_MAX)
 def row_key(name: str) -> bytes:
     """The storage key of a register; raises BadMessage for an invalid name."""
     encoded = name.encode()

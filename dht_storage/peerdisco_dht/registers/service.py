@@ -10,20 +10,20 @@ from peerdisco_dht.calls import Method
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.registers.acceptors import ACCEPT
 from peerdisco_dht.registers.messages import (
-    Asks,
-    HeldItems,
+    AcceptorRequests,
+    AcceptorResponses,
     NamesPage,
     NamesRequest,
     PartitionsPage,
     PartitionsRequest,
-    RepliesItems,
+    SubmitResponses,
     Submits,
 )
-from peerdisco_dht.registers.proposer import PATIENCE_SHARE, Proposer
+from peerdisco_dht.registers.proposer import TIMEOUT_SHARE, Proposer
 from peerdisco_dht.registers.rows import AcceptorRows
 from peerdisco_dht.site import Site
 
-SUBMIT = Method("dht/register/submit", Submits, RepliesItems)
+SUBMIT = Method("dht/register/submit", Submits, SubmitResponses)
 NAMES = Method("dht/register/names", NamesRequest, NamesPage)
 PARTITIONS = Method("dht/register/partitions", PartitionsRequest, PartitionsPage)
 
@@ -31,12 +31,12 @@ PARTITIONS = Method("dht/register/partitions", PartitionsRequest, PartitionsPage
 def serve_registers(site: Site, rows: AcceptorRows, proposer: Proposer) -> None:
     """Answer peers for this node's rows and its proposer."""
 
-    async def accept(_peer: NodeId, asks: Asks) -> HeldItems:
-        return HeldItems(await rows.answer(asks.items))
+    async def accept(_peer: NodeId, asks: AcceptorRequests) -> AcceptorResponses:
+        return AcceptorResponses(await rows.respond(asks.items))
 
-    async def submit(_peer: NodeId, request: Submits) -> RepliesItems:
-        patience_s = PATIENCE_SHARE * site.config.call_timeout_s
-        return RepliesItems(await proposer.answer(request.items, patience_s))
+    async def submit(_peer: NodeId, request: Submits) -> SubmitResponses:
+        timeout_s = TIMEOUT_SHARE * site.config.call_timeout_s
+        return SubmitResponses(await proposer.respond(request.items, timeout_s))
 
     async def names(_peer: NodeId, request: NamesRequest) -> NamesPage:
         return rows.names(request)

@@ -18,9 +18,9 @@ import msgspec
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.registers.messages import (
     Operation,
+    OperationResponse,
     Refusal,
     RegisterValue,
-    Reply,
     Result,
     Session,
 )
@@ -30,8 +30,8 @@ READ = b""
 
 SESSIONS_KEPT = 64
 """Sessions that a register remembers for good; beyond them those go that have rested for
-REST_S."""
-REST_S = 3600
+IDLE_S."""
+IDLE_S = 3600
 SESSIONS_MAX = 1024
 """Sessions that a register remembers at all; the least recently used one is forgotten first."""
 RECENT_MAX = 128
@@ -48,20 +48,20 @@ class Change:
 
     Attributes:
         content: The new content, or None to delete it.
-        answer: What the operation returns.
+        output: What the operation returns.
         quiet: True when users cannot see the change, so that the version stays.
     """
 
     content: object | None
-    answer: bytes = b""
+    output: bytes = b""
     quiet: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Keep:
+class NoChange:
     """The action changes nothing, and that is fine."""
 
-    answer: bytes = b""
+    output: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,14 +70,14 @@ class Refuse:
 
     Attributes:
         reason: Why.
-        for_good: True when it can never hold again, so that this answer need not be remembered.
+        permanent: True when it can never hold again, so that this answer need not be remembered.
     """
 
     reason: str
-    for_good: bool = False
+    permanent: bool = False
 
 
-Verdict = Change | Keep | Refuse
+Decision = Change | NoChange | Refuse
 
 
 def is_past(expected: int, version: int) -> bool:
@@ -100,12 +100,12 @@ class Kind(Protocol):
     def is_hidden(self, content: object) -> bool:
         """Whether the register does not exist for its users although it has this content."""
 
-    def apply(self, content: object | None, version: int, action: bytes) -> Verdict:
+    def apply(self, content: object | None, version: int, action: bytes) -> Decision:
         """What an action does to the content; raises BadMessage for an unknown action."""
 
 
 @dataclass(frozen=True, slots=True)
-class Opened:
+class DecodedValue:
     """A register's value with its content decoded."""
 
     version: int
@@ -113,15 +113,15 @@ class Opened:
     sessions: tuple[Session, ...]
 
 
-def open_value(data: bytes, kind: Kind) -> Opened:
+def open_value(data: bytes, kind: Kind) -> DecodedValue:
     """Decode what acceptors hold; nothing accepted is the value of a register never written."""
     value = decode(data, RegisterValue) if data else RegisterValue()
     held = value.hidden if value.data is None else value.data
     content = kind.load(held) if held is not None else None
-    return Opened(value.version, content, value.sessions)
+    return DecodedValue(value.version, content, value.sessions)
 
 
-def close_value(opened: Opened, kind: Kind) -> bytes:
+def close_value(opened: DecodedValue, kind: Kind) -> bytes:
     """Encode a value for acceptors."""
     if opened.content is None:
         return encode(RegisterValue(opened.version, None, opened.sessions))
@@ -130,58 +130,60 @@ def close_value(opened: Opened, kind: Kind) -> bytes:
     return encode(RegisterValue(opened.version, data, opened.sessions, hidden))
 
 
-def perform(opened: Opened, operation: Operation, kind: Kind) -> tuple[Opened, Reply]:
+def perform(
+    opened: DecodedValue, operation: Operation, kind: Kind
+) -> tuple[DecodedValue, OperationResponse]:
     """Apply one operation, unless it was applied before."""
     if operation.action == READ:
-        seen = close_value(Opened(opened.version, opened.content, ()), kind)
-        return opened, Reply(Result.KEPT, opened.version, seen)
+        seen = close_value(DecodedValue(opened.version, opened.content, ()), kind)
+        return opened, OperationResponse(Result.KEPT, opened.version, seen)
     if operation.session:
         earlier = _recall(opened.sessions, operation)
         if earlier is not None:
             return opened, earlier
-    verdict = _judge(opened, operation, kind)
-    version, content, answer = opened.version, opened.content, b""
-    match verdict:
-        case Refuse(reason, for_good):
+    decision = _judge(opened, operation, kind)
+    version, content, output = opened.version, opened.content, b""
+    match decision:
+        case Refuse(reason, permanent):
             reason = reason[:REASON_CHARACTERS_MAX]
             sessions = opened.sessions
-            if not for_good:
+            if not permanent:
                 sessions = _remember(sessions, operation, version, reason)
-            refused = Opened(version, content, sessions)
-            return refused, Reply(Result.REFUSED, version, reason.encode())
-        case Keep(answer):
+            refused = DecodedValue(version, content, sessions)
+            return refused, OperationResponse(Result.REFUSED, version, reason.encode())
+        case NoChange(output):
             result = Result.KEPT
-        case Change(content, answer, quiet):
+        case Change(content, output, quiet):
             version = version if quiet else version + 1
             result = Result.APPLIED
     sessions = _remember(opened.sessions, operation, version)
-    return Opened(version, content, sessions), Reply(result, version, answer)
+    return DecodedValue(version, content, sessions), OperationResponse(result, version, output)
 
 
-def _judge(opened: Opened, operation: Operation, kind: Kind) -> Verdict:
+def _judge(opened: DecodedValue, operation: Operation, kind: Kind) -> Decision:
     try:
-        verdict = kind.apply(opened.content, opened.version, operation.action)
+        decision = kind.apply(opened.content, opened.version, operation.action)
     except BadMessage as error:
         return Refuse(str(error))
-    if operation.session and not isinstance(verdict, Refuse) and verdict.answer:
+    if operation.session and not isinstance(decision, Refuse) and decision.output:
         # Such answers may be long, and are not kept for a retry.
-        return Refuse("an operation with an answer must not have a session", for_good=True)
-    return verdict
+        return Refuse("an operation with an answer must not have a session", permanent=True)
+    return decision
 
 
-def _recall(sessions: tuple[Session, ...], operation: Operation) -> Reply | None:
+def _recall(sessions: tuple[Session, ...], operation: Operation) -> OperationResponse | None:
     """The reply to a retry, or None when the operation is new."""
     for session in sessions:
         if session.name != operation.session:
             continue
         if operation.sequence in session.sequences:
             place = session.sequences.index(operation.sequence)
-            return Reply(Result.APPLIED, session.versions[place])
+            return OperationResponse(Result.APPLIED, session.versions[place])
         for refusal in session.refusals:
             if refusal.sequence == operation.sequence:
-                return Reply(Result.REFUSED, refusal.version, refusal.reason.encode())
+                return OperationResponse(Result.REFUSED, refusal.version, refusal.reason.encode())
         if operation.sequence <= session.floor:
-            return Reply(Result.FORGOTTEN, 0)
+            return OperationResponse(Result.FORGOTTEN, 0)
     return None
 
 
@@ -203,10 +205,10 @@ def _remember(
     else:
         mine = _with(mine, operation.sequence, version)
     mine = msgspec.structs.replace(mine, used=operation.at)
-    return (*_lasting(others, operation.at), mine)
+    return (*_retained(others, operation.at), mine)
 
 
-def _lasting(sessions: Sequence[Session], now: int) -> Sequence[Session]:
+def _retained(sessions: Sequence[Session], now: int) -> Sequence[Session]:
     """The sessions to keep when another is added; those with refusals only are dropped first.
 
     Many clients that lose a race must not displace the session that won it.
@@ -216,12 +218,12 @@ def _lasting(sessions: Sequence[Session], now: int) -> Sequence[Session]:
         return sessions
     places = sorted(range(len(sessions)), key=lambda place: bool(sessions[place].sequences))
     over_limit = len(sessions) - SESSIONS_MAX + 1
-    rested = [
+    idle = [
         place
         for rank, place in enumerate(places)
-        if rank < over_limit or not now or now - sessions[place].used >= REST_S
+        if rank < over_limit or not now or now - sessions[place].used >= IDLE_S
     ]
-    gone = set(rested[:excess])
+    gone = set(idle[:excess])
     return [session for place, session in enumerate(sessions) if place not in gone]
 
 

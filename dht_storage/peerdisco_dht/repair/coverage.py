@@ -19,7 +19,7 @@ SCARCE_MAX = 100_000
 """Blobs with few copies that are remembered."""
 
 
-class Rarest:
+class ScarceBlobs:
     """Blobs with few copies: no more than half of those wanted.
 
     As many nodes may be lost at a time as leave a majority, and a blob that has more copies than
@@ -71,18 +71,18 @@ class Coverage:
     """How far the walk through a node's blobs is, and which of them have few copies."""
 
     def __init__(self) -> None:
-        self._walking = False
+        self._scanning = False
         self._checked = 0
         self._began = 0.0
         self._passed = 0.0
         self._next_since = 0
         self._since = 0
         self._overflowed = False
-        self._rarest = Rarest()
+        self._rarest = ScarceBlobs()
 
     def scan_begins(self, now: float, since: int) -> None:
         """A look at all blobs begins, under the placement of this epoch."""
-        self._walking, self._checked = True, 0
+        self._scanning, self._checked = True, 0
         self._began, self._passed, self._next_since = now, 0.0, since
         self._overflowed = False
 
@@ -93,7 +93,7 @@ class Coverage:
 
     def scan_ends(self) -> None:
         """All blobs were looked at; what does not fit in here is found by the next walk."""
-        self._walking = False
+        self._scanning = False
         if not self._overflowed:
             self._since = self._next_since
 
@@ -108,7 +108,7 @@ class Coverage:
         if copies is not None:
             self.note(blob, copies + 1, wanted)
 
-    def tell(
+    def complete(
         self, progress: RepairProgress, now: float, matters: Callable[[str], bool], lost: int = 0
     ) -> RepairProgress:
         """Complete what the backlog says. Blobs that do not matter any more are forgotten.
@@ -116,12 +116,12 @@ class Coverage:
         `lost`: how many nodes have the rarest blob that this one has lost, 0 when none is rare.
         """
         left_s = 0.0
-        if self._walking:
+        if self._scanning:
             left_s = (now - self._began) * (1 / self._passed - 1) if self._passed else -1.0
         fewest = [copies for copies in (self._rarest.fewest(matters), lost) if copies]
         return msgspec.structs.replace(
             progress,
-            walking=self._walking,
+            walking=self._scanning,
             checked=self._checked,
             since=self._since,
             fewest=min(fewest, default=0),

@@ -33,7 +33,7 @@ RECENT_S = 86400.0
 """A copy that the replica has read more recently is not read again, since that takes long."""
 
 
-class Excess:
+class ExcessCopies:
     """Deletes excess copies while this node leaves, or else turns them into caches.
 
     Args:
@@ -118,11 +118,11 @@ class Excess:
             for blob, row in copies
         ]
         try:
-            answers = await self._sender.hold(replica, holds)
+            responses = await self._sender.hold(replica, holds)
         except (OSError, BadMessage):
             return []
         return [
-            hold.id for hold, each in zip(holds, answers, strict=True) if each.copy is Copy.HELD
+            hold.id for hold, each in zip(holds, responses, strict=True) if each.copy is Copy.HELD
         ]
 
     async def _remove(self, blob: str) -> None:

@@ -17,22 +17,22 @@ from collections.abc import Mapping, Sequence
 
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import partition_of_blob
-from peerdisco_dht.blobs.messages import BATCH_MAX, Held, Look
+from peerdisco_dht.blobs.messages import BATCH_MAX, CheckRequest, Held
 from peerdisco_dht.calls import Method
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.ports import NodeId
-from peerdisco_dht.repair.coverage import Rarest
+from peerdisco_dht.repair.coverage import ScarceBlobs
 from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
 
-LOOK = Method("dht/blob/look", Look, Held)
+CHECK = Method("dht/blob/look", CheckRequest, Held)
 LOST_MAX = 10_000
 """Missing copies that are remembered. One message names BATCH_MAX of them, and one batch goes out
 in each `retry_s`, so that a broken disk does not keep the cluster busy with questions."""
 
 
-class Missing:
+class MissingCopies:
     """The copies that this node should have and has lost.
 
     Attributes:
@@ -44,7 +44,7 @@ class Missing:
         self._blob_store = blob_store
         self._lost: dict[str, tuple[float, float]] = {}
         """When to ask for each, and how long to wait after that."""
-        self._rarest = Rarest()
+        self._rarest = ScarceBlobs()
         self._due = asyncio.Event()
         self.news = asyncio.Event()
         blob_store.on_lost(self._on_lost)
@@ -78,9 +78,11 @@ class Missing:
         }
         return set(await self.replicas_among(replica_sets))
 
-    async def replicas_among(self, whom: Mapping[str, Sequence[NodeId]]) -> dict[str, list[NodeId]]:
+    async def replicas_among(
+        self, nodes_by_blob: Mapping[str, Sequence[NodeId]]
+    ) -> dict[str, list[NodeId]]:
         """Which of some nodes besides this one have a replica of each blob."""
-        held, _ = await self._ask(whom, only_tell=True)
+        held, _ = await self._ask(nodes_by_blob, report_only=True)
         return held
 
     def _on_lost(self, blob: str) -> None:
@@ -125,24 +127,25 @@ class Missing:
         return self._rarest.copies(blob) is not None
 
     async def _ask(
-        self, whom: Mapping[str, Sequence[NodeId]], *, only_tell: bool = False
+        self, nodes_by_blob: Mapping[str, Sequence[NodeId]], *, report_only: bool = False
     ) -> tuple[dict[str, list[NodeId]], list[str]]:
         """The nodes that have each blob, if any; and the blobs for which a node was silent."""
         asks: dict[NodeId, list[str]] = {}
-        for blob, nodes in whom.items():
+        for blob, nodes in nodes_by_blob.items():
             for node in nodes:
                 if node != self._site.me:
                     asks.setdefault(node, []).append(blob)
-        answers = await ask_all(
-            list(asks), lambda node: self._site.call(node, LOOK, Look(tuple(asks[node]), only_tell))
+        responses = await ask_all(
+            list(asks),
+            lambda node: self._site.call(node, CHECK, CheckRequest(tuple(asks[node]), report_only)),
         )
         held: dict[str, list[NodeId]] = {}
         silent: list[str] = []
-        for node, answer in answers.items():
-            if isinstance(answer, Exception):
+        for node, response in responses.items():
+            if isinstance(response, Exception):
                 silent += asks[node]
             else:
-                for blob, has in zip(asks[node], answer.held, strict=False):
+                for blob, has in zip(asks[node], response.held, strict=False):
                     if has:
                         held.setdefault(blob, []).append(node)
         return held, silent

@@ -36,10 +36,10 @@ from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import (
     BATCH_MAX,
     BlobRow,
+    CheckRequest,
     Copy,
     Held,
     Hold,
-    Look,
     Role,
     Stored,
     Verdict,
@@ -53,8 +53,8 @@ from peerdisco_dht.pacing import Throttle
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.backlog import Backlog, RepairProgress, Transfer
 from peerdisco_dht.repair.coverage import Coverage
-from peerdisco_dht.repair.excess import Excess
-from peerdisco_dht.repair.missing import LOOK, Missing
+from peerdisco_dht.repair.excess import ExcessCopies
+from peerdisco_dht.repair.missing import CHECK, MissingCopies
 from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
@@ -95,10 +95,10 @@ class Repair:
         self._coverage = Coverage()
         self._overflowed = False
         self._since = site.layouts.layout.since
-        self.missing = Missing(site, blob_store)
-        self._excess = Excess(site, blob_store, sender, replica_sets, self._try_again)
+        self.missing = MissingCopies(site, blob_store)
+        self._excess = ExcessCopies(site, blob_store, sender, replica_sets, self._try_again)
         site.layouts.subscribe(self._on_layout)
-        site.serve(LOOK, self._look)
+        site.serve(CHECK, self._serve_check)
 
     def check_soon(self, blob: str) -> None:
         """Look after a blob on this node soon."""
@@ -109,7 +109,7 @@ class Repair:
         """How far this node is."""
         now = asyncio.get_running_loop().time()
         backlog, lost = self._backlog.progress(now), self.missing.fewest()
-        return self._coverage.tell(backlog, now, self._matters, lost)
+        return self._coverage.complete(backlog, now, self._matters, lost)
 
     def _matters(self, blob: str) -> bool:
         row = self._blob_store.row(blob)
@@ -131,10 +131,10 @@ class Repair:
             self._since = layout.since
             self._scan_due.set()
 
-    async def _look(self, _peer: NodeId, request: Look) -> Held:
+    async def _serve_check(self, _peer: NodeId, request: CheckRequest) -> Held:
         """A peer reports blobs that lack copies; check them, and answer which of them are here."""
         blobs = request.ids[:BATCH_MAX]
-        if request.only_tell:
+        if request.report_only:
             return Held(tuple(self._blob_store.counts(blob) for blob in blobs))
         for blob in blobs:
             if blob not in self._backlog:
@@ -209,7 +209,7 @@ class Repair:
         while rows := self._blob_store.scan(after, BATCH_MAX):
             after = rows[-1][0]
             chosen = [each for each in rows if caches or each[1].role is Role.REPLICA]
-            await self._check(chosen, walking=True)
+            await self._check(chosen, scanning=True)
             self._coverage.scan_passes(after, len(rows))
         self._coverage.scan_ends()
 
@@ -217,7 +217,7 @@ class Repair:
         self,
         rows: Sequence[tuple[str, BlobRow]],
         *,
-        walking: bool = False,
+        scanning: bool = False,
         take_over: bool = False,
     ) -> None:
         """Check a batch of blobs; those whose replicas did not all respond are tried again.
@@ -231,18 +231,18 @@ class Repair:
             if row.where is not Where.NOWHERE and row.trashed is None and self._nodes(blob, row)
         }
         asked = asyncio.get_running_loop().time()
-        answers = await self._ask_homes(mine)
-        standing = await self._standing_in(mine, answers)
+        responses = await self._ask_replicas(mine)
+        stand_ins = await self._standing_in(mine, responses)
         others: dict[NodeId, list[str]] = {}
         for blob, row in mine.items():
             # A replica of a new layout was not asked and counts as silent.
             state = {
-                replica: answers.get(replica, {}).get(blob) for replica in self._others(blob, row)
+                replica: responses.get(replica, {}).get(blob) for replica in self._others(blob, row)
             }
             holding = [h for h, s in state.items() if s and s.copy is Copy.HELD]
-            holders = (*holding, *standing.get(blob, ()))
+            holders = (*holding, *stand_ins.get(blob, ()))
             self._coverage.note(blob, 1 + len(holders), len(self._nodes(blob, row)))
-            if walking and holding and row.role is Role.CACHE:
+            if scanning and holding and row.role is Role.CACHE:
                 continue
             sender = self._site.me if take_over else self._sender_of(blob, row, holding)
             try:
@@ -253,7 +253,8 @@ class Repair:
                 self._try_again(blob)
         # Whose turn it is may not know: it can have got its own copy a moment ago.
         await ask_all(
-            list(others), lambda node: self._site.call(node, LOOK, Look(tuple(others[node])))
+            list(others),
+            lambda node: self._site.call(node, CHECK, CheckRequest(tuple(others[node]))),
         )
 
     async def _act(
@@ -303,11 +304,11 @@ class Repair:
         return False
 
     async def _standing_in(
-        self, rows: Mapping[str, BlobRow], answers: Mapping[NodeId, Mapping[str, Stored]]
+        self, rows: Mapping[str, BlobRow], responses: Mapping[NodeId, Mapping[str, Stored]]
     ) -> Mapping[str, Sequence[NodeId]]:
         """Other nodes that store each blob in place of full replicas."""
-        told = [each for answer in answers.values() for each in answer.items()]
-        full = dict.fromkeys(blob for blob, stored in told if stored.copy is Copy.FULL)
+        reported = [each for response in responses.values() for each in response.items()]
+        full = dict.fromkeys(blob for blob, stored in reported if stored.copy is Copy.FULL)
         return await self.missing.replicas_among(
             {blob: self._stand_ins(blob, rows[blob]) for blob in full}
         )
@@ -317,15 +318,15 @@ class Repair:
         replica_set = self._site.layouts.replica_set(partition_of_blob(blob))
         if self._site.me in replica_set:
             return False
-        told = [s.replicas for h in replica_set if (s := state.get(h)) and s.copy is Copy.HELD]
-        if not told or not await self._blob_store.set_replicas(blob, told[0]):
+        reported = [s.replicas for h in replica_set if (s := state.get(h)) and s.copy is Copy.HELD]
+        if not reported or not await self._blob_store.set_replicas(blob, reported[0]):
             return False
         self._try_again(blob)
         return True
 
-    async def _is_garbage(self, blob: str, row: BlobRow, told: Iterable[Stored | None]) -> bool:
+    async def _is_garbage(self, blob: str, row: BlobRow, reported: Iterable[Stored | None]) -> bool:
         """Delete an extra copy when those of the replicas are trashed: it would outlive them."""
-        held = [s.trashed for s in told if s and s.copy is Copy.HELD]
+        held = [s.trashed for s in reported if s and s.copy is Copy.HELD]
         if self._site.me in self._nodes(blob, row) or not held or not all(held):
             return False
 
@@ -385,7 +386,7 @@ class Repair:
         able = [replica for replica in nodes if replica == self._site.me or replica in holding]
         return min(able, key=lambda replica: rank(blob, replica), default=self._site.me)
 
-    async def _ask_homes(self, rows: dict[str, BlobRow]) -> dict[NodeId, dict[str, Stored]]:
+    async def _ask_replicas(self, rows: dict[str, BlobRow]) -> dict[NodeId, dict[str, Stored]]:
         """The answer of each replica for each blob; nothing where it does not respond."""
         asks: dict[NodeId, list[Hold]] = {}
         for blob, row in rows.items():
@@ -393,16 +394,16 @@ class Repair:
             for replica in self._others(blob, row):
                 asks.setdefault(replica, []).append(hold)
         alive = self._site.members.alive()
-        answers = await ask_all(
+        responses = await ask_all(
             [replica for replica in asks if replica in alive],
             lambda replica: self._sender.hold(replica, asks[replica]),
         )
-        told: dict[NodeId, dict[str, Stored]] = {replica: {} for replica in asks}
-        for replica, answer in answers.items():
-            if not isinstance(answer, Exception):
-                items = zip(asks[replica], answer, strict=True)
-                told[replica] = {hold.id: s for hold, s in items if s.copy is not Copy.FAILED}
-        return told
+        reported: dict[NodeId, dict[str, Stored]] = {replica: {} for replica in asks}
+        for replica, response in responses.items():
+            if not isinstance(response, Exception):
+                items = zip(asks[replica], response, strict=True)
+                reported[replica] = {hold.id: s for hold, s in items if s.copy is not Copy.FAILED}
+        return reported
 
     # -- sending what is lacking
 
@@ -457,11 +458,11 @@ class Repair:
 
         They go through it in order of ids, so this begins at the end.
         """
-        now, patience_s = asyncio.get_running_loop().time(), 2 * self._site.config.retry_s
+        now, delay_s = asyncio.get_running_loop().time(), 2 * self._site.config.retry_s
         chosen: list[tuple[str, BlobRow]] = []
         while self._left_to_others and len(chosen) < TAKEN_OVER:
             blob, since = self._left_to_others.popitem()
-            if now - since < patience_s:
+            if now - since < delay_s:
                 self._left_to_others[blob] = since
                 break
             if (row := self._blob_store.row(blob)) is not None:

@@ -57,7 +57,7 @@ class ReplicaRequests:
         self._repair = repair
         self._sent: OrderedDict[tuple[str, int], None] = OrderedDict()
         self._newest: dict[str, TagHead] = {}
-        site.serve(REQUEST, self._answer)
+        site.serve(REQUEST, self._serve)
 
     def observe(self, register: str, head: TagHead) -> None:
         """Look at a head that was just chosen."""
@@ -74,10 +74,10 @@ class ReplicaRequests:
 
     async def _notify(self, register: str) -> None:
         """Notify the replicas of what the newest head names, until there is no newer one."""
-        told = None
+        notified = None
         try:
-            while (head := self._newest[register]) is not told:
-                told = head
+            while (head := self._newest[register]) is not notified:
+                notified = head
                 replicas = replicas_of(dict(head.attributes))
                 blobs = await self._named(self._unsent(head, replicas))
                 fresh = [blob for blob in blobs if (blob, replicas) not in self._sent]
@@ -89,10 +89,10 @@ class ReplicaRequests:
 
     def _unsent(self, head: TagHead, replicas: int) -> TagHead:
         """The head without the segments that were sent: so was all that they name."""
-        told = dict.fromkeys(blob for blob in segments(head) if (blob, replicas) in self._sent)
-        for blob in told:
+        sent = dict.fromkeys(blob for blob in segments(head) if (blob, replicas) in self._sent)
+        for blob in sent:
             self._sent.move_to_end((blob, replicas))  # to forget one costs reading it again
-        items = [i for i in head.items if not (isinstance(i, Segment) and i.blob in told)]
+        items = [i for i in head.items if not (isinstance(i, Segment) and i.blob in sent)]
         return msgspec.structs.replace(head, items=tuple(items))
 
     async def _notify_replicas(self, blobs: Sequence[str], replicas: int) -> None:
@@ -106,14 +106,14 @@ class ReplicaRequests:
                 some = tuple(asks[node][start : start + BATCH_MAX])
                 await self._site.call(node, REQUEST, ReplicaRequest(some, replicas))
 
-        answers = await ask_all(list(asks), notify)
-        if any(isinstance(answer, Exception) for answer in answers.values()):
+        responses = await ask_all(list(asks), notify)
+        if any(isinstance(response, Exception) for response in responses.values()):
             return
         self._sent.update(dict.fromkeys((blob, replicas) for blob in blobs))
         while len(self._sent) > SENT_MAX:
             self._sent.popitem(last=False)
 
-    async def _answer(self, _peer: NodeId, request: ReplicaRequest) -> Nothing:
+    async def _serve(self, _peer: NodeId, request: ReplicaRequest) -> Nothing:
         for blob in request.ids[:BATCH_MAX]:
             row = self._blob_store.row(blob)
             count = self._replica_sets.count

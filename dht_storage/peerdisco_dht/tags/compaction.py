@@ -80,8 +80,8 @@ class Compactor:
             else:
                 urls = tuple(item.urls for item in run if isinstance(item, Entry))
                 action = Compact(behind, urls, await self._write(urls))
-            reply = await self._router.submit(register, Operation(encode(action)))
-            logger.debug(f"event=compacted register={register} items={len(run)} {reply.result=}")
+            response = await self._router.submit(register, Operation(encode(action)))
+            logger.debug(f"event=compacted register={register} items={len(run)} {response.result=}")
         except (StorageError, BadMessage) as error:
             logger.info(f"event=compaction_failed register={register} {error=}")
         finally:
@@ -132,8 +132,8 @@ def run_to_compact(head: TagHead) -> Run | None:
     behind = characters = 0
     run: list[Item] = []
     for item in reversed(head.items):
-        room = len(run) < SEGMENT_ENTRIES_MAX and characters < SEGMENT_CHARACTERS_MAX
-        if isinstance(item, Entry) and room:
+        fits = len(run) < SEGMENT_ENTRIES_MAX and characters < SEGMENT_CHARACTERS_MAX
+        if isinstance(item, Entry) and fits:
             run.append(item)
             characters += sum(map(len, item.urls))
         elif run:

@@ -24,7 +24,7 @@ from peerdisco_common.codec import BadMessage, Message, convert, decode, encode,
 from peerdisco_dht.blobs.replica_sets import USUAL, raised
 from peerdisco_dht.errors import BadName, Limit, Unavailable
 from peerdisco_dht.registers.messages import RegisterValue
-from peerdisco_dht.registers.value import Change, Keep, Refuse, Verdict, is_past
+from peerdisco_dht.registers.value import Change, Decision, NoChange, Refuse, is_past
 from peerdisco_dht.tags.tokens import NO_CLAIM, Claim, Secret, TokenKind, may_write
 
 TAIL_MAX = 256
@@ -226,9 +226,9 @@ class EndQuarantine(Message, frozen=True, array_like=True, tag="end"):
     generation: int
 
 
-Write = Append | Replace | DeleteTag | Undelete | SetAttribute | SetToken
+WriteAction = Append | Replace | DeleteTag | Undelete | SetAttribute | SetToken
 """What callers ask for."""
-Action = Write | Compact | EndQuarantine
+Action = WriteAction | Compact | EndQuarantine
 
 
 class _Request(Message, frozen=True, array_like=True):
@@ -287,7 +287,7 @@ class TagKind:
         """Whether the tag is deleted and can be brought back."""
         return isinstance(content, TagHead) and content.deleted
 
-    def apply(self, content: object | None, version: int, action: bytes) -> Verdict:
+    def apply(self, content: object | None, version: int, action: bytes) -> Decision:
         """What an action does to a head."""
         assert content is None or isinstance(content, TagHead)
         request = convert([load(action)], _Request).action
@@ -324,17 +324,17 @@ def _allowed(head: TagHead, request: Action) -> bool:
     return isinstance(request, Compact | EndQuarantine) or may_write(head, request.claim.token)
 
 
-def _append(head: TagHead | None, version: int, request: Append) -> Verdict:
+def _append(head: TagHead | None, version: int, request: Append) -> Decision:
     if request.seen is not None and request.seen != version:
-        return Refuse(f"{CONFLICT}: the tag has changed", for_good=True)
+        return Refuse(f"{CONFLICT}: the tag has changed", permanent=True)
     refusal = _check_version(head, version, request.if_version)
     if refusal is not None:
         return refusal
-    standing = head.attributes if head is not None else None
-    attributes = raised(standing, request.replicas, request.usual)
-    if head is not None and not request.items and attributes == standing:
-        return Keep()
-    if attributes != standing and len(attributes) > ATTRIBUTES_MAX:
+    current = head.attributes if head is not None else None
+    attributes = raised(current, request.replicas, request.usual)
+    if head is not None and not request.items and attributes == current:
+        return NoChange()
+    if attributes != current and len(attributes) > ATTRIBUTES_MAX:
         return Refuse(TOO_MANY_ATTRIBUTES)
     head = head or _created(request.claim)
     items = (*request.items, *head.items)
@@ -344,7 +344,7 @@ def _append(head: TagHead | None, version: int, request: Append) -> Verdict:
     return _changed(head, event, items=items, attributes=attributes)
 
 
-def _replace(head: TagHead | None, version: int, request: Replace) -> Verdict:
+def _replace(head: TagHead | None, version: int, request: Replace) -> Decision:
     refusal = _check_version(head, version, request.if_version)
     if refusal is not None:
         return refusal
@@ -354,18 +354,18 @@ def _replace(head: TagHead | None, version: int, request: Replace) -> Verdict:
     return _changed(head or _created(request.claim), event, items=request.items)
 
 
-def _delete(head: TagHead | None, version: int, request: DeleteTag) -> Verdict:
+def _delete(head: TagHead | None, version: int, request: DeleteTag) -> Decision:
     refusal = _check_version(head, version, request.if_version)
     if refusal is not None:
         return refusal
     if head is None:
-        return Keep()
+        return NoChange()
     if request.now or not request.at:  # nodes that know no quarantine send no time
         return Change(None)
     return _changed(head, _event(version, request, "delete"), deleted=True)
 
 
-def _undelete(head: TagHead | None, version: int, request: Undelete) -> Verdict:
+def _undelete(head: TagHead | None, version: int, request: Undelete) -> Decision:
     if head is None:
         return Refuse(NO_SUCH_TAG)
     if not head.deleted:
@@ -373,13 +373,13 @@ def _undelete(head: TagHead | None, version: int, request: Undelete) -> Verdict:
     return _changed(head, _event(version, request, "undelete"), deleted=False, over_in=0)
 
 
-def _end_quarantine(head: TagHead | None, version: int, request: EndQuarantine) -> Verdict:
+def _end_quarantine(head: TagHead | None, version: int, request: EndQuarantine) -> Decision:
     if head is None or not head.deleted or version != request.version:
         return Refuse(f"{CONFLICT}: the tag has changed")
     if is_over(head, request.generation):
         return Change(None, quiet=True)
     if head.over_in == request.generation:
-        return Keep()
+        return NoChange()
     return Change(msgspec.structs.replace(head, over_in=request.generation), quiet=True)
 
 
@@ -412,20 +412,20 @@ def _changed(head: TagHead, event: Event, **fields: object) -> Change:
 
 
 def _check_version(head: TagHead | None, version: int, expected: int | None) -> Refuse | None:
-    standing = version if head is not None and not head.deleted else 0
-    if expected is None or expected == standing:
+    current = version if head is not None and not head.deleted else 0
+    if expected is None or expected == current:
         return None
-    reason = f"{CONFLICT}: the current version is {standing}, not {expected}"
+    reason = f"{CONFLICT}: the current version is {current}, not {expected}"
     return Refuse(reason, is_past(expected, version))
 
 
-def _set_attribute(head: TagHead | None, version: int, request: SetAttribute) -> Verdict:
+def _set_attribute(head: TagHead | None, version: int, request: SetAttribute) -> Decision:
     if head is None:
         return Refuse(NO_SUCH_TAG)
     attributes = dict(head.attributes)
     if request.value is None:
         if attributes.pop(request.name, None) is None:
-            return Keep()
+            return NoChange()
     else:
         try:
             check_attribute(request.name, request.value)
@@ -439,7 +439,7 @@ def _set_attribute(head: TagHead | None, version: int, request: SetAttribute) ->
     return _changed(head, event, attributes=attributes)
 
 
-def _set_token(head: TagHead | None, version: int, request: SetToken) -> Verdict:
+def _set_token(head: TagHead | None, version: int, request: SetToken) -> Decision:
     if head is None:
         return Refuse(NO_SUCH_TAG)
     detail = request.kind.value if request.secret is not None else f"-{request.kind.value}"
@@ -447,7 +447,7 @@ def _set_token(head: TagHead | None, version: int, request: SetToken) -> Verdict
     return _changed(head, event, **{f"{request.kind.value}_token": request.secret})
 
 
-def _compact(head: TagHead | None, request: Compact) -> Verdict:
+def _compact(head: TagHead | None, request: Compact) -> Decision:
     if head is None:
         return Refuse(NO_SUCH_TAG)
     run: tuple[Item, ...] = request.merged or tuple(Entry(urls) for urls in request.run)

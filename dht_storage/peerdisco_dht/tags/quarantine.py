@@ -42,6 +42,6 @@ class Quarantine:
         if self._wall_time() - head.modified < self._quarantine_s:
             return head
         action = encode(EndQuarantine(value.version, generation))
-        reply = await self._router.submit(register, Operation(action))
-        given_up = reply.result is Result.APPLIED and is_over(head, generation)
+        response = await self._router.submit(register, Operation(action))
+        given_up = response.result is Result.APPLIED and is_over(head, generation)
         return None if given_up else head

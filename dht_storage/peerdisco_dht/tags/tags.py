@@ -33,7 +33,7 @@ from peerdisco_dht.registers.listing import list_names
 from peerdisco_dht.registers.messages import (
     NamesRequest,
     Operation,
-    Reply,
+    OperationResponse,
     Result,
 )
 from peerdisco_dht.registers.router import Router
@@ -57,7 +57,7 @@ from peerdisco_dht.tags.head import (
     TagHead,
     Undelete,
     Urls,
-    Write,
+    WriteAction,
     check_attribute,
     check_name,
     count,
@@ -108,7 +108,7 @@ class SegmentStore(Protocol):
         """The content of a segment."""
 
 
-class Pinner(Protocol):
+class UrlPinner(Protocol):
     """Keeps what is about to be named from the garbage collection."""
 
     async def pin_urls(
@@ -125,7 +125,9 @@ class Tags:
     late to be recognised.
     """
 
-    def __init__(self, site: Site, router: Router, segments: SegmentStore, pinner: Pinner) -> None:
+    def __init__(
+        self, site: Site, router: Router, segments: SegmentStore, pinner: UrlPinner
+    ) -> None:
         self._site = site
         self._router = router
         self._segments = segments
@@ -380,8 +382,8 @@ class Tags:
             new.setdefault(entry_name(entry), entry)
         for _ in range(UNIQUE_TRIES_MAX):
             version, head = await self._head(name, stale_ok=False)
-            standing = await self._expand(head.items) if head is not None else ()
-            known = dict.fromkeys(map(entry_name, standing))
+            current = await self._expand(head.items) if head is not None else ()
+            known = dict.fromkeys(map(entry_name, current))
             fresh = [entry for key, entry in reversed(new.items()) if key not in known]
             action = msgspec.structs.replace(base, items=await self._items(fresh))
             if base.if_version is None:
@@ -395,12 +397,12 @@ class Tags:
                 await asyncio.sleep(self._site.rng.uniform(0, RACE_PAUSE_S))
         raise Unavailable(f"too many concurrent changes of tag {name}; retry")
 
-    async def _write(self, name: str, action: Write, op_id: OpId | None) -> TagInfo:
+    async def _write(self, name: str, action: WriteAction, op_id: OpId | None) -> TagInfo:
         encoded, at = encode(action), int(self._site.wall_time())
         operation = Operation(encoded, *op_id, at) if op_id else self._router.numbered(encoded, at)
-        reply = await self._router.submit(PREFIX + name, operation)
-        _raise_refusal(name, reply)
-        return TagInfo(name, reply.version)
+        response = await self._router.submit(PREFIX + name, operation)
+        _raise_refusal(name, response)
+        return TagInfo(name, response.version)
 
     def _claim(self, caller: Caller) -> Claim:
         check_caller(caller)
@@ -474,8 +476,8 @@ def _may_not_write(name: str) -> Denied:
     return Denied(f"missing or wrong write token for tag {name!r}")
 
 
-def _raise_refusal(name: str, reply: Reply) -> None:
-    match reply.result:
+def _raise_refusal(name: str, response: OperationResponse) -> None:
+    match response.result:
         case Result.APPLIED | Result.KEPT:
             return
         case Result.FORGOTTEN:
@@ -484,7 +486,7 @@ def _raise_refusal(name: str, reply: Reply) -> None:
                 "the tag before you retry"
             )
         case Result.REFUSED:
-            reason = reply.answer.decode()
+            reason = response.output.decode()
             if reason.startswith(NO_SUCH_TAG):
                 raise NoSuchTag(name)
             if reason.startswith(DENIED):

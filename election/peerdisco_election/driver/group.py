@@ -390,10 +390,10 @@ class Group:
                 case LeaderChanged():
                     self._announce(effect)
         if self._applied - self.core.snapshot_index >= self.core.config.snapshot_entries:
-            self._fold()
+            self._compact()
         self._hub.rearm(self)
 
-    def _fold(self) -> None:
+    def _compact(self) -> None:
         """Compact the log when it has outgrown the last snapshot in bytes, too (section 7).
 
         So the work on snapshots, which are made in one piece, stays in proportion to what was

@@ -37,10 +37,10 @@ from peerdisco_election.messages import (
     Frame,
     GroupMessage,
     Heartbeat,
-    HeartbeatReply,
-    Leading,
+    HeartbeatResponse,
+    LedGroups,
     NodeHeartbeat,
-    NodeHeartbeatReply,
+    NodeHeartbeatResponse,
     PairMessage,
     Recovery,
     VoteRequest,
@@ -361,9 +361,9 @@ class Groups:
             match part:
                 case Envelope():
                     self._deliver(peer, part, now)
-                case Leading():
+                case LedGroups():
                     self._on_leading(peer, part, now)
-                case NodeHeartbeat() | NodeHeartbeatReply():
+                case NodeHeartbeat() | NodeHeartbeatResponse():
                     self._on_pair(peer, part, now, link=True)
 
     def _deliver(self, peer: str, envelope: Envelope, now: float) -> None:
@@ -376,7 +376,7 @@ class Groups:
             self.counters.other_recoveries += 1
             if envelope.recoveries < group.recoveries:
                 # Any message will do: its recovery generation shows the peer that it was given up.
-                self.post(peer, group.name, HeartbeatReply(0))
+                self.post(peer, group.name, HeartbeatResponse(0))
 
     def _receive_datagram(self, peer: str, address: Address, payload: bytes) -> None:  # noqa: ARG002
         try:
@@ -401,19 +401,19 @@ class Groups:
     def _on_pair(self, peer: str, message: PairMessage, now: float, *, link: bool) -> None:
         self._count_pairs()
         if isinstance(message, NodeHeartbeat):
-            reply, withdrawn = self._pairs.heartbeat_received(peer, message, now)
+            response, withdrawn = self._pairs.heartbeat_received(peer, message, now)
             if withdrawn:
                 for group in self._led_by(peer):
                     group.trust()
-            self._send_pair(peer, reply, link=link)
-        elif not self._pairs.answered(peer, message):
+            self._send_pair(peer, response, link=link)
+        elif not self._pairs.response_received(peer, message):
             led = self._led_with(peer)
             terms = tuple((group.name, group.term) for group in led)
             recoveries = tuple((group.name, group.recoveries) for group in led if group.recoveries)
-            self._outbox.add(peer, Leading(self._generation, terms, recoveries))
+            self._outbox.add(peer, LedGroups(self._generation, terms, recoveries))
             self._wake_up.set()
 
-    def _on_leading(self, peer: str, leading: Leading, now: float) -> None:
+    def _on_leading(self, peer: str, leading: LedGroups, now: float) -> None:
         """The full list: trust the leaders of the groups listed, and suspect those of others."""
         self._count_pairs()
         withdrawn = self._pairs.listed(peer, leading.generation, now)

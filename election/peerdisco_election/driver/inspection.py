@@ -24,16 +24,16 @@ from peerdisco_election.status import CoreStatus, Role
 
 logger = logging.getLogger(__name__)
 
-LOOK, RECOVER = "raft/look", "raft/recover"
-LOOK_TIMEOUT_S = 3.0
+INSPECT, RECOVER = "raft/look", "raft/recover"
+INSPECT_TIMEOUT_S = 3.0
 RECOVER_TIMEOUT_S = 20.0
-ELECTED_S_MAX = 30.0
+LEADERLESS_S_MAX = 30.0
 """A group without a leader for so long counts as stuck, whichever members are alive."""
 SPARE_MAX = 99
 """What a node can lose that answers for no group."""
 
 
-class RecoverReply(Message, frozen=True, array_like=True):
+class RecoverResponse(Message, frozen=True, array_like=True):
     """What is kept and given up (`Recovery`), or why it was refused."""
 
     refused: str
@@ -49,7 +49,7 @@ class RecoverReply(Message, frozen=True, array_like=True):
         return Recovery(self.recoveries, self.index, self.term, self.committed, self.lost)
 
 
-class Look(Message, frozen=True, array_like=True):
+class MemberReport(Message, frozen=True, array_like=True):
     """A member of a group, as its own node sees it. Numbers as in `CoreStatus`."""
 
     group: str
@@ -70,19 +70,19 @@ class Look(Message, frozen=True, array_like=True):
     election_term: int = 0
     election_cause: str = ""
     election_age_s: float = 0.0
-    forced: RecoverReply | None = None
+    forced: RecoverResponse | None = None
 
 
-class LookRequest(Message, frozen=True, array_like=True):
+class InspectRequest(Message, frozen=True, array_like=True):
     """Asks for the members on a node: of one group, or of all when the name is empty."""
 
     group: str
 
 
-class Looks(Message, frozen=True, array_like=True):
+class InspectResponse(Message, frozen=True, array_like=True):
     """The answer. `damaged`: the group that was asked for is here, and its log cannot be read."""
 
-    looks: tuple[Look, ...]
+    reports: tuple[MemberReport, ...]
     damaged: bool = False
 
 
@@ -98,20 +98,20 @@ class Overview:
     """One group as its members see it that answer.
 
     Attributes:
-        looks: What each of them says, by node.
-        able: The nodes that are alive and can read what they have of the group.
+        reports: What each of them says, by node.
+        available: The nodes that are alive and can read what they have of the group.
         damaged: Those that cannot read it.
     """
 
-    looks: Mapping[str, Look]
-    able: Sequence[str]
+    reports: Mapping[str, MemberReport]
+    available: Sequence[str]
     damaged: Sequence[str] = ()
 
     @property
-    def newest(self) -> Look:
+    def newest(self) -> MemberReport:
         """The member with the newest configuration of the group."""
-        looks = self.looks.values()
-        return max(looks, key=lambda one: (one.recoveries, one.takes_part, one.commit, one.term))
+        reports = self.reports.values()
+        return max(reports, key=lambda one: (one.recoveries, one.takes_part, one.commit, one.term))
 
     @property
     def leader(self) -> str:
@@ -119,7 +119,7 @@ class Overview:
         recoveries = self.newest.recoveries
         leading = (
             node
-            for node, one in self.looks.items()
+            for node, one in self.reports.items()
             if one.recoveries == recoveries and one.takes_part and one.role == Role.LEADER.value
         )
         return next(leading, "")
@@ -127,13 +127,13 @@ class Overview:
     @property
     def silent(self) -> tuple[list[str], bool]:
         """The voters that are not alive, and whether too few are."""
-        return _silent(self.newest, self.able)
+        return _silent(self.newest, self.available)
 
     @property
     def recovery(self) -> Recovery | None:
         """The forced recovery that began the current recovery generation."""
         recoveries = self.newest.recoveries
-        forced = (one.forced for one in self.looks.values() if one.forced is not None)
+        forced = (one.forced for one in self.reports.values() if one.forced is not None)
         return next((one.recovery for one in forced if one.recoveries == recoveries), None)
 
     def objection(self, kept: str, name_of: Callable[[str], str]) -> str:
@@ -143,8 +143,8 @@ class Overview:
             return f"group {name} has a leader ({name_of(self.leader)}) and needs no recovery"
         if not self.silent[1]:
             return f"a majority of group {name} is alive: it will elect a leader by itself"
-        mine = self.looks[kept]
-        for node, one in self.looks.items():
+        mine = self.reports[kept]
+        for node, one in self.reports.items():
             if one.takes_part and (one.last_term, one.last) > (mine.last_term, mine.last):
                 return (
                     f"{name_of(node)} has newer log entries of group {name}: keep that node instead"
@@ -160,7 +160,7 @@ class Inspector:
         rpc: Reaches the other nodes.
         alive: Ids of the nodes that are alive or only suspected, this one included.
         damaged: Whether what this node has stored of a group cannot be read.
-        anew: Begins a group on this node without any log, when told that this is confirmed; by the
+        rebuilders: Start a group on this node without any log, once confirmed; by the
             names of those groups for which there is another way to know what was agreed on.
     """
 
@@ -170,16 +170,16 @@ class Inspector:
         rpc: Rpc,
         alive: Callable[[], Sequence[str]],
         damaged: Callable[[str], bool],
-        anew: Mapping[str, Callable[[bool], Awaitable[Recovery]]] = MappingProxyType({}),
+        rebuilders: Mapping[str, Callable[[bool], Awaitable[Recovery]]] = MappingProxyType({}),
     ) -> None:
         self.alive = alive
-        self.anew = anew
+        self.rebuilders = rebuilders
         self._groups = groups
         self._rpc = rpc
         self._damaged = damaged
         self._leaderless: dict[str, float] = {}
         """Groups of this node that had no leader at the last look, and since when."""
-        rpc.serve(LOOK, self._serve_look)
+        rpc.serve(INSPECT, self._serve_inspect)
         rpc.serve(RECOVER, self._serve_recover)
 
     def weakest(self) -> tuple[int, Sequence[str]]:
@@ -200,7 +200,7 @@ class Inspector:
                 continue
             # With a majority it elects, or has replaced this node, which finds out soon.
             since = self._leaderless[one.name] = leaderless.get(one.name, now)
-            if _silent(one.core.configuration, alive)[1] or now - since >= ELECTED_S_MAX:
+            if _silent(one.core.configuration, alive)[1] or now - since >= LEADERLESS_S_MAX:
                 spare[one.name] = -1
         least = min(spare.values(), default=SPARE_MAX)
         return least, [name for name, number in spare.items() if number == least]
@@ -208,19 +208,19 @@ class Inspector:
     async def all(self) -> dict[str, Overview]:
         """All groups of which a member answers, by name."""
         alive = tuple(self.alive())
-        found: dict[str, dict[str, Look]] = {}
-        for node, answer in (await self._ask("", alive)).items():
-            for one in answer.looks:
+        found: dict[str, dict[str, MemberReport]] = {}
+        for node, response in (await self._ask("", alive)).items():
+            for one in response.reports:
                 found.setdefault(one.group, {})[node] = one
         return {name: Overview(found[name], alive) for name in sorted(found)}
 
     async def one(self, name: str) -> Overview:
         """One group; without looks when no member of it answers."""
         alive = tuple(self.alive())
-        answers = await self._ask(name, alive)
-        damaged = [node for node, answer in answers.items() if answer.damaged]
+        responses = await self._ask(name, alive)
+        damaged = [node for node, response in responses.items() if response.damaged]
         return Overview(
-            {node: answer.looks[0] for node, answer in answers.items() if answer.looks},
+            {node: response.reports[0] for node, response in responses.items() if response.reports},
             [node for node in alive if node not in damaged],
             damaged,
         )
@@ -231,65 +231,67 @@ class Inspector:
         Raises Dropped when the node refuses, and OSError.
         """
         request = encode(RecoverRequest(name, confirmed))
-        answer = await self._rpc.call(kept, RECOVER, request, timeout=RECOVER_TIMEOUT_S)
+        data = await self._rpc.call(kept, RECOVER, request, timeout=RECOVER_TIMEOUT_S)
         try:
-            reply = decode(answer, RecoverReply)
+            response = decode(data, RecoverResponse)
         except BadMessage as error:
             raise ConnectionError(f"cannot decode the node's response: {error}") from None
-        if reply.refused:
-            raise Dropped(reply.refused)
-        return reply.recovery
+        if response.refused:
+            raise Dropped(response.refused)
+        return response.recovery
 
-    async def _ask(self, name: str, alive: Sequence[str]) -> Mapping[str, Looks]:
+    async def _ask(self, name: str, alive: Sequence[str]) -> Mapping[str, InspectResponse]:
         """What every node that answers says, in the order of `alive`."""
-        request = encode(LookRequest(name))
-        answers: dict[str, Looks] = {}
+        request = encode(InspectRequest(name))
+        responses: dict[str, InspectResponse] = {}
 
         async def ask(node: str) -> None:
             try:
-                answer = await self._rpc.call(node, LOOK, request, timeout=LOOK_TIMEOUT_S)
-                answers[node] = decode(answer, Looks)
+                data = await self._rpc.call(node, INSPECT, request, timeout=INSPECT_TIMEOUT_S)
+                responses[node] = decode(data, InspectResponse)
             except (OSError, BadMessage) as error:
                 logger.info("event=inspection_failed node=%s error=%s", node, error)
 
         async with asyncio.TaskGroup() as tasks:
             for node in alive:
                 tasks.create_task(ask(node))
-        return {node: answers[node] for node in alive if node in answers}
+        return {node: responses[node] for node in alive if node in responses}
 
-    async def _serve_look(self, _peer: str, body: bytes) -> bytes:
-        wanted = decode(body, LookRequest).group
+    async def _serve_inspect(self, _peer: str, body: bytes) -> bytes:
+        wanted = decode(body, InspectRequest).group
         names = [wanted] if wanted else self._groups.names()
         found = [group for name in names if (group := self._groups.get(name)) is not None]
         damaged = bool(wanted) and not found and self._damaged(wanted)
-        return encode(Looks(tuple(map(look, found)), damaged))
+        return encode(InspectResponse(tuple(map(report_of, found)), damaged))
 
     async def _serve_recover(self, _peer: str, body: bytes) -> bytes:
         request = decode(body, RecoverRequest)
-        group, anew = self._groups.get(request.group), self.anew.get(request.group)
-        if group is None and anew is None:
-            return encode(RecoverReply(f"this node has no group {request.group}"))
+        group, rebuild = self._groups.get(request.group), self.rebuilders.get(request.group)
+        if group is None and rebuild is None:
+            return encode(RecoverResponse(f"this node has no group {request.group}"))
         try:
             if group is None:
-                assert anew is not None
-                done = await anew(request.confirmed)
+                assert rebuild is not None
+                done = await rebuild(request.confirmed)
             elif request.confirmed:
                 done = await self._groups.recover(request.group, timeout=RECOVER_TIMEOUT_S / 2)
             else:
                 done = plan(group.core, group.recoveries)
         except (Dropped, NotLeader) as error:
-            return encode(RecoverReply(str(error)))
+            return encode(RecoverResponse(str(error)))
         except RaftError as error:
-            return encode(RecoverReply(f"recovery started, but its completion is unknown: {error}"))
-        return encode(_reply(done))
+            return encode(
+                RecoverResponse(f"recovery started, but its completion is unknown: {error}")
+            )
+        return encode(_recover_response(done))
 
 
-def look(group: Group) -> Look:
+def report_of(group: Group) -> MemberReport:
     """A member of a group on this node."""
     status = group.status()
     core, members = status.core, status.core.configuration
-    stood = core.election
-    return Look(
+    election = core.election
+    return MemberReport(
         group=status.name,
         recoveries=status.recoveries,
         takes_part=not (status.removed or status.superseded),
@@ -305,15 +307,15 @@ def look(group: Group) -> Look:
         applied=status.applied,
         snapshot=core.snapshot,
         match=dict(core.match),
-        election_term=stood.term if stood else 0,
-        election_cause=stood.cause.value if stood else "",
-        election_age_s=asyncio.get_running_loop().time() - stood.at if stood else 0.0,
-        forced=_reply(status.recovery) if status.recovery else None,
+        election_term=election.term if election else 0,
+        election_cause=election.cause.value if election else "",
+        election_age_s=asyncio.get_running_loop().time() - election.at if election else 0.0,
+        forced=_recover_response(status.recovery) if status.recovery else None,
     )
 
 
-def _reply(done: Recovery) -> RecoverReply:
-    return RecoverReply("", done.number, done.index, done.term, done.committed, done.lost)
+def _recover_response(done: Recovery) -> RecoverResponse:
+    return RecoverResponse("", done.number, done.index, done.term, done.committed, done.lost)
 
 
 def _spare(core: CoreStatus, alive: Sequence[str]) -> int:
@@ -326,7 +328,7 @@ def _spare(core: CoreStatus, alive: Sequence[str]) -> int:
     return max(0, min(sum(v in there for v in half) - len(half) // 2 - 1 for half in halves))
 
 
-def _silent(one: Look | Configuration, alive: Sequence[str]) -> tuple[list[str], bool]:
+def _silent(one: MemberReport | Configuration, alive: Sequence[str]) -> tuple[list[str], bool]:
     """The voters that are not alive, and whether too few are."""
     silent = [voter for voter in one.voters if voter not in alive]
     stuck = any(

@@ -8,13 +8,13 @@ from peerdisco_election.messages import (
     Append,
     Envelope,
     Frame,
-    Leading,
+    LedGroups,
     NodeHeartbeat,
-    NodeHeartbeatReply,
+    NodeHeartbeatResponse,
     SnapshotChunk,
 )
 
-Part = Envelope | NodeHeartbeat | NodeHeartbeatReply | Leading
+Part = Envelope | NodeHeartbeat | NodeHeartbeatResponse | LedGroups
 
 PART_BYTES = 96
 """Approximate size of a message without its data."""
@@ -56,7 +56,7 @@ class Outbox:
 
 
 def _weight(part: Part) -> int:
-    if isinstance(part, Leading):
+    if isinstance(part, LedGroups):
         return PART_BYTES * len(part.groups)
     if not isinstance(part, Envelope):
         return PART_BYTES

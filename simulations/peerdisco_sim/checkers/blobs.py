@@ -168,7 +168,7 @@ class BlobChecker:
                 blob_store, method, lambda blob, *_: lambda _: self._copy_gone(name, blob)
             )
         taps.before(storage._repair, "_send", lambda _: self._mark("blob.repaired"))
-        taps.around_async(storage.health._disk_space, "look", lambda: self._see_space)
+        taps.around_async(storage.health._disk_space, "measure", lambda: self._see_space)
         taps.before(blob_store, "_remove", lambda blob, *_: self._dropped(name, node, blob))
         self._observe_collection(name, blob_store, storage.tags)
         self._inspect(name)

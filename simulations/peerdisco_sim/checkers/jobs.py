@@ -134,7 +134,7 @@ class JobChecker:
             return stored
 
         taps.around_async(node.storage.blobs, "put_bytes", put)
-        taps.around_async(node.storage.blobs, "_noted", storing)
+        taps.around_async(node.storage.blobs, "_tracked", storing)
         taps.before(node.groups, "_admit", admitted)
         taps.around_async(node.runner, "run", lambda assignment: self._runs(node, assignment))
         taps.around_async(node.runner, "more_inputs", self._waits)

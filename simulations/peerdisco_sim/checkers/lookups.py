@@ -52,7 +52,7 @@ class LookupChecker:
         def answered(key: bytes, contacts: Sequence[Contact], _: float) -> None:
             trail.told(key, [contact.key for contact in contacts])
 
-        taps.before(crawl, "answered", answered)
+        taps.before(crawl, "responded", answered)
 
     def at_rest(self) -> None:
         """Look for keys from every node of the core."""

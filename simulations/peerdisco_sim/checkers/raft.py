@@ -29,8 +29,8 @@ from peerdisco_election.messages import (
     Entry,
     EntryKind,
     GroupMessage,
-    VoteReply,
     VoteRequest,
+    VoteResponse,
 )
 from peerdisco_election.status import Role
 from peerdisco_sim.checkers import taps
@@ -142,9 +142,9 @@ class RaftChecker:
         taps.before(group, "_perform", lambda effects: self._performed(life, effects))
 
     def _sent(self, me: str, to: str, group: str, message: GroupMessage) -> None:
-        if isinstance(message, VoteRequest | VoteReply) and message.pre:
+        if isinstance(message, VoteRequest | VoteResponse) and message.pre:
             return
-        if isinstance(message, VoteReply) and message.granted:
+        if isinstance(message, VoteResponse) and message.granted:
             self.rules.voted(group, me, message.term, to)
         self.rules.spoke(group, me, message.term)
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from peerdisco.node import Node
-from peerdisco_dht.registers.messages import Accept, Ask, Held, Prepare
+from peerdisco_dht.registers.messages import Accept, AcceptorRequest, AcceptorResponse, Prepare
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.rules.registers import AcceptorRules, Ballot
 from peerdisco_sim.run.arena import Arena
@@ -30,12 +30,12 @@ class RegisterChecker:
         # By id, not by name: a machine whose disk was lost returns as another acceptor.
         me, layouts = node.identity.node_id, node.storage._layouts
 
-        def asked(asks: Sequence[Ask]) -> taps.Observer:
+        def asked(asks: Sequence[AcceptorRequest]) -> taps.Observer:
             epoch = layouts.epoch
             self.rules.asked(me, epoch)
             self.marks["register.joint"] += bool(layouts.layout.previous)
 
-            def answered(held: Sequence[Held]) -> None:
+            def answered(held: Sequence[AcceptorResponse]) -> None:
                 self.rules.answered(me, epoch)
                 for ask, answer in zip(asks, held, strict=True):
                     if answer.granted:
@@ -45,9 +45,9 @@ class RegisterChecker:
 
             return answered
 
-        taps.around_async(node.storage._rows, "answer", asked)
+        taps.around_async(node.storage._rows, "respond", asked)
 
-    def _granted(self, me: str, ask: Ask) -> None:
+    def _granted(self, me: str, ask: AcceptorRequest) -> None:
         if isinstance(ask, Prepare):
             self.rules.promise(me, ask.name, _ballot(ask))
         elif isinstance(ask, Accept):

@@ -57,7 +57,7 @@ def figure_8() -> None:
             self._uncommitted -= sum(len(entry.data) for entry in entries)
             core.commit_to(index, now)
         if log.committed > before:
-            self._tell(now)
+            self._notify_commit(now)
             if self._reads.begin(log.committed):
                 self._ask_quorum()
 

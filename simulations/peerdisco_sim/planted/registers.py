@@ -10,7 +10,13 @@ from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import Write
 from peerdisco_dht.registers import acceptor, quorum, router, value
-from peerdisco_dht.registers.messages import Accept, AcceptorRow, Held, Peek, RegisterValue
+from peerdisco_dht.registers.messages import (
+    Accept,
+    AcceptorResponse,
+    AcceptorRow,
+    Peek,
+    RegisterValue,
+)
 from peerdisco_dht.registers.rows import AcceptorRows
 from peerdisco_sim.planted.bug import bug, focused, put, with_work
 
@@ -36,7 +42,7 @@ def stale_read() -> None:
 def lost_append() -> None:
     """A new proposer continues from any answer of its quorum instead of the newest one."""
 
-    def newest(answers: Mapping[str, Held]) -> Held:
+    def newest(answers: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
         return answers[min(answers)]
 
     put(quorum, "newest", newest)
@@ -68,8 +74,8 @@ def early_promise() -> None:
 def canary() -> None:
     """Acceptors acknowledge and forget: so gross that every seed must find it."""
 
-    def accept(row: AcceptorRow, request: Accept) -> tuple[AcceptorRow, Held]:
+    def accept(row: AcceptorRow, request: Accept) -> tuple[AcceptorRow, AcceptorResponse]:
         promised = max(request.ballot, request.upcoming)
-        return row, Held(granted=True, promised=promised, accepted=request.ballot)
+        return row, AcceptorResponse(granted=True, promised=promised, accepted=request.ballot)
 
     put(acceptor, "accept", accept)

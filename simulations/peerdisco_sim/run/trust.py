@@ -117,4 +117,4 @@ def allowed(node: Node, living: Sequence[str]) -> int:
     """How many more nodes may be lost when all replicas are in place."""
     layout = node.storage.layout
     lost = sum(one.id not in living for one in layout.placement.candidates())
-    return max(0, layout.bearable - lost)
+    return max(0, layout.failures_tolerated - lost)

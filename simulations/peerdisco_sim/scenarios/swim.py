@@ -91,7 +91,7 @@ async def member(sim: SimNode, rows: list[Row], views: Views) -> None:
             request = await _read(reader)
             # The caller is authenticated by TLS; here its id is in the roster.
             sender = decode_roster(request).sender
-            _write(writer, await membership.answer_exchange(sender, request))
+            _write(writer, await membership.serve_exchange(sender, request))
             await writer.drain()
         except (OSError, asyncio.IncompleteReadError):
             pass

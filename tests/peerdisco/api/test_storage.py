@@ -12,9 +12,9 @@ from peerdisco_common.codec import encode
 from peerdisco_dht import (
     AddNodes,
     GiveUp,
-    Holding,
     Inventory,
     LayoutMachine,
+    NodeInventory,
     NodeState,
     RemoveNodes,
     SetState,
@@ -93,7 +93,7 @@ async def test_a_node_that_does_not_respond_is_not_reported_as_empty():
     machine.apply(0, encode(AddNodes((StorageNode("a"), StorageNode("b")))))
 
     async def inventory():
-        return Inventory({"a": Holding(replicas=(3, 30))}, silent=("b",))
+        return Inventory({"a": NodeInventory(replicas=(3, 30))}, silent=("b",))
 
     storage: Any = SimpleNamespace(
         layout=machine.layout,
@@ -147,9 +147,9 @@ def test_only_a_drained_node_is_removed_without_force():
     machine.apply(0, encode(AddNodes(tuple(map(StorageNode, nodes)))))
     machine.apply(0, encode(SetState("moving", NodeState.DRAINING)))
     holdings = {
-        "full": Holding(replicas=(3, 30)),
-        "moving": Holding(replicas=(3, 30), leaving=(2, 20)),
-        "empty": Holding(),
+        "full": NodeInventory(replicas=(3, 30)),
+        "moving": NodeInventory(replicas=(3, 30), leaving=(2, 20)),
+        "empty": NodeInventory(),
     }
     inventory = Inventory(holdings, silent=("silent",))
     reasons = {node: inventory.undrained(node, machine.layout.node(node)) for node in nodes}
