@@ -13,7 +13,6 @@ import io
 import ssl
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
-from http import HTTPStatus
 from typing import BinaryIO
 
 from peerdisco.addresses import Address, format_address, is_loopback
@@ -24,11 +23,7 @@ from peerdisco.host.local_tokens import token_for
 CONNECT_TIMEOUT_S = 3.0
 SEND_BLOCK_BYTES = 1 << 20
 PEM_BYTES_MAX = 64 * 1024
-LINE_BYTES_MAX = 64 * 1024
-FIELDS_MAX = 100
-HTTP_1_0, HTTP_1_1 = 10, 11
 AUTHORIZATION = "Authorization"
-BODILESS = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
 
 Body = bytes | Callable[[], AbstractContextManager[BinaryIO]]
 """What is sent: bytes, or a way to open a binary file that can be sought in, once per attempt.
@@ -40,60 +35,8 @@ NETWORK_ERRORS = (OSError, http.client.HTTPException)
 """What `http.client` raises when the peer or the way to it is gone."""
 
 
-class Fields(dict[str, str]):
-    """The fields of a head, by their names in lower case."""
-
-    def get(self, name: str, default: str = "") -> str:  # type: ignore[override]  # a narrower one
-        """The value of a field, whatever the case of its name."""
-        return super().get(name.lower(), default)
-
-
-class Answer(http.client.HTTPResponse):
-    """`http.client`'s, but for the head: its parser of e-mails costs more than the exchange.
-
-    Some of the attributes by which it reads the body are not documented: the tests of this module
-    tell whether a new Python has them.
-    """
-
-    def begin(self) -> None:
-        """Read the head."""
-        assert self.fp is not None
-        status = HTTPStatus.CONTINUE.value
-        while status == HTTPStatus.CONTINUE.value:
-            self.version, status, self.reason = _status(self._line())
-            fields = Fields()
-            while line := self._line().strip():
-                name, _, value = line.partition(":")
-                fields[name.strip().lower()] = value.strip()
-                if len(fields) > FIELDS_MAX:
-                    raise http.client.HTTPException(f"more than {FIELDS_MAX} header fields")
-        self.code = self.status = status
-        self.headers = self.msg = fields  # type: ignore[assignment]  # what is used of it is there
-        self.chunked = fields.get("transfer-encoding").lower() == "chunked"
-        self.chunk_left = None
-        stated, connection = fields.get("content-length"), fields.get("connection").lower()
-        empty = status in BODILESS or self._method == "HEAD"  # type: ignore[attr-defined]  # set by the library
-        length = 0 if empty else int(stated) if stated.isdecimal() and not self.chunked else None
-        self.length = length
-        self.will_close = (
-            "close" in connection
-            or (self.version == HTTP_1_0 and "keep-alive" not in connection)
-            or (length is None and not self.chunked)
-        )
-
-    def _line(self) -> str:
-        line = self.fp.readline(LINE_BYTES_MAX + 1)
-        if len(line) > LINE_BYTES_MAX:
-            raise http.client.LineTooLong("head")
-        if not line:
-            raise http.client.RemoteDisconnected("closed the connection without a response")
-        return line.decode("latin-1")
-
-
 class Connection(http.client.HTTPConnection):
     """`http.client`, with the cluster's TLS when a context is given."""
-
-    response_class = Answer
 
     def __init__(self, address: Address, context: ssl.SSLContext | None) -> None:
         super().__init__(
@@ -138,19 +81,19 @@ class Connection(http.client.HTTPConnection):
         if self.sock is None:
             self.timeout = min(CONNECT_TIMEOUT_S, timeout_s)
             self.connect()
-        assert isinstance(self.sock, WatchedSocket)
-        self.sock.allow(timeout_s, check)
+        sock = self.sock
+        assert isinstance(sock, WatchedSocket)
+        sock.allow(timeout_s, check)
         headers = self._with_token(headers)
         if isinstance(body, bytes):
-            return self._exchange_small(method, path, body, headers)
-        with body() as content:
-            try:
-                length = str(length_of(content))
-                self.request(method, path, content, {**headers, "Content-Length": length})
-            except (BrokenPipeError, ConnectionResetError):
-                # A node that refuses a body answers before it has read it all.
-                pass
-        return self.getresponse()
+            response = self._exchange_bytes(method, path, body, headers)
+        else:
+            with body() as content:
+                response = self._exchange_file(method, path, content, headers)
+        if sock.at_eof:  # `http.client` takes a truncated head for a complete one
+            response.close()
+            raise http.client.RemoteDisconnected("closed the connection without a response")
+        return response
 
     def rest(self) -> None:
         """Let go of what the last exchange was given."""
@@ -168,7 +111,15 @@ class Connection(http.client.HTTPConnection):
             return {AUTHORIZATION: f"Bearer {self._local_token}", **headers}
         return headers
 
-    def _exchange_small(
+    def _exchange_file(
+        self, method: str, path: str, body: BinaryIO, headers: Mapping[str, str]
+    ) -> http.client.HTTPResponse:
+        # A node that refuses a body responds before it has read all of it.
+        with contextlib.suppress(BrokenPipeError, ConnectionResetError):
+            self.request(method, path, body, {**headers, "Content-Length": str(length_of(body))})
+        return self.getresponse()
+
+    def _exchange_bytes(
         self, method: str, path: str, body: bytes, headers: Mapping[str, str]
     ) -> http.client.HTTPResponse:
         """Head and body in one piece, which costs the node one wake-up and not two."""
@@ -181,22 +132,13 @@ class Connection(http.client.HTTPConnection):
         data = memoryview(head + body)
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):
             self.sock.sendall(data)
-        response = Answer(self.sock, method=method)
+        response = http.client.HTTPResponse(self.sock, method=method)
         try:
             response.begin()
         except BaseException:
             response.close()
             raise
         return response
-
-
-def _status(line: str) -> tuple[int, int, str]:
-    """Version (10 or 11), status and reason of the first line of a head."""
-    version, _, rest = line.strip().partition(" ")
-    code, _, reason = rest.partition(" ")
-    if not version.startswith("HTTP/1.") or len(code) != len("200") or not code.isdecimal():
-        raise http.client.BadStatusLine(line)
-    return HTTP_1_0 if version == "HTTP/1.0" else HTTP_1_1, int(code), reason
 
 
 def load(response: http.client.HTTPResponse) -> None:

@@ -92,6 +92,8 @@ Check = Callable[[Address], HealthCheck]
 class WatchedSocket(socket.socket):
     """A socket whose peer may vanish: it waits in short turns, and looks around between them."""
 
+    at_eof = False
+    """Whether a read has found that the peer closed the connection."""
     _limit_s = math.inf
     _check: Check | None = None
 
@@ -102,7 +104,9 @@ class WatchedSocket(socket.socket):
 
     def recv_into(self, buffer: WriteableBuffer, nbytes: int | None = 0, flags: int = 0) -> int:
         """As always, which is how `http.client` reads."""
-        return self._wait(partial(super().recv_into, buffer, nbytes or 0, flags))
+        count = self._wait(partial(super().recv_into, buffer, nbytes or 0, flags))
+        self.at_eof = not count
+        return count
 
     def send(self, data: ReadableBuffer, flags: int = 0) -> int:
         """As always."""

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from peerdisco.client.transport.connection import FIELDS_MAX, Connection
+from peerdisco.client.transport.connection import Connection
 
 Speak = Callable[[bytes], Connection]
 
@@ -75,8 +75,9 @@ def test_a_response_is_read_as_its_headers_say(speak, words, body, will_close):
         b"SSH-2.0-OpenSSH\r\n",
         b"HTTP/1.1 2x0 OK\r\n\r\n",
         b"HTTP/1.1 200 OK\r\nContent-Le",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n",
         b"HTTP/1.1 200 OK\r\nX: " + b"x" * 70_000,
-        b"HTTP/1.1 200 OK\r\n" + b"".join(b"X%d: y\r\n" % n for n in range(FIELDS_MAX + 1)),
+        b"HTTP/1.1 200 OK\r\n" + b"".join(b"X%d: y\r\n" % n for n in range(101)) + b"\r\n",
     ],
 )
 def test_a_malformed_response_is_a_connection_error(speak, words):
