@@ -25,13 +25,14 @@ from peerdisco.cli.tagging import (
     update_option,
     version_option,
 )
+from peerdisco_common.urls import BLOB, INPUT_TAG, JOB_TAG, PINNED_INPUTS_TAG, blob_id
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.ddfs import DDFS
     from peerdisco_webui.rest.messages import TagView
 
-JOBS_TAGS = ("disco:input:", "disco:inputs:", "disco:job:")
+JOBS_TAGS = (INPUT_TAG, PINNED_INPUTS_TAG, JOB_TAG)
 """Each job keeps what it read and made under such tags."""
 
 
@@ -265,13 +266,12 @@ def undelete(tags: tuple[str, ...], files: DDFS, output: Output) -> None:
 @tag_command
 def stat(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Output) -> None:
     """Show version, entries, owner, tokens and stored size of tags."""
-    from peerdisco_common.urls import BLOB
     from peerdisco_webui.present import size
 
     for name in expanded(files, tags, prefix=prefix):
         found = files.get(name)
         blobs = [entry[0] for entry in files.blobs_of(found) if entry[0].startswith(BLOB)]
-        total = sum(files.cluster.blob_size(url.removeprefix(BLOB)) for url in blobs)
+        total = sum(files.cluster.blob_size(blob_id(url)) for url in blobs)
         protected = ["reading"] * found.read_protected + ["writing"] * found.write_protected
         summary: dict[str, Any] = {
             "name": found.name,

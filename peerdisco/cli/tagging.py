@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from peerdisco.cli.output import client_command
+from peerdisco_common.urls import has_scheme
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -91,8 +92,6 @@ def expanded(files: DDFS, tags: Iterable[str], *, prefix: bool) -> list[str]:
 
 def entries(urls: Iterable[str]) -> list[list[str]]:
     """Entries of a tag from arguments; one that holds several URLs names the replicas of one."""
-    from peerdisco_common.urls import has_scheme
-
     split = [(url, url.split()) for url in urls]
     return [parts if all(map(has_scheme, parts)) else [url] for url, parts in split]
 

@@ -24,6 +24,7 @@ from peerdisco.cli.tagging import (
     tag_command,
     update_option,
 )
+from peerdisco_common.urls import TAG, has_scheme
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -281,7 +282,6 @@ def _entries(
     """Replica lists of everything that the arguments mean."""
     from peerdisco.cli.job import resolve_job
     from peerdisco.client.job import Job
-    from peerdisco_common.urls import TAG, has_scheme
     from peerdisco_webui.rest.disco_urls import blob_of
 
     before = ""

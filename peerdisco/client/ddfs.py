@@ -33,10 +33,24 @@ from peerdisco.client.storage.sources import (
 )
 from peerdisco.client.storage.updating import Update
 from peerdisco.client.storage.upload import upload
-from peerdisco.client.tagging.tagnames import TagLike, TagRef, default_token, istag, parse_tag
+from peerdisco.client.tagging.tagnames import (
+    TagLike,
+    TagRef,
+    canonizetag,
+    default_token,
+    istag,
+    parse_tag,
+)
 from peerdisco.client.tagging.walking import Visit, expand, find_tags, walk
 from peerdisco.client.transport.remote_file import RemoteFile
-from peerdisco_common.urls import BLOB, TAG
+from peerdisco_common.urls import (
+    BLOB,
+    DISCO,
+    DISCO_RESULTS_TAG,
+    OOB_TAG,
+    WEB,
+    blob_id,
+)
 from peerdisco_webui.rest.disco_urls import as_disco
 from peerdisco_webui.rest.file_names import file_name, printable_name, safe_name
 from peerdisco_webui.rest.messages import BlobView, TagHistory, TagTokenKind, TagView
@@ -44,7 +58,7 @@ from peerdisco_webui.rest.messages import BlobView, TagHistory, TagTokenKind, Ta
 if TYPE_CHECKING:
     from peerdisco.client.storage.chunk_contents import Reader
 
-REMOTE_SCHEMES = ("blob:", "disco:", "http:", "https:")
+REMOTE_SCHEMES = (BLOB, DISCO, *WEB)
 """Of URLs that mean the same wherever they are read."""
 GZIP_LEVEL = 2
 RETRIES = 10
@@ -259,7 +273,7 @@ class DDFS:
         proof = self.read_token(parse_tag(tag), token)
         for replicas in self.blobs_of(self.get(tag, proof), token=proof):
             if replicas[0].startswith(BLOB) and blobfilter(name_in(replicas)):
-                with self.cluster.open_blob(replicas[0].removeprefix(BLOB)) as file:
+                with self.cluster.open_blob(blob_id(replicas[0])) as file:
                     known = file_name(replicas)
                     file.name = known.name if known is not None else file.url
                     yield file
@@ -557,12 +571,12 @@ class DDFS:
     @classmethod
     def job_oob(cls, jobname: str) -> str:
         """The tag where programs put what a job says beside its results."""
-        return f"disco:job:oob:{jobname}"
+        return OOB_TAG + jobname
 
     @classmethod
     def job_tag(cls, jobname: str) -> str:
         """Where `save` puts what belongs to a job."""
-        return f"disco:job:results:{jobname}"
+        return DISCO_RESULTS_TAG + jobname
 
     # Defined last, since it hides the built-in `list` from the annotations that follow it.
     def list(
@@ -615,7 +629,7 @@ def _steps(entries: list[list[str]]) -> list[list[list[str]]]:
 
 
 def _public(url: str) -> str:
-    return TAG + parse_tag(url).name if url.startswith(TAG) else url
+    return canonizetag(url) if istag(url) else url
 
 
 def _sources(files: File | Iterable[File | NamedFile], *, distinct: bool) -> Iterator[Source]:

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from peerdisco.addresses import format_address
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound
-from peerdisco_common.urls import BLOB, DIR
+from peerdisco_common.urls import BLOB, DIR, DISCO, blob_id
 from peerdisco_webui.rest.disco_urls import NO_NAME, blob_of, disco_blob_url
 from peerdisco_webui.rest.file_names import readable
 
@@ -58,7 +58,7 @@ def resolved(cluster: Cluster, entry: list[str]) -> list[str]:
 def over_http(cluster: Cluster, url: str) -> str:
     """Where HTTP has a blob or a file of Disco's; any other URL as it is."""
     if url.startswith(BLOB):
-        blob = url.removeprefix(BLOB)
+        blob = blob_id(url)
         url = disco_blob_url("node", blob, blob + NO_NAME)
     if not (blob_of(url) or _is_own(cluster, url)):
         return served(url)
@@ -68,7 +68,7 @@ def over_http(cluster: Cluster, url: str) -> str:
 
 def served(url: str) -> str:
     """The URL under which Disco's nodes serve a file of theirs; any other URL as it is."""
-    if not url.startswith(("dir://", "disco://")):
+    if not url.startswith((DIR, DISCO)):
         return url
     parts = urlsplit(url)
     port = "" if parts.port else f":{os.environ.get('DISCO_PORT', DISCO_PORT)}"

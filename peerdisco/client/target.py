@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from peerdisco.addresses import Address, dns_name, is_loopback
 from peerdisco.errors import PeerdiscoError
+from peerdisco_common.urls import DISCO, HTTP, HTTPS
 
 DEFAULT_PORT = 8989
 LOCAL = ("127.0.0.1", DEFAULT_PORT)
@@ -46,8 +47,8 @@ def parse_target(text: str) -> Target:
         return _parse_client_string(text)
     if "@" in text:
         return _parse_url_with_token(text)
-    text = text.removeprefix("http://").removeprefix("disco://").rstrip("/")
-    if text.startswith("https://"):
+    text = text.removeprefix(HTTP).removeprefix(DISCO).rstrip("/")
+    if text.startswith(HTTPS):
         raise BadPeer("TLS requires a client string; create one with `peerdisco token create`")
     return Target(tuple(_parse_address(part) for part in text.split(",") if part.strip()) or _no())
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
+from peerdisco_common.urls import DISCO, blob_id
 from peerdisco_webui.rest.file_names import Part, chunk_url, file_url
 from peerdisco_webui.rest.messages import BlobView
 
@@ -20,9 +21,9 @@ def entry_of(blob: BlobView, name: str, part: Part | None = None) -> list[str]:
 
 def name_in(entry: Sequence[str]) -> str:
     """What Disco's programs call the blob in an entry; without a name that of its content."""
-    return blob_name(next((url for url in entry if url.startswith("disco://")), entry[0]))
+    return blob_name(next((url for url in entry if url.startswith(DISCO)), entry[0]))
 
 
 def blob_name(url: str) -> str:
     """The name in the URL of a blob, without directories and timestamp."""
-    return url.rpartition("/")[2].partition("$")[0].removeprefix("blob:")
+    return blob_id(url.rpartition("/")[2].partition("$")[0])

@@ -19,7 +19,7 @@ from peerdisco.client.errors import BadInput
 from peerdisco.dataflow.errors import CorruptRecords, NoText
 from peerdisco.dataflow.texts.lines import Frames, is_lines
 from peerdisco.dataflow.texts.texts import HEAD_BYTES, RecordsText, is_records
-from peerdisco_common.urls import BLOB
+from peerdisco_common.urls import BLOB, blob_id, blob_url
 from peerdisco_webui.rest.file_names import file_name, is_file
 
 PARTS_CACHED_MAX = 4096
@@ -51,7 +51,7 @@ class Part:
                 with cluster.open_blob(blob) as file:
                     self._frames = RecordsText(cast("BinaryIO", file), self._read_blob)
             except (CorruptRecords, NoText) as error:
-                raise BadInput(f"{BLOB}{blob}: {error}") from error
+                raise BadInput(f"{blob_url(blob)}: {error}") from error
         self.size = stored if self._frames is None else self._frames.size
 
     @cached_property
@@ -112,7 +112,7 @@ class Parts:
         key = (blob, is_file(entry))
         part = self._known.pop(key, None)
         if part is None:
-            part = Part(self._cluster, blob.removeprefix(BLOB), is_file=is_file(entry))
+            part = Part(self._cluster, blob_id(blob), is_file=is_file(entry))
         self._known[key] = part
         return part
 

@@ -16,7 +16,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.opening import open_url
 from peerdisco.client.storage.chunks import Piece, whole
-from peerdisco_common.urls import BLOB, has_scheme
+from peerdisco_common.urls import BLOB, DISCO, FILE, WEB, has_scheme
 from peerdisco_webui.rest.file_names import file_name
 
 COPY_BYTES = 1 << 20
@@ -139,16 +139,16 @@ def _check_kind(file: object) -> None:
 
 def _source(file: File, blob_name: str | None = None) -> Source:
     _check_kind(file)
-    if isinstance(file, str) and file.startswith("file://"):
+    if isinstance(file, str) and file.startswith(FILE):
         file = unquote(urlsplit(file).path)
     name = _name(file)
     if blob_name is None:
         # What has no name of its own is called <stdin>, /dev/fd/63, or by its number.
         nameless = name.startswith(("<", "/dev/fd/", "/dev/stdin")) or name.isdecimal()
         # The query of a URL may hold a signature, and names of blobs are public.
-        place = urlsplit(name).path if name.startswith(("http://", "https://")) else name
+        place = urlsplit(name).path if name.startswith(WEB) else name
         blob_name = "" if nameless else place.rpartition("/")[2]
-        if name.startswith((BLOB, "disco://")):  # it may contain the file name
+        if name.startswith((BLOB, DISCO)):  # it may contain the file name
             known = file_name([name])
             blob_name = known.name if known is not None else ""
     if name.startswith(BLOB):

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from peerdisco.errors import PeerdiscoError
-from peerdisco_common.urls import TAG, split_token
+from peerdisco_common.urls import TAG, split_token, tag_name, tag_url
 
 READ_TOKEN_VARIABLE, WRITE_TOKEN_VARIABLE = "DDFS_READ_TOKEN", "DDFS_WRITE_TOKEN"
 
@@ -60,7 +60,7 @@ def tagname(tag: TagLike) -> str:
 
 def canonizetag(tag: TagLike) -> str:
     """`tag://name`, without host and token. Raises InvalidTag."""
-    return TAG + parse_tag(tag).name
+    return tag_url(parse_tag(tag).name)
 
 
 def relativizetag(tag: TagLike, parent: TagLike) -> str:
@@ -84,7 +84,7 @@ def default_token(*, write: bool) -> str | None:
 def _parse(text: str) -> TagRef | None:
     if not istag(text):
         return TagRef(text) if text and "/" not in text and "://" not in text else None
-    place, _, name = text.removeprefix(TAG).rpartition("/")
+    place, _, name = tag_name(text).rpartition("/")
     if not name or "/" in place:
         return None
     return TagRef(name, split_token(text)[1])

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound
 from peerdisco.client.tagging.tagnames import canonizetag, istag, parse_tag
-from peerdisco_common.urls import TAG
+from peerdisco_common.urls import tag_name, tag_url
 
 Visit = tuple[tuple[str, ...], list[str], list[list[str]]]
 """The tags from the root to this one, the tags that it names, and its other entries."""
@@ -58,14 +58,14 @@ def walk(
     above: tuple[str, ...] = (),
 ) -> Iterator[Visit]:
     """Depth first; a tag is visited once on each way to it. A missing one names nothing."""
-    path = (*above, TAG + tag)
+    path = (*above, tag_url(tag))
     tags, blobs = _open(cluster, tag, token, ignore_missing=ignore_missing)
     yield path, tags, blobs
     for inner in tags:
         if inner not in path:
             yield from walk(
                 cluster,
-                inner.removeprefix(TAG),
+                tag_name(inner),
                 token=token,
                 ignore_missing=ignore_missing,
                 above=path,
@@ -80,12 +80,12 @@ def find_tags(
     ignore_missing: bool = True,
 ) -> Iterator[tuple[str, list[str], list[list[str]]]]:
     """Breadth first; every tag is visited once: (tag, the tags that it names, its blobs)."""
-    waiting = dict.fromkeys(TAG + tag for tag in tags)
+    waiting = dict.fromkeys(map(tag_url, tags))
     seen = dict(waiting)
     while waiting:
         tag = next(iter(waiting))
         del waiting[tag]
-        name = tag.removeprefix(TAG)
+        name = tag_name(tag)
         inner, blobs = _open(cluster, name, token, ignore_missing=ignore_missing)
         yield tag, inner, blobs
         fresh = dict.fromkeys(each for each in inner if each not in seen)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from peerdisco.client.errors import NoCluster, Unavailable
 from peerdisco.client.transport.connection import NETWORK_ERRORS
+from peerdisco_common.urls import blob_url
 from peerdisco_webui.rest.jobs import OutputView
 
 if TYPE_CHECKING:
@@ -59,7 +60,7 @@ class RemoteFile(io.BufferedReader):
         find_again: Callable[[], str] | None = None,
     ) -> None:
         super().__init__(_Stream(session, path, start, stop, find_again), BUFFER_BYTES)
-        self.url = url or "blob:" + path.rpartition("/")[2]
+        self.url = url or blob_url(path.rpartition("/")[2])
         self._name = self.url
 
     @property

@@ -19,6 +19,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from http.client import HTTPResponse
+from types import NoneType
 from typing import TYPE_CHECKING, TypeVar
 from urllib.parse import urlencode
 
@@ -44,6 +45,7 @@ from peerdisco.client.transport.connection import (
 )
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.liveness import HealthCheck, Vanished
+from peerdisco_common.backoff import Backoff
 from peerdisco_webui.rest.messages import PROTECTED_TAG, MemberList, MemberState, Problem
 
 if TYPE_CHECKING:
@@ -159,17 +161,19 @@ class Session:
 
         Raises NoCluster, Unavailable, NotFound or Refused.
         """
-        status, data = self._ask(
-            method,
-            path,
-            query,
-            value,
-            headers,
-            body=body,
-            timeout_s=timeout_s,
-            patience_s=patience_s,
-            resumable=resumable,
+        all_headers = self._headers(headers)
+        if value is not None:
+            body = msgspec.json.encode(value)
+            all_headers["Content-Type"] = "application/json"
+        if query:
+            path += "?" + urlencode(query)
+        request = Request(
+            method, path, body, all_headers, timeout_s, resumable, patience_s=patience_s
         )
+        with self._answer(request) as response:
+            status, data = response.status, response.read()
+        if answer is NoneType:
+            return answer()
         try:
             return msgspec.json.decode(data, type=answer)
         except msgspec.MsgspecError as error:
@@ -187,7 +191,7 @@ class Session:
         headers: Mapping[str, str] | None = None,
     ) -> None:
         """One request without an answer; `value` is sent as JSON. Raises like `call`."""
-        self._ask(method, path, query, value, headers)
+        self.call(method, path, NoneType, query=query, value=value, headers=headers)
 
     @contextmanager
     def stream(
@@ -203,31 +207,6 @@ class Session:
         """Close all idle connections. The session can still be used."""
         with self._lock:
             _close_all(self._idle)
-
-    def _ask(
-        self,
-        method: str,
-        path: str,
-        query: Mapping[str, object] | None,
-        value: object,
-        headers: Mapping[str, str] | None,
-        *,
-        body: Body = b"",
-        timeout_s: float = ANSWER_TIMEOUT_S,
-        patience_s: float = math.inf,
-        resumable: bool = False,
-    ) -> tuple[int, bytes]:
-        """The status and the body of a successful answer; the arguments are those of `call`."""
-        full = self._headers(headers)
-        if value is not None:
-            body = msgspec.json.encode(value)
-            full["Content-Type"] = "application/json"
-        suffix = "?" + urlencode(query) if query else ""
-        request = Request(
-            method, path + suffix, body, full, timeout_s, resumable, patience_s=patience_s
-        )
-        with self._answer(request) as response:
-            return response.status, response.read()
 
     def _headers(self, more: Mapping[str, str] | None) -> dict[str, str]:
         return {
@@ -256,7 +235,7 @@ class Session:
         """Try every node, again and again while there is patience."""
         started = time.monotonic()
         ends = started + request.patience_s
-        pause = PAUSE_FIRST_S
+        backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S)
         last: Refused | None = None
         while True:
             failures: dict[Address, Exception] = {}
@@ -315,8 +294,7 @@ class Session:
                 )
             if _Silent in kinds:
                 request = replace(request, fresh=True)  # other threads may keep dead ones
-            self._interrupt.wait(min(pause, ends - now))
-            pause = min(pause * 2, PAUSE_MAX_S)
+            self._interrupt.wait(min(backoff.next(), ends - now))
 
     def _words(self, address: Address, error: Exception) -> str:
         # Without the system's number for it.
