@@ -37,10 +37,10 @@ class Surroundings:
 
     def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
         self._request = request
-        self._functions = functions
+        self._required_files = functions.options.required_files
         self._files = files
-        self._profile = cProfile.Profile() if functions.get("profile") else None
-        self._interval = functions.get("status_interval") or 0
+        self._profile = cProfile.Profile() if functions.options.profile else None
+        self._interval = functions.options.status_interval
         self.side_results: SideResults | None = None
         task = request.assignment
         self._facts = TaskFacts(
@@ -108,11 +108,10 @@ class Surroundings:
 
     def _bring_files(self) -> None:
         """Put the files that the job requires into the working directory."""
-        required: dict[str, bytes] = self._functions.get("required_files") or {}
-        for path, content in required.items():
+        for path, content in self._required_files.items():
             with self._files.open_write(f"{self._request.work_directory}/{path}") as file:
                 file.write(content)
-        if required:
+        if self._required_files:
             importlib.invalidate_caches()  # some of them may be modules
 
 

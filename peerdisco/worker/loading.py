@@ -8,9 +8,8 @@ a function makes to its globals or classes would affect later tasks in this work
 from __future__ import annotations
 
 import pickle
-from collections import OrderedDict
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 import cloudpickle
@@ -18,9 +17,15 @@ import cloudpickle
 from peerdisco import jobpack
 from peerdisco.dataflow.files import Files
 from peerdisco.functions.params import Params
+from peerdisco_common.bounded import BoundedDict
 
 PACKS_MAX = 4
 """Packs that a worker caches."""
+
+MAP, REDUCE = "map", "reduce"
+"""The stages of a classic job."""
+
+Function = Callable[..., Any]
 
 # It has no other door. Where another version has none at all, equal classes may part.
 _CLASSES: dict[str, type] = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_ID", {})
@@ -56,16 +61,94 @@ class WorkerFailed(BadFunctions):
 
 
 @dataclass(frozen=True, slots=True)
-class Functions:
-    """A job's functions by Disco's names, with the pickled parameters and who loads them."""
+class StageOptions:
+    """The functions and options of one stage. `peerdisco.Stage` describes those of a pipeline."""
 
-    named: Mapping[str, Any]
+    init: Function | None = None
+    process: Function | None = None
+    done: Function | None = None
+    input_hook: Function | None = None
+    reader: Function | None = None
+    input_stream: Sequence[Function] = ()
+    output_stream: Sequence[Function] = ()
+    combine: bool = False
+    sort: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerOptions:
+    """The options that `peerdisco/job_options.py` sends to workers, under their pickled names.
+
+    Attributes:
+        stages: The stages of a pipeline by name; None for a classic job.
+        warnings: From the client, to be reported with each task.
+    """
+
+    map: Function | None = None
+    reduce: Function | None = None
+    combiner: Function | None = None
+    partition: Function | None = None
+    map_init: Function | None = None
+    reduce_init: Function | None = None
+    map_reader: Function | None = None
+    reduce_reader: Function | None = None
+    map_input_stream: Sequence[Function] = ()
+    map_output_stream: Sequence[Function] = ()
+    reduce_input_stream: Sequence[Function] = ()
+    reduce_output_stream: Sequence[Function] = ()
+    sort: bool = False
+    encoding: str | None = None
+    isolated: bool = False
+    required_files: Mapping[str, bytes] = field(default_factory=dict)
+    schemes: Mapping[str, Function] = field(default_factory=dict)
+    status_interval: int = 0
+    profile: bool = False
+    retry_on: tuple[type[Exception], ...] = ()
+    stages: Mapping[str, StageOptions] | None = None
+    warnings: Sequence[str] = ()
+
+    @classmethod
+    def from_pickled(cls, named: Mapping[str, Any]) -> WorkerOptions:
+        """The options in a pack's mapping. Its other keys only matter while it is unpickled."""
+        known = _fields_in(named, cls)
+        if (stages := known.get(jobpack.STAGES)) is not None:
+            known[jobpack.STAGES] = {
+                name: StageOptions(**_fields_in(one, StageOptions)) for name, one in stages.items()
+            }
+        return cls(**known)
+
+    def stage(self, name: str) -> StageOptions:
+        """The options of a stage, of a pipeline or a classic job. Raises BadFunctions."""
+        if self.stages is not None:
+            if name not in self.stages:
+                raise BadFunctions(f"the job has no functions for its stage {name!r}")
+            return self.stages[name]
+        if name == MAP:
+            return StageOptions(
+                reader=self.map_reader,
+                input_stream=self.map_input_stream,
+                output_stream=self.map_output_stream,
+            )
+        return StageOptions(
+            reader=self.reduce_reader,
+            input_stream=self.reduce_input_stream,
+            output_stream=self.reduce_output_stream,
+            sort=self.sort,
+        )
+
+
+def _fields_in(named: Mapping[str, Any], kind: type[Any]) -> dict[str, Any]:
+    fields = kind.__dataclass_fields__
+    return {name: one for name, one in named.items() if name in fields and one is not None}
+
+
+@dataclass(frozen=True, slots=True)
+class Functions:
+    """A job as one task has loaded it: its options, and its parameters, which are still pickled."""
+
+    options: WorkerOptions
     payload: jobpack.Payload
     loader: Loader
-
-    def get(self, name: str) -> Any:
-        """The function or setting of that name, or None."""
-        return self.named.get(name)
 
     def params(self) -> Any:
         """A fresh copy of the job's parameters, or empty ones. Raises BadFunctions."""
@@ -83,7 +166,7 @@ class FunctionCache:
     def __init__(self, files: Files, loader: Callable[[], Loader] = PlainLoader) -> None:
         self._files = files
         self._loader = loader
-        self._packs: OrderedDict[tuple[str, str], _Pickled] = OrderedDict()
+        self._packs: BoundedDict[tuple[str, str], _Pickled] = BoundedDict(PACKS_MAX)
         self._lasting_classes = frozenset(_CLASSES)
         self._prepared: dict[tuple[str, str], Functions] = {}
 
@@ -104,10 +187,8 @@ class FunctionCache:
         for class_id in list(_CLASSES):
             if class_id not in self._lasting_classes:
                 _CLASSES.pop(class_id, None)  # the previous task may have changed it
-        pickled = self._packs.pop(slot, None) or _read(self._files, path)
+        pickled = self._packs.use(slot) or _read(self._files, path)
         self._packs[slot] = pickled
-        if len(self._packs) > PACKS_MAX:
-            self._packs.popitem(last=False)
         return pickled.load(self._loader())
 
 
@@ -130,7 +211,7 @@ class _Pickled:
             raise type(error)(f"{error} ({versions})") from error
         if not isinstance(named, dict):
             raise BadFunctions("the job pack does not contain named functions")
-        return Functions(named, self.payload, loader)
+        return Functions(WorkerOptions.from_pickled(named), self.payload, loader)
 
 
 def _read(files: Files, path: str) -> _Pickled:

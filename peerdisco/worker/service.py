@@ -170,7 +170,7 @@ class _Attempt:
     @property
     def is_isolated(self) -> bool:
         """Whether no other task may run in this process."""
-        return self._loaded is None or bool(self._loaded.get("isolated"))
+        return self._loaded is None or bool(self._loaded.options.isolated)
 
     @property
     def task(self) -> Task:
@@ -233,7 +233,7 @@ class _Attempt:
             url=entries.url if entries is not None else "",
             record=entries.position if entries is not None else -1,
             place=f"{worker}: {task.stage_name} task {task.task}",
-            retry_on=(self._loaded.get("retry_on") if self._loaded is not None else None) or (),
+            retry_on=self._loaded.options.retry_on if self._loaded is not None else (),
         )
         of_inputs = entries.warnings if entries is not None else ()
         return Failed(explained, warnings=(*warnings, *of_inputs))

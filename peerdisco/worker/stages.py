@@ -13,7 +13,7 @@ arrive while the task runs are processed then, but with `combine` or `input_hook
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import partial
 from inspect import isgenerator
 from itertools import chain
@@ -31,7 +31,6 @@ from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import settled
-from peerdisco.jobpack import STAGES
 from peerdisco.worker.loading import BadFunctions, Functions
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.tasks import Task
@@ -43,7 +42,7 @@ def task_for(request: RunTask, functions: Functions, files: Files, foreign: Task
     """The task of a pipeline's stage, of a map and a reduce, or of a worker in another language."""
     if functions.payload.disco_pack:
         return foreign(request, functions, files)
-    kind = Task if functions.get(STAGES) is None else StageTask
+    kind = Task if functions.options.stages is None else StageTask
     return kind(request, functions, files)
 
 
@@ -57,11 +56,6 @@ class StageTask(Task):
     """One attempt at a task of a pipeline."""
 
     def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
-        name = request.assignment.stage_name
-        stage: Mapping[str, Any] | None = functions.get(STAGES).get(name)
-        if stage is None:
-            raise BadFunctions(f"the job has no functions for its stage {name!r}")
-        self._stage = stage
         super().__init__(request, functions, files)
         memory = request.memory_bytes_max
         self._written = LabelledRecords(self._segments(), memory, "a record")
@@ -72,7 +66,7 @@ class StageTask(Task):
         """See Task. It pauses between inputs."""
         interface = Interface(self._add)
         state = self._call("init", interface, self._params)
-        if self._stage.get("combine") or self._stage.get("input_hook"):
+        if self._stage.combine or self._stage.input_hook:
             yield from self._wait_for_all()
         while True:
             for label, inputs in self._calls(state):
@@ -85,11 +79,8 @@ class StageTask(Task):
         self._flush()
         return self._written.finish()
 
-    def _setting(self, name: str) -> Any:
-        return self._stage.get(name)
-
     def _call(self, name: str, *arguments: Any) -> Any:
-        if (function := self._stage.get(name)) is None:
+        if (function := getattr(self._stage, name)) is None:
             return None
         result = function(*arguments)
         if isgenerator(result):
@@ -106,11 +97,11 @@ class StageTask(Task):
         for label, local in self.arrived:
             labelled.setdefault(label, []).append(local)
         self.arrived = []
-        hook = self._stage.get("input_hook")
+        hook = self._stage.input_hook
         for label in list(labelled) if hook is None else hook(state, list(labelled)):
             if label not in labelled:
                 raise BadRecord(f"input_hook returned {shown(label)}, which is not an input label")
-            if self._stage.get("combine"):
+            if self._stage.combine:
                 yield label, labelled[label]
             else:
                 yield from ((label, [local]) for local in labelled[label])
@@ -121,7 +112,7 @@ class StageTask(Task):
             self.entries.close()
         before, self.entries = self.entries, self._read(inputs)
         self.entries.warnings, self.entries.bytes_in = before.warnings, before.bytes_in
-        return self._grouped(sort=bool(self._stage.get("sort")))
+        return self._grouped()
 
     def _add(self, label: int, key: Any, value: Any) -> None:
         self._added[label].append(settled((key, value)))

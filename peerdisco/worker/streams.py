@@ -25,9 +25,8 @@ from peerdisco.dataflow.texts.streams import rewound
 from peerdisco.dataflow.texts.texts import HEAD_BYTES
 from peerdisco.functions.streams import task_input_stream, task_output_stream
 from peerdisco.job_options import BYTES
-from peerdisco.jobpack import STAGES
 from peerdisco.util import argument_count, call_reader
-from peerdisco.worker.loading import BadFunctions, Functions
+from peerdisco.worker.loading import BadFunctions
 from peerdisco.worker.messages import InputKind, LocalInput
 
 if TYPE_CHECKING:
@@ -76,11 +75,11 @@ def _entries(file: BinaryIO, url: str) -> Iterator[Any]:
     return lines(whole, name=url)
 
 
-def has_own_format(functions: Functions) -> bool:
+def has_own_format(options: WorkerOptions) -> bool:
     """Whether a stage of the job writes anything but record streams."""
-    stages = (functions.get(STAGES) or {}).values()
-    classic = functions.get("map_output_stream") or functions.get("reduce_output_stream")
-    return bool(classic) or any(stage.get("output_stream") for stage in stages)
+    stages = (options.stages or {}).values()
+    classic = options.map_output_stream or options.reduce_output_stream
+    return bool(classic) or any(stage.output_stream for stage in stages)
 
 
 def unknown(inputs: Sequence[LocalInput]) -> tuple[LocalInput, ...]:

@@ -22,16 +22,13 @@ from peerdisco.dataflow.snapshot_records import settled, take_chunk
 from peerdisco.functions.ready import sum_combiner
 from peerdisco.util import argument_count
 from peerdisco.worker.entries import Entries, RemoteInputs, Ticks
-from peerdisco.worker.loading import BadFunctions, Functions
+from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functions
 from peerdisco.worker.messages import InputsBrought, LocalInput, RunTask
 from peerdisco.worker.reduce_input import Reading, ReduceInput
 from peerdisco.worker.streams import OwnSegments, has_own_format, reader_of, unknown
 
 ENTRIES_PER_STEP = 1024
 """A map task pauses after so many entries, even if its function yields hardly anything."""
-
-MAP, REDUCE = "map", "reduce"
-"""The stages of a classic job."""
 
 
 class Task:
@@ -49,7 +46,8 @@ class Task:
     def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
         self._request = request
         self._assignment = request.assignment
-        self._functions = functions
+        self._options = functions.options
+        self._stage = functions.options.stage(request.assignment.stage_name)
         self._files = files
         self._params = functions.params()
         given = self._assignment.inputs
@@ -59,7 +57,7 @@ class Task:
         self.is_waiting = False
         self._ticks = Ticks()
         self.entries = self._read(request.inputs)
-        self.entries.warnings.update(dict.fromkeys(functions.get("warnings") or ()))
+        self.entries.warnings.update(dict.fromkeys(self._options.warnings))
         self.records_out = 0
         self.chunk_records = 1
         self._sorts = 0
@@ -96,24 +94,19 @@ class Task:
         while self.lacks_inputs:
             yield from self._wait_for_more()
 
-    def _setting(self, name: str) -> Any:
-        """A setting of the job for this stage."""
-        return self._functions.get(f"{self._assignment.stage_name}_{name}")
-
     def _read(self, inputs: Sequence[LocalInput]) -> Entries:
-        streams = self._setting("input_stream")
-        encoding = self._functions.get("encoding")
-        reader = reader_of(streams or (), self._setting("reader"), encoding)
-        if streams or has_own_format(self._functions):
+        streams, encoding = self._stage.input_stream, self._options.encoding
+        reader = reader_of(streams, self._stage.reader, encoding)
+        if streams or has_own_format(self._options):
             inputs = unknown(inputs)
-        schemes = self._functions.get("schemes") or {}
+        schemes = self._options.schemes
         remote = RemoteInputs(self._files, self._request.output_directory, schemes)
         return Entries(self._files, inputs, reader, self._params, encoding, self._ticks, remote)
 
     def _map(self) -> Generator[None, None, list[Segment]]:
-        function = self._function(MAP)
+        function = _required(MAP, self._options.map)
         collector = self._map_collector()
-        self._initialize("map_init", self.entries.stream)
+        self._initialize(self._options.map_init, self.entries.stream)
         results = Ticks()
         while True:
             start, done = self.entries.count, results.count
@@ -128,7 +121,7 @@ class Task:
             yield
 
     def _reduce(self) -> Generator[None, None, list[Segment]]:
-        function = self._function(REDUCE)
+        function = _required(REDUCE, self._options.reduce)
         label = self._assignment.label
         labels = lambda keys: [label] * len(keys)  # noqa: E731 - three words
         memory = self._request.memory_bytes_max
@@ -136,8 +129,8 @@ class Task:
             RunCollector(self._segments(), labels, memory, ordered=True),
             lambda: self._table_collector(label=label),
         )
-        records = self._grouped(sort=bool(self._functions.get("sort")))
-        self._initialize("reduce_init", records)
+        records = self._grouped()
+        self._initialize(self._options.reduce_init, records)
         if argument_count(function) < 3:
             yield from self._collect(iter(function(records, self._params)), collector)
         else:
@@ -146,10 +139,10 @@ class Task:
             out.flush()
         return collector.finish()
 
-    def _grouped(self, *, sort: bool) -> ReduceInput:
+    def _grouped(self) -> ReduceInput:
         """The current entries as a function gets them."""
         directory, memory = self._request.output_directory, self._request.memory_bytes_max
-        ordered = self._sorted if sort else None
+        ordered = self._sorted if self._stage.sort else None
         reading = Reading(self._read, ordered, self._files, directory, memory)
         return ReduceInput(self.entries, reading)
 
@@ -173,12 +166,12 @@ class Task:
         self.chunk_records = max(1, min(2 * self.chunk_records, fitting, CHUNK_RECORDS))
 
     def _map_collector(self) -> Collector:
-        get, params = self._functions.get, self._params
+        options, params = self._options, self._params
         memory = self._request.memory_bytes_max
         job = self._assignment
-        labels = labeller(job.partitions, get("partition"), params, job.wire)
+        labels = labeller(job.partitions, options.partition, params, job.wire)
         pairs: Collector
-        if (combiner := get("combiner")) is sum_combiner:
+        if (combiner := options.combiner) is sum_combiner:
             pairs = SummingCollector(self._segments(), labels, memory)
         elif combiner is not None:
             pairs = CombiningCollector(self._segments(), labels, memory, combiner, params)
@@ -190,7 +183,7 @@ class Task:
 
     def _map_tables(self) -> Collector:
         for name in ("combiner", "partition"):
-            if self._functions.get(name) is not None:
+            if getattr(self._options, name) is not None:
                 raise BadRecord(f"a map that yields Columns cannot have a {name} function")
         return self._table_collector(partitions=self._assignment.partitions)
 
@@ -202,19 +195,19 @@ class Task:
 
     def _segments(self) -> SegmentWriter:
         directory = self._request.output_directory
-        if streams := self._setting("output_stream"):
+        if streams := self._stage.output_stream:
             return OwnSegments(self._files, directory, streams, self._params)
         return SegmentWriter(self._files, directory)
 
-    def _function(self, name: str) -> Any:
-        function = self._functions.get(name)
-        if not callable(function):
-            raise BadFunctions(f"the job has a {name} stage, but no {name} function")
-        return function
-
-    def _initialize(self, name: str, records: Iterator[Any]) -> None:
-        if (function := self._functions.get(name)) is not None:
+    def _initialize(self, function: Function | None, records: Iterator[Any]) -> None:
+        if function is not None:
             function(records, self._params)
+
+
+def _required(stage: str, function: Function | None) -> Function:
+    if not callable(function):
+        raise BadFunctions(f"the job has a {stage} stage, but no {stage} function")
+    return function
 
 
 class Out:

@@ -9,6 +9,7 @@ import pytest
 from peerdisco import Job
 from peerdisco.job_options import OPTIONS, Destination, Source, checked, wire_version
 from peerdisco.messages import JobSpec, RunOptions
+from peerdisco.worker.loading import WorkerOptions
 
 STAGE_OPTIONS = """map reduce combiner partition sort map_init map_reader reduce_init reduce_reader
 map_input_stream map_output_stream reduce_input_stream reduce_output_stream"""
@@ -31,6 +32,8 @@ def test_the_help_of_run_describes_every_option():
     [
         (Destination.SPEC, JobSpec.__struct_fields__),
         (Destination.RUN_OPTIONS, RunOptions.__struct_fields__),
+        # Each task unpickles its own parameters; modules have their effect by being unpickled.
+        (Destination.WORKER, (*WorkerOptions.__dataclass_fields__, "params", "required_modules")),
     ],
 )
 def test_every_option_has_a_field_at_its_destination(destination, fields):

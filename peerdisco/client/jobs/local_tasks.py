@@ -24,7 +24,7 @@ from peerdisco.dataflow.segments import Segment
 from peerdisco.jobpack import Payload
 from peerdisco.messages import WIRE, Assignment, Input, JobSpec
 from peerdisco.worker.context import Surroundings
-from peerdisco.worker.loading import Functions
+from peerdisco.worker.loading import Functions, WorkerOptions
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask
 from peerdisco.worker.process.subprocesses import pipe
@@ -54,7 +54,11 @@ class LocalTasks:
     ) -> None:
         self._cluster = cluster
         self._spec = spec
-        self._functions = Functions(functions, Payload(b"", b""), _Copies(functions.get("params")))
+        self._functions = Functions(
+            WorkerOptions.from_pickled(functions),
+            Payload(b"", b""),
+            _Copies(functions.get("params")),
+        )
         self._folder = folder
         self._files = LocalFiles(folder)
         self._attempts = 0
