@@ -19,8 +19,8 @@ import time
 
 from common_parts.reference import reference_s
 
-from peerdisco_sim.campaign.campaign import Campaign, processors, run_campaign, swarm_jobs
-from peerdisco_sim.campaign.runner import Job, run_all
+from peerdisco_sim.campaign.campaign import Campaign, processors, run_campaign, swarm_runs
+from peerdisco_sim.campaign.runner import Run, run_all
 from peerdisco_sim.campaign.swarm import draw_faults
 from peerdisco_sim.planted import BUGS
 from peerdisco_sim.planted.search import SEEDS_MAX, search
@@ -50,7 +50,7 @@ def measure_speed(seeds: int) -> dict[str, object]:
     }
 
 
-def _speed_job(seed: int) -> Job:
+def _speed_job(seed: int) -> Run:
     schedule = Schedule(
         seed=seed,
         nodes=NODES,
@@ -58,7 +58,7 @@ def _speed_job(seed: int) -> Job:
         workloads=(WorkloadSpec("wordcount"),),
         faults=draw_faults(stream(seed, "benchmark"), DURATION_S, rate=FAULTS_PER_S),
     )
-    return Job(schedule, label=f"seed {seed}", replay="")
+    return Run(schedule, label=f"seed {seed}", replay="")
 
 
 def measure_swim(seconds: float) -> dict[str, object]:
@@ -81,15 +81,15 @@ def measure_swim(seconds: float) -> dict[str, object]:
 def measure_campaign(seeds: int) -> dict[str, object]:
     """Many seeds with their digests."""
     campaign: Campaign = run_campaign(
-        swarm_jobs(1, seeds),
+        swarm_runs(1, seeds),
         processes=processors(),
         repeat_share=0.02,
         is_drawn=True,
         show=lambda result: print(result.text(), flush=True),
     )
     results = campaign.results
-    for complaint in campaign.complaints:
-        print(complaint, flush=True)
+    for problem in campaign.problems:
+        print(problem, flush=True)
     cpu_s = sum(each.cpu_s for each in results)
     return {
         "seeds": len(results),
@@ -101,7 +101,7 @@ def measure_campaign(seeds: int) -> dict[str, object]:
         "campaign_cpu_s": round(cpu_s, 1),
         "campaign_wall_s": round(campaign.wall_s, 1),
         "repeated": campaign.repeated,
-        "digests_equal": not [line for line in campaign.complaints if "digest" in line],
+        "digests_equal": not [line for line in campaign.problems if "digest" in line],
     }
 
 

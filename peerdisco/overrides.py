@@ -2,8 +2,8 @@
 
 A real machine supplies what `--set` and the configuration files say, else the defaults. The
 simulator draws values per seed, so that small batches, small caches and short timeouts meet the
-same faults as the defaults; `peerdisco_sim.run.knobs` says which may vary, and how far. Here each
-number of a configuration gets its name, such as `raft.append_bytes_max`.
+same faults as the defaults; `peerdisco_sim.run.settings` says which may vary, and how far. Here
+each number of a configuration gets its name, such as `raft.append_bytes_max`.
 """
 
 from __future__ import annotations

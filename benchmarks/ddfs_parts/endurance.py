@@ -85,7 +85,7 @@ def endure(appends: int, seed: int, say: Say) -> Endured | None:
         return None
     # Ordinary directories: the disks that can lose power hold too little for this.
     with open_cluster(Abilities("", "not asked for")) as cluster:
-        return run_inside(cluster.client_wire, lambda: _Storm(cluster, appends, seed).run())
+        return run_inside(cluster.client_host, lambda: _Storm(cluster, appends, seed).run())
 
 
 class _Storm:
@@ -224,16 +224,16 @@ class _Storm:
         return daemons[:size], daemons[size:]
 
     def _cut(self, deaf: list[Daemon], others: list[Daemon]) -> None:
-        sources = [daemon.wire.address for daemon in others if daemon.wire is not None]
+        sources = [daemon.host.address for daemon in others if daemon.host is not None]
         for daemon in deaf:
-            assert daemon.wire is not None
-            daemon.wire.deafen(sources)
+            assert daemon.host is not None
+            daemon.host.block(sources)
 
     def _mend(self, seconds: float) -> None:
         time.sleep(seconds)
         for daemon in self._cluster.daemons.values():
-            assert daemon.wire is not None
-            daemon.wire.heal()
+            assert daemon.host is not None
+            daemon.host.heal()
 
     def _heal(self) -> None:
         """All nodes are up again and agree, so that every tag can be read."""

@@ -13,8 +13,8 @@ from peerdisco_sim.campaign.campaign import (
     UNREACHED_SEEDS_MIN,
     processors,
     run_campaign,
-    scenario_jobs,
-    swarm_jobs,
+    scenario_runs,
+    swarm_runs,
 )
 from peerdisco_sim.campaign.commands import conclude, corpus, replay, shown, shrink, soak
 from peerdisco_sim.campaign.options import DURATION, KEEP
@@ -81,9 +81,9 @@ def run(
             f"--{without_effect} has no effect {'with' if swarm else 'without'} --swarm"
         )
     campaign = run_campaign(
-        swarm_jobs(seed, seeds, duration_s=duration, nodes=nodes)
+        swarm_runs(seed, seeds, duration_s=duration, nodes=nodes)
         if swarm
-        else scenario_jobs(scenario, seed, seeds, nodes),
+        else scenario_runs(scenario, seed, seeds, nodes),
         processes=jobs or processors(),
         repeat_share=repeat,
         until=time.monotonic() + 60 * minutes,

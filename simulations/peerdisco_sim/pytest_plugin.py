@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from peerdisco_sim.userjob.trial import Trial
 
 NODES, SEEDS = 5, 10
-STORM_S = 30.0
+FAULT_PHASE_S = 30.0
 
 SimulateJob = Callable[..., "Trial"]
 
@@ -59,7 +59,7 @@ def simulate_job(request: pytest.FixtureRequest) -> SimulateJob:
         nodes: int = NODES,
         seeds: int = SEEDS,
         first_seed: int = 1,
-        duration_s: float = STORM_S,
+        duration_s: float = FAULT_PHASE_S,
         processes: int = 1,
     ) -> Trial:
         from peerdisco_sim.userjob.load import load_program

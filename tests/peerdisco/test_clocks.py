@@ -5,7 +5,7 @@ import re
 import pytest
 
 from peerdisco.joining.clocks import INTERVAL_S, usual
-from peerdisco_sim.run.daemon import PEER_PORT, Ready, daemon
+from peerdisco_sim.run.daemon import PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.world import World
 
@@ -14,7 +14,7 @@ H = 3600.0
 
 def test_a_wrong_clock_is_reported_until_it_is_set():
     with World(5) as world:
-        ready = Ready()
+        ready = ReadyNodes()
         cluster = Cluster(world, daemon)
         seeds = ((cluster.start("n1", (), ready).ip, PEER_PORT),)
         for name in ("n2", "n3"):

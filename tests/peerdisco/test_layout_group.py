@@ -11,7 +11,7 @@ from peerdisco_common.codec import encode
 from peerdisco_dht import NodeState, SetState
 from peerdisco_election import Unknown
 from peerdisco_gossip import MemberState
-from peerdisco_sim.run.daemon import PEER_PORT, Ready, daemon
+from peerdisco_sim.run.daemon import PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.store import StoreFile
@@ -26,7 +26,7 @@ class Spread:
 
     def __init__(self, world, names):
         self.world = world
-        self.cluster, self.ready = Cluster(world, daemon), Ready()
+        self.cluster, self.ready = Cluster(world, daemon), ReadyNodes()
         first = self.cluster.start(names[0], (), self.ready)
         for name in names[1:]:
             self.cluster.start(name, ((first.ip, PEER_PORT),), self.ready)

@@ -8,7 +8,7 @@ import errno
 import pytest
 
 from peerdisco_dht import StorageError
-from peerdisco_sim.run.daemon import PEER_PORT, Ready, daemon
+from peerdisco_sim.run.daemon import PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.disk import DiskFaults
 from peerdisco_sim.world.machine import disk_of
@@ -19,7 +19,7 @@ def test_a_node_with_a_full_disk_stops_with_a_message() -> None:
     """An election on a full disk printed a traceback of a hundred lines."""
     with World(41) as world:
         ended: dict[str, str] = {}
-        cluster, ready = Cluster(world, daemon), Ready(ended=ended.__setitem__)
+        cluster, ready = Cluster(world, daemon), ReadyNodes(ended=ended.__setitem__)
         full = cluster.start("n1", (), ready)
         world.run_for(5.0)
         disk_of(full).faults = DiskFaults(write_error=errno.ENOSPC)
@@ -31,7 +31,7 @@ def test_a_node_with_a_full_disk_stops_with_a_message() -> None:
 def test_a_disk_filled_by_others_first_refuses_data_and_then_stops_the_node() -> None:
     with World(42) as world:
         ended: dict[str, str] = {}
-        cluster, ready = Cluster(world, daemon), Ready(ended=ended.__setitem__)
+        cluster, ready = Cluster(world, daemon), ReadyNodes(ended=ended.__setitem__)
         machine = cluster.start("n1", (), ready)
         world.run_for(5.0)
         files = disk_of(machine).files

@@ -6,7 +6,7 @@ import aiohttp
 
 from peerdisco.joining.identity import GENERATION_PATH, KEY_PATH
 from peerdisco_gossip import MemberState
-from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT, Ready, daemon
+from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.world import World
@@ -17,7 +17,7 @@ ELSEWHERE = "10.0.9.9"
 def test_a_node_stays_reachable_when_its_address_changes():
     """Otherwise it would be dead for the others until a restart."""
     with World(31) as world:
-        cluster, ready = Cluster(world, daemon), Ready()
+        cluster, ready = Cluster(world, daemon), ReadyNodes()
         first = cluster.start("n1", (), ready)
         moving = cluster.start("n2", ((first.ip, PEER_PORT),), ready)
         world.run_for(10.0)
@@ -57,7 +57,7 @@ class Story:
     def __init__(self, world):
         self.ended: dict[str, str] = {}
         self._cluster = Cluster(world, copied)
-        self.ready = Ready(ended=self.ended.__setitem__)
+        self.ready = ReadyNodes(ended=self.ended.__setitem__)
         first = self._cluster.start("n1", (), self.ready)
         self._seeds = ((first.ip, PEER_PORT),)
         self.original = self._cluster.start("n2", self._seeds, self.ready)

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from peerdisco_sim.campaign import runner
-from peerdisco_sim.campaign.campaign import corpus_jobs
+from peerdisco_sim.campaign.campaign import corpus_runs
 from peerdisco_sim.campaign.result import Result
-from peerdisco_sim.campaign.runner import Job, differing
+from peerdisco_sim.campaign.runner import Run, differing
 from peerdisco_sim.run.schedule import Fault, Schedule, read_schedule
 
 ROOT = Path(__file__).parents[2]
@@ -98,8 +98,8 @@ def test_a_digest_that_differs_elsewhere_is_named_with_the_line_that_replays_it(
     monkeypatch,
 ):
     monkeypatch.setattr(runner, "digest_elsewhere", lambda _: "b" * 64)
-    same = Job(Schedule(), "seed 1", "peerdisco simulate run --swarm --seed 1")
-    other = Job(Schedule(), "seed 2", "peerdisco simulate run --swarm --seed 2")
+    same = Run(Schedule(), "seed 1", "peerdisco simulate run --swarm --seed 1")
+    other = Run(Schedule(), "seed 2", "peerdisco simulate run --swarm --seed 2")
     results = [Result(label="", replay="", digest=letter * 64) for letter in "ba"]
     (line,) = differing(zip((same, other), results, strict=True))
     assert line.startswith("seed 2: digest aaa")
@@ -122,7 +122,7 @@ def test_an_installed_package_has_every_schedule_that_is_kept(tmp_path):
         capture_output=True,
         text=True,
     ).stdout
-    kept = corpus_jobs()
+    kept = corpus_runs()
     assert kept
     for job in kept:
         assert job.schedule.why

@@ -168,7 +168,7 @@ def test_a_node_that_ends_long_after_an_error_of_its_disk_is_a_violation(
                 await be_node(sim, *args)
         raise StorageError("a bug")
 
-    monkeypatch.setattr(daemon, "_be_node", wrong)
+    monkeypatch.setattr(daemon, "_run_node", wrong)
     assert violations(duration_s=20.0) == ["main failed"]
 
 
@@ -307,7 +307,7 @@ def test_a_healed_core_that_serves_clients_too_slowly_is_a_violation(
         return await original(self, *args, **kwargs)
 
     damage(monkeypatch, TagsApi, "append", wrong)
-    monkeypatch.setattr(progress, "GET_ON_S", 20.0)
+    monkeypatch.setattr(progress, "ROUNDS_TIMEOUT_S", 20.0)
     schedule = Schedule(seed=7, nodes=3, duration_s=1.0)
     assert [failure.name for failure in execute(schedule).failures] == ["N6 clients do not get on"]
 

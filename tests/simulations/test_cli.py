@@ -8,7 +8,7 @@ from importlib.metadata import entry_points
 import pytest
 from click.testing import CliRunner
 
-from peerdisco_sim.campaign.campaign import file_job, swarm_job
+from peerdisco_sim.campaign.campaign import file_run, swarm_run
 from peerdisco_sim.cli import simulate
 from peerdisco_sim.scenarios import SCRIPTS
 
@@ -95,10 +95,10 @@ def test_what_cannot_be_or_would_do_nothing_is_refused_before_anything_runs(argu
 
 
 def test_the_line_that_replays_a_storm_names_all_digits_and_any_file(tmp_path):
-    job = swarm_job(5, duration_s=7.1234567, nodes=3)
+    job = swarm_run(5, duration_s=7.1234567, nodes=3)
     assert job.replay.endswith("--duration 7.1234567 --nodes 3")
     (tmp_path / "a b.json").write_bytes(job.schedule.encode())
-    assert shlex.split(file_job(tmp_path / "a b.json").replay)[-1].endswith("a b.json")
+    assert shlex.split(file_run(tmp_path / "a b.json").replay)[-1].endswith("a b.json")
 
 
 def test_scenarios_are_listed():

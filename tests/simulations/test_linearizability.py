@@ -9,10 +9,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco_sim.rules.linearizability import NEVER, Operation, Verdict, decide
+from peerdisco_sim.rules.linearizability import NEVER, Linearizability, Operation, decide
 from peerdisco_sim.rules.list_append import Append, Read, judge
-from peerdisco_sim.rules.tag_model import Append as Put
-from peerdisco_sim.rules.tag_model import Delete, Done, Get, Replace, Seen, TagModel, Undelete
+from peerdisco_sim.rules.tag_model import (
+    AddEntry,
+    Delete,
+    Done,
+    Get,
+    Replace,
+    Seen,
+    TagModel,
+    Undelete,
+)
 
 
 class Register:
@@ -39,42 +47,47 @@ def read(call, end, value):
 
 
 def test_operations_in_a_row_must_see_each_other():
-    assert decide([write(0, 1, 5), read(2, 3, 5)], Register()).verdict is Verdict.LINEARIZABLE
+    assert (
+        decide([write(0, 1, 5), read(2, 3, 5)], Register()).verdict is Linearizability.LINEARIZABLE
+    )
     stale = decide([write(0, 1, 5), read(2, 3, 0)], Register())
-    assert stale.verdict is Verdict.VIOLATION
+    assert stale.verdict is Linearizability.VIOLATION
     assert stale.stuck == read(2, 3, 0)
 
 
 def test_operations_at_the_same_time_may_come_in_any_order():
     history = [write(0, 10, 1), write(0, 10, 2), read(1, 9, 2), read(1, 9, 1)]
-    assert decide(history, Register()).verdict is Verdict.LINEARIZABLE
+    assert decide(history, Register()).verdict is Linearizability.LINEARIZABLE
     history = [write(0, 10, 1), write(0, 10, 2), read(11, 12, 2), read(13, 14, 1)]
-    assert decide(history, Register()).verdict is Verdict.VIOLATION
+    assert decide(history, Register()).verdict is Linearizability.VIOLATION
 
 
 def test_a_write_with_an_unknown_outcome_may_take_effect_late_or_never():
     lost = write(0, NEVER, 7)
-    assert decide([lost, read(5, 6, 0)], Register()).verdict is Verdict.LINEARIZABLE
+    assert decide([lost, read(5, 6, 0)], Register()).verdict is Linearizability.LINEARIZABLE
     late = [lost, read(5, 6, 0), read(7, 8, 7)]
-    assert decide(late, Register()).verdict is Verdict.LINEARIZABLE
+    assert decide(late, Register()).verdict is Linearizability.LINEARIZABLE
     undone = [lost, read(5, 6, 7), read(7, 8, 0)]
-    assert decide(undone, Register()).verdict is Verdict.VIOLATION
+    assert decide(undone, Register()).verdict is Linearizability.VIOLATION
 
 
 def test_it_gives_up_when_its_budget_is_spent():
     history = [write(0, 100, value) for value in range(12)] + [read(0, 100, 99)]
     decision = decide(history, Register(), states_max=500)
-    assert decision.verdict is Verdict.UNDECIDED
+    assert decision.verdict is Linearizability.UNDECIDED
     assert decision.states == 500
 
 
 def test_a_write_must_be_told_the_version_that_it_made():
     def history(version):
         told = Done(version=version)
-        return [Operation(0, 1, Put("a"), told), Operation(0, 5, Put("b"), Done(version=2))]
+        return [
+            Operation(0, 1, AddEntry("a"), told),
+            Operation(0, 5, AddEntry("b"), Done(version=2)),
+        ]
 
-    assert decide(history(1), TagModel()).verdict is Verdict.LINEARIZABLE
-    assert decide(history(2), TagModel()).verdict is Verdict.VIOLATION
+    assert decide(history(1), TagModel()).verdict is Linearizability.LINEARIZABLE
+    assert decide(history(2), TagModel()).verdict is Linearizability.VIOLATION
 
 
 def brute_force(history):
@@ -123,7 +136,7 @@ operations = st.builds(
 @given(st.lists(operations, max_size=5))
 def test_it_agrees_with_trying_all_orders(history):
     verdict = decide(history, Register()).verdict
-    assert (verdict is Verdict.LINEARIZABLE) == brute_force(history)
+    assert (verdict is Linearizability.LINEARIZABLE) == brute_force(history)
 
 
 # -- tags -------------------------------------------------------------------------------------
@@ -136,39 +149,41 @@ def tag(*operations):
 
 def test_a_tag_is_what_was_done_to_it():
     good = tag(
-        (0, 1, Put("a"), Done()),
-        (2, 3, Put("b"), Done()),
+        (0, 1, AddEntry("a"), Done()),
+        (2, 3, AddEntry("b"), Done()),
         (4, 5, Get(), Seen(("a", "b"), 2)),
         (6, 7, Replace(("c",), 2), Done()),
         (8, 9, Replace(("d",), 2), Done(refused=True)),
-        (10, 11, Put("c", unique=True), Done()),
+        (10, 11, AddEntry("c", unique=True), Done()),
         (12, 13, Get(), Seen(("c",), 3)),
         (14, 15, Delete(), Done()),
         (16, 17, Get(), Seen(None)),
-        (18, 19, Put("e"), Done()),
+        (18, 19, AddEntry("e"), Done()),
         (20, 21, Get(), Seen(("e",), 5)),
         (22, 23, Undelete(), Done(refused=True)),
         (24, 25, Delete(), Done()),
         (26, 27, Undelete(), Done()),
         (28, 29, Get(), Seen(("e",), 7)),
     )
-    assert good is Verdict.LINEARIZABLE
+    assert good is Linearizability.LINEARIZABLE
 
 
 def test_a_tag_that_forgets_doubles_or_goes_back_is_found_out():
-    appended = (0, 1, Put("a"), Done())
-    assert tag(appended, (2, 3, Get(), Seen((), 0))) is Verdict.VIOLATION
-    assert tag(appended, (2, 3, Get(), Seen(("a", "a"), 2))) is Verdict.VIOLATION
-    assert tag(appended, (2, 3, Get(), Seen(("a",), 2))) is Verdict.VIOLATION
-    assert tag(appended, (2, 3, Replace((), 9), Done())) is Verdict.VIOLATION
+    appended = (0, 1, AddEntry("a"), Done())
+    assert tag(appended, (2, 3, Get(), Seen((), 0))) is Linearizability.VIOLATION
+    assert tag(appended, (2, 3, Get(), Seen(("a", "a"), 2))) is Linearizability.VIOLATION
+    assert tag(appended, (2, 3, Get(), Seen(("a",), 2))) is Linearizability.VIOLATION
+    assert tag(appended, (2, 3, Replace((), 9), Done())) is Linearizability.VIOLATION
     twice = tag((0, 1, Replace(("x",), 0), Done()), (2, 3, Replace(("y",), 0), Done()))
-    assert twice is Verdict.VIOLATION
+    assert twice is Linearizability.VIOLATION
     deleted = (2, 3, Delete(), Done())
-    assert tag(appended, deleted, (4, 5, Undelete(), Done(refused=True))) is Verdict.VIOLATION
-    assert tag(appended, (2, 3, Undelete(), Done())) is Verdict.VIOLATION
-    maybe = (0, NEVER, Put("a"), None)
-    assert tag(maybe, (2, 3, Get(), Seen(("a",), 1))) is Verdict.LINEARIZABLE
-    assert tag(maybe, (2, 3, Get(), Seen(None))) is Verdict.LINEARIZABLE
+    assert (
+        tag(appended, deleted, (4, 5, Undelete(), Done(refused=True))) is Linearizability.VIOLATION
+    )
+    assert tag(appended, (2, 3, Undelete(), Done())) is Linearizability.VIOLATION
+    maybe = (0, NEVER, AddEntry("a"), None)
+    assert tag(maybe, (2, 3, Get(), Seen(("a",), 1))) is Linearizability.LINEARIZABLE
+    assert tag(maybe, (2, 3, Get(), Seen(None))) is Linearizability.LINEARIZABLE
 
 
 # -- lists that only grow ---------------------------------------------------------------------
@@ -203,16 +218,16 @@ A, B, BOTH = Append(0, 1, ("a",)), Append(2, 3, ("b",)), Append(0, 9, ("c", "d")
         ([A, Append(0, NEVER, ("b",))], [], "abb", "applied twice"),
         ([A, B], [], "abz", "never appended"),
         ([A, B], [Read(4, 5, ("b",))], "ab", "another order"),
-        ([A, B], [], "ba", "stands before it"),
-        ([A, B], [Read(4, 5, ("a",))], "ab", "stands before it"),
-        ([A, B], [Read(0, 1, ("a", "b"))], "ab", "stands before it"),
-        ([A], [Read(2, 3, ())], "a", "stands before it"),
-        ([Append(5, NEVER, ("a",))], [Read(2, 3, ("a",))], "a", "stands before it"),
+        ([A, B], [], "ba", "is before it"),
+        ([A, B], [Read(4, 5, ("a",))], "ab", "is before it"),
+        ([A, B], [Read(0, 1, ("a", "b"))], "ab", "is before it"),
+        ([A], [Read(2, 3, ())], "a", "is before it"),
+        ([Append(5, NEVER, ("a",))], [Read(2, 3, ("a",))], "a", "is before it"),
         (
             [Append(0, NEVER, ("b",)), A],
             [Read(10, 11, ("a", "b")), Read(12, 13, ("a",))],
             "ab",
-            "stands before it",
+            "is before it",
         ),
         ([A, BOTH], [], "cad", "fell apart"),
         ([BOTH], [], "d", "lost"),

@@ -6,7 +6,7 @@ import pytest
 
 from peerdisco_election import RaftConfig
 from peerdisco_election.core import Core
-from peerdisco_sim.campaign.campaign import scenario_jobs
+from peerdisco_sim.campaign.campaign import scenario_runs
 from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.run.arena import Arena
@@ -22,7 +22,7 @@ SEEDS_PER_BLOCK = 20
 @pytest.mark.parametrize("block", range(BLOCKS))
 def test_no_seed_breaks_a_rule(block):
     """Safety as it happens, histories and liveness in the end."""
-    for job in scenario_jobs("raft", block * SEEDS_PER_BLOCK, SEEDS_PER_BLOCK):
+    for job in scenario_runs("raft", block * SEEDS_PER_BLOCK, SEEDS_PER_BLOCK):
         outcome = execute(job.schedule)
         assert () == outcome.failures, job.replay
         assert outcome.operations > 10
@@ -37,7 +37,7 @@ def test_the_judge_finds_an_acknowledgement_before_the_disk(
         self.send(to, message)
 
     monkeypatch.setattr(Core, "promise", promise)
-    assert any(execute(job.schedule).failures for job in scenario_jobs("raft", 0, 20))
+    assert any(execute(job.schedule).failures for job in scenario_runs("raft", 0, 20))
 
 
 class Quiet(RaftRun):

@@ -31,7 +31,7 @@ from peerdisco_election.messages import (
     NodeHeartbeat,
     NodeHeartbeatResponse,
 )
-from peerdisco_sim.scenarios.raft_node import Plan, RaftNode
+from peerdisco_sim.scenarios.raft_node import GroupPlan, RaftNode
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.world import World
 from tests.election import script
@@ -69,7 +69,7 @@ class Scribe:
         self.world = world
         self.lines: list[str] = []
         self.lives: dict[str, RaftNode] = {}
-        self.plans = {name: Plan(founders, founders) for name, founders in FOUNDERS.items()}
+        self.plans = {name: GroupPlan(founders, founders) for name, founders in FOUNDERS.items()}
         self.heartbeats_lost = False
         self.cluster = Cluster(world, self._serve)
         self._addresses: dict[str, str] = {}

@@ -1,7 +1,7 @@
 """The life of the layout's Raft group on real daemons: it grows from one voter to three, and a
 voter that dies is replaced, the leader too."""
 
-from peerdisco_sim.run.daemon import PEER_PORT, Ready, daemon
+from peerdisco_sim.run.daemon import PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.world import World
 
@@ -13,7 +13,7 @@ class Life:
         self.world = world
         self._knobs = knobs or {}
         self.cluster = Cluster(world, daemon)
-        self.ready = Ready()
+        self.ready = ReadyNodes()
         first = self.cluster.start("n1", (), self.ready, self._knobs)
         self._seeds = ((first.ip, PEER_PORT),)
 

@@ -27,11 +27,11 @@ from peerdisco_sim.real.command import real
 from peerdisco_sim.real.daemons import Daemon
 from peerdisco_sim.real.draw import WORKER_WEIGHTS, draw_schedule
 from peerdisco_sim.real.execute import RealReport, left_out
-from peerdisco_sim.real.inflict import IMPOSSIBLE, KINDS, Injector, is_good
-from peerdisco_sim.real.namespaces import PREFIX, Switch, Wire, run_inside, sweep
+from peerdisco_sim.real.inflict import IMPOSSIBLE, KINDS, RealInjector, is_good
+from peerdisco_sim.real.namespaces import PREFIX, Host, Switch, run_inside, sweep
 from peerdisco_sim.real.power import PowerDisk
 from peerdisco_sim.real.shell import ToolFailed, call
-from peerdisco_sim.real.targets import NotNow, Skipped, Targets
+from peerdisco_sim.real.targets import NotNow, RealTargetResolver, Skipped
 from peerdisco_sim.run.faults import FAULTS
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 
@@ -79,8 +79,8 @@ class Stage:
         names = [f"n{number + 1}" for number in range(nodes)]
         cluster.daemons = {name: Daemon(name, tmp_path, None, None) for name in names}
         draws = random.Random(1)
-        targets = Targets(cluster, str, draws)
-        self.injector = Injector(cluster, abilities, targets, lambda *_: None, draws)
+        targets = RealTargetResolver(cluster, str, draws)
+        self.injector = RealInjector(cluster, abilities, targets, lambda *_: None, draws)
 
 
 @pytest.mark.parametrize("kind", ["partition", "one_way", "cut_link", "swizzle", "degrade"])
@@ -90,7 +90,7 @@ def test_without_a_network_of_ones_own_every_cut_is_skipped_with_the_reason(tmp_
         stage.injector.inflict(Fault(1.0, kind, "n1,n2"))
 
 
-class Recording(Wire):
+class Recording(Host):
     """A wire that only remembers what it is told to lose."""
 
     def __init__(self, number):
@@ -103,16 +103,16 @@ class Recording(Wire):
 
 def test_of_a_bad_network_only_the_loss_counts_and_the_rest_is_named(tmp_path):
     stage = Stage(tmp_path, Abilities("", ""))
-    wires = [Recording(number) for number in (1, 2, 3)]
-    for daemon, wire in zip(stage.injector._cluster.daemons.values(), wires, strict=True):
-        daemon.wire = wire
+    hosts = [Recording(number) for number in (1, 2, 3)]
+    for daemon, host in zip(stage.injector._cluster.daemons.values(), hosts, strict=True):
+        daemon.host = host
     slow = Fault(1.0, "degrade", "", {"loss": 0.0, "latency_s_max": 0.2})
     with pytest.raises(Skipped, match="can only be lost"):
         stage.injector.inflict(slow)
-    assert [[], [], []] == [wire.losses for wire in wires]
+    assert [[], [], []] == [host.losses for host in hosts]
     lossy = Fault(1.0, "degrade", "", {"loss": 0.3, "duplicate": 0.0, "reorder": 0.0})
     stage.injector.inflict(lossy)
-    assert [[0.3], [0.3], [0.3]] == [wire.losses for wire in wires]
+    assert [[0.3], [0.3], [0.3]] == [host.losses for host in hosts]
     assert "latency_s_max" == stage.injector.left_out(lossy)
     assert "" == stage.injector.left_out(Fault(1.0, "partition", "n1"))
 
@@ -254,7 +254,7 @@ def abilities():
 
 
 @pytest.fixture
-def wires(abilities):
+def hosts(abilities):
     if abilities.no_network:
         pytest.skip(f"this machine makes no network namespaces: {abilities.no_network}")
     switch = Switch(f"{PREFIX}{os.getpid()}-test")
@@ -310,17 +310,17 @@ class Echo:
 
 
 @pytest.mark.needs_extra("ip", "nft")
-def test_hosts_hear_each_other_until_they_are_cut_apart(wires):
-    one, two = wires
+def test_hosts_hear_each_other_until_they_are_cut_apart(hosts):
+    one, two = hosts
     echo = Echo(two)
     try:
         assert echo.reaches(one)
-        two.deafen([one.address])
-        two.deafen([one.address])
+        two.block([one.address])
+        two.block([one.address])
         assert not echo.reaches(one)
-        two.hear([one.address])
+        two.unblock([one.address])
         assert not echo.reaches(one), "two faults cut it off, and one of them lasts"
-        two.hear([one.address])
+        two.unblock([one.address])
         assert echo.reaches(one)
         one.lose(1.0)
         assert not echo.reaches(one), "the answer is lost"

@@ -18,11 +18,11 @@ from peerdisco.messages import JobSpec
 from peerdisco_sim.real import workload
 from peerdisco_sim.real.abilities import Abilities
 from peerdisco_sim.real.cluster import RealCluster
-from peerdisco_sim.real.daemons import PLAY, Daemon
+from peerdisco_sim.real.daemons import RUN_VARIABLE, Daemon
 from peerdisco_sim.real.descendants import Descendant, descendants, end_marked, marked, send
 from peerdisco_sim.real.draw import WORKER_WEIGHTS, draw_schedule
-from peerdisco_sim.real.inflict import Injector
-from peerdisco_sim.real.targets import NotNow, Targets
+from peerdisco_sim.real.inflict import RealInjector
+from peerdisco_sim.real.targets import NotNow, RealTargetResolver
 from peerdisco_sim.real.workload import Clients
 from peerdisco_sim.run.schedule import Fault
 
@@ -43,7 +43,7 @@ def eventually(holds):
 @pytest.fixture
 def tree(tmp_path):
     """What stands for a daemon with its workers."""
-    environment = os.environ | {PLAY: str(tmp_path)}
+    environment = os.environ | {RUN_VARIABLE: str(tmp_path)}
     process = subprocess.Popen(["/bin/sh", "-c", TREE], env=environment, start_new_session=True)
     try:
         eventually(lambda: len(descendants(process.pid)) == 3)
@@ -80,8 +80,8 @@ def test_what_a_daemon_started_is_known_when_its_parents_are_gone(tree, tmp_path
     tree.kill()
     tree.wait()
     eventually(lambda: sorted(cluster.processes().values()) == ["sleep 61", "sleep 62"])
-    assert marked(f"{PLAY}={tmp_path}/other") == {}
-    end_marked(f"{PLAY}={tmp_path}")
+    assert marked(f"{RUN_VARIABLE}={tmp_path}/other") == {}
+    end_marked(f"{RUN_VARIABLE}={tmp_path}")
     eventually(lambda: not cluster.processes())
 
 
@@ -91,8 +91,8 @@ def injector_of(tree, root, may_end=True):
     cluster.daemons = {"n1": Daemon("n1", root, None, None)}
     cluster.daemons["n1"]._process = tree
     draws = random.Random(1)
-    targets = Targets(cluster, str, draws)
-    return Injector(cluster, abilities, targets, lambda *_: None, draws, lambda: may_end)
+    targets = RealTargetResolver(cluster, str, draws)
+    return RealInjector(cluster, abilities, targets, lambda *_: None, draws, lambda: may_end)
 
 
 def test_every_depth_is_hit_and_never_the_daemon(tree, tmp_path, monkeypatch):

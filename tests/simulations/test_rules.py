@@ -8,18 +8,18 @@ from peerdisco_dht.tags.tags import TAG_OWNER
 from peerdisco_gossip import MemberState
 from peerdisco_sim.rules.blobs import BlobRules
 from peerdisco_sim.rules.jobs import (
-    AFTERLIFE_S,
     ATTEMPTS_MAX,
     COPIES_MAX,
+    LATE_START_S_MAX,
     STORM_ATTEMPTS,
     STORM_S,
     JobRules,
 )
 from peerdisco_sim.rules.lookups import Trail, hops_max, wrong_with
-from peerdisco_sim.rules.membership import Belief, MembershipRules, TellingRules
-from peerdisco_sim.rules.raft import TERMS_MAX, Item, Members, RaftRules
+from peerdisco_sim.rules.membership import Belief, MembershipRules, RetransmitRules
+from peerdisco_sim.rules.raft import TERMS_MAX, LogEntry, Members, RaftRules
 from peerdisco_sim.rules.registers import AcceptorRules
-from peerdisco_sim.rules.traffic import WINDOW_S, Copying, Rate
+from peerdisco_sim.rules.traffic import WINDOW_S, CopyLimit, RateLimit
 from peerdisco_sim.workloads.excuses import hides_data, is_excused
 from peerdisco_sim.world.recorder import TimedEvent
 from peerdisco_webui.rest.jobs import ErrorView
@@ -46,14 +46,14 @@ class Verdicts:
 
 
 def item(term, data=b"x"):
-    return Item(term, 0, data)
+    return LogEntry(term, 0, data)
 
 
 THREE = Members(("a", "b", "c"))
 
 
 def elected(rules, term, node, *voters):
-    rules.stood("g", node, term)
+    rules.campaigned("g", node, term)
     for voter in (node, *voters):
         rules.voted("g", voter, term, node)
     rules.led("g", node, term, 9, lambda index: None)
@@ -64,11 +64,11 @@ def test_raft_a_quiet_life_is_fine():
     rules = RaftRules(verdicts)
     rules.reconfigured("g", THREE)
     elected(rules, 1, "a", "b")
-    rules.spoke("g", "a", 1)
+    rules.sent("g", "a", 1)
     for node in "abc":
         rules.wrote("g", node, 1, item(1), 0)
         assert rules.applied("g", node, 1, item(1)) == (node == "a")
-        rules.stands("g", node, 1, 1)
+        rules.observed("g", node, 1, 1)
     rules.committed("g", "a", 1, [THREE], ["a", "c"])
     rules.recovered("g", "a", 1, 0)
     rules.snapshotted("g", "a", 1, 1, b"s")
@@ -155,19 +155,19 @@ def test_raft_different_states_are_noticed():
 def test_raft_forgotten_promises_are_noticed():
     verdicts = Verdicts()
     rules = RaftRules(verdicts)
-    rules.stood("g", "b", 4)
+    rules.campaigned("g", "b", 4)
     rules.voted("g", "a", 4, "b")
     rules.voted("g", "a", 4, "c")
     assert verdicts.taken() == ["R5 voted twice"]
-    rules.spoke("g", "a", 4)
+    rules.sent("g", "a", 4)
     rules.recovered("g", "a", 3, 0)
     assert verdicts.taken() == ["R5 term forgotten"]
-    rules.spoke("g", "a", 9)
+    rules.sent("g", "a", 9)
     assert verdicts.taken() == ["R5 term without candidate"]
-    rules.stands("g", "b", 4, 7)
-    rules.stands("g", "b", 3, 7)
+    rules.observed("g", "b", 4, 7)
+    rules.observed("g", "b", 3, 7)
     assert verdicts.taken() == ["R5 term went back"]
-    rules.stands("g", "b", 4, 6)
+    rules.observed("g", "b", 4, 6)
     assert verdicts.taken() == ["R6 commit went back"]
     rules.forgotten("g", "a")
     rules.recovered("g", "a", 0, 0)
@@ -189,12 +189,12 @@ def test_raft_elections_that_never_end_are_noticed():
     rules = RaftRules(verdicts)
     rules.applied("g", "a", 1, item(7))
     for term in range(8, 8 + TERMS_MAX):
-        rules.stood("g", "b", term)
+        rules.campaigned("g", "b", term)
     assert verdicts.taken() == []
-    rules.stood("g", "b", 8 + TERMS_MAX)
+    rules.campaigned("g", "b", 8 + TERMS_MAX)
     assert verdicts.taken() == ["R10 elections without end"]
     rules.applied("g", "a", 2, item(8 + TERMS_MAX))
-    rules.stood("g", "b", 9 + TERMS_MAX)
+    rules.campaigned("g", "b", 9 + TERMS_MAX)
     assert verdicts.taken() == []
 
 
@@ -254,7 +254,7 @@ def test_membership_dead_members_that_return_and_unknown_nodes_are_noticed():
 
 def test_membership_gossip_without_end_is_noticed():
     verdicts = Verdicts()
-    rules = TellingRules(verdicts, "a")
+    rules = RetransmitRules(verdicts, "a")
     rules.put(b"news")
     for _ in range(3):
         rules.took([b"news"], 3)
@@ -271,7 +271,7 @@ def test_membership_gossip_without_end_is_noticed():
 
 def test_traffic_storms_are_noticed_and_busy_hours_are_not():
     verdicts = Verdicts()
-    rate = Rate(verdicts, "too much", 10.0)
+    rate = RateLimit(verdicts, "too much", 10.0)
     for step in range(200):
         rate.add("a", step / 10)
     assert verdicts.taken() == []
@@ -283,7 +283,7 @@ def test_traffic_storms_are_noticed_and_busy_hours_are_not():
 
 def test_traffic_copies_without_need_are_noticed():
     verdicts = Verdicts()
-    copying = Copying(verdicts)
+    copying = CopyLimit(verdicts)
     copying.put("a", "blob")
     for _ in range(3):
         copying.copied("a", "b", "blob")
@@ -305,7 +305,7 @@ def test_lookups_that_end_soon_at_the_nearest_are_fine_and_others_are_noticed():
     near, far, key = b"\x01", b"\xf0", b"\x00"
     trail = Trail()
     trail.begun([far])
-    trail.told(far, [near])
+    trail.reported(far, [near])
     assert wrong_with(key, [far, near], [near, far], trail, 9) == ""
     assert "is nearest" in wrong_with(key, [far, near], [far], trail, 9)
     assert "is nearest" in wrong_with(key, [far, near], [], trail, 9)
@@ -317,8 +317,8 @@ def test_lookups_that_go_round_are_noticed():
     trail = Trail()
     trail.begun(chain[:1])
     for one, following in itertools.pairwise(chain):
-        trail.told(one, [following])
-    trail.told(b"stranger", [chain[-1]])
+        trail.reported(one, [following])
+    trail.reported(b"stranger", [chain[-1]])
     assert hops_max(8) == 5
     assert "8 hops among 9 nodes" in wrong_with(b"\x00", chain, chain[::-1], trail, 9)
     assert wrong_with(chain[3], chain, chain[3:4], trail, 9) == ""
@@ -336,7 +336,7 @@ def test_registers_promises_that_are_kept_are_fine():
     rules.promise("a", "r", (4, "y"))
     rules.promise("a", "other", (1, "y"))
     rules.asked("a", 3)
-    rules.answered("a", 3)
+    rules.responded("a", 3)
     rules.asked("a", 3)
     assert verdicts.taken() == []
     assert rules.accepted == 2
@@ -350,7 +350,7 @@ def test_registers_broken_promises_are_noticed():
     assert verdicts.taken() == ["T1 promise broken"]
     rules.promise("a", "r", (2, "y"))
     assert verdicts.taken() == ["T1 promise broken"]
-    rules.answered("a", 7)
+    rules.responded("a", 7)
     rules.asked("a", 6)
     assert verdicts.taken() == ["T2 epoch went back"]
 
@@ -473,11 +473,11 @@ def test_jobs_a_life_with_a_backup_and_a_loss_is_fine():
     run(rules, 3, "c")
     rules.read("j", 3, "c", 5, 5)
     rules.finished("j", 3)
-    rules.told("j", before, 4, "active", "a")
+    rules.reported("j", before, 4, "active", "a")
     rules.ended("j", "ready", "", 9.0)
-    rules.told("j", rules.asked("j"), 5, "ready", "b")
-    rules.told("j", rules.asked("j"), 5, "ready", "c")
-    rules.told("j", before, 4, "active", "a")
+    rules.reported("j", rules.asked("j"), 5, "ready", "b")
+    rules.reported("j", rules.asked("j"), 5, "ready", "c")
+    rules.reported("j", before, 4, "active", "a")
     rules.assigned("j", 4, (0, 1), "a", 1.0, backup=False)
     assert verdicts.taken() == []
     assert (rules.attempts, rules.backups) == (3, 2)
@@ -580,10 +580,10 @@ def test_results_may_be_withheld_only_while_no_client_has_seen_the_job_ready():
     rules = JobRules(verdicts)
     for name in "jk":
         rules.ended(name, "ready", "", 1.0)
-    rules.told("k", rules.asked("k"), 3, "ready", "a")
+    rules.reported("k", rules.asked("k"), 3, "ready", "a")
     rules.withheld("j")
     rules.ended("j", "killed", "", 2.0)
-    rules.told("j", rules.asked("j"), 5, "killed", "a")
+    rules.reported("j", rules.asked("j"), 5, "killed", "a")
     assert verdicts.taken() == []
     rules.withheld("k")
     assert verdicts.taken() == ["J4 end not final"]
@@ -606,17 +606,17 @@ def test_jobs_ends_that_are_none_are_noticed():
     rules.assigned("j", 1, (0, 0), "a", 1.0, backup=False)
     rules.killed("j", "a")
     assert verdicts.taken() == ["J6 kill not committed"]
-    rules.told("j", rules.asked("j"), 3, "ready", "a")
+    rules.reported("j", rules.asked("j"), 3, "ready", "a")
     assert verdicts.taken() == ["J4 end not committed"]
-    rules.told("j", rules.asked("j"), 4, "active", "b")
+    rules.reported("j", rules.asked("j"), 4, "active", "b")
     assert verdicts.taken() == ["J4 end not final"]
-    rules.told("j", rules.asked("j"), 1, "ready", "b")
+    rules.reported("j", rules.asked("j"), 1, "ready", "b")
     assert "J4 time went back" in verdicts.taken()
     rules.ended("j", "dead", "", 10.0)
     assert verdicts.taken() == ["J3 died without a cause"]
     rules.ended("j", "ready", "", 11.0)
     assert rules.job("j").ended == "dead"
-    rules.told("j", rules.asked("k"), 9, "ready", "a")
+    rules.reported("j", rules.asked("k"), 9, "ready", "a")
     assert verdicts.taken() == ["J4 wrong end"]
-    run(rules, 1, "a", now=10.0 + AFTERLIFE_S + 1)
+    run(rules, 1, "a", now=10.0 + LATE_START_S_MAX + 1)
     assert verdicts.taken() == ["J6 started after the end"]

@@ -3,13 +3,13 @@
 import pytest
 
 from peerdisco_gossip.detector import Detector
-from peerdisco_sim.campaign.campaign import scenario_jobs
+from peerdisco_sim.campaign.campaign import scenario_runs
 from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.campaign.runner import digest_elsewhere
 
 
 def schedule(name, seed, nodes=None):
-    (job,) = scenario_jobs(name, seed, 1, nodes)
+    (job,) = scenario_runs(name, seed, 1, nodes)
     return job.schedule
 
 

@@ -14,8 +14,14 @@ from peerdisco_sim.campaign.swarm import generate
 from peerdisco_sim.checkers.marks import MARKS
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.faults import FAULTS
-from peerdisco_sim.run.knobs import BY_NAME, KNOBS, PROMISES, USUAL, knobs_of
 from peerdisco_sim.run.schedule import Schedule
+from peerdisco_sim.run.settings import (
+    EXPLICIT_ONLY,
+    GUARANTEES,
+    RANGES,
+    SIMULATOR_DEFAULTS,
+    lookup_of,
+)
 from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_sim.world.world import World
 
@@ -38,7 +44,7 @@ def test_the_swarm_uses_every_kind_of_fault_every_knob_and_every_workload():
     kinds = dict.fromkeys(fault.kind for each in schedules for fault in each.faults)
     assert sorted(FAULTS) == sorted(kinds)
     knobs = dict.fromkeys(name for each in schedules for name in each.knobs)
-    assert sorted([*KNOBS, *PROMISES]) == sorted(knobs)
+    assert sorted([*RANGES, *GUARANTEES]) == sorted(knobs)
     work = dict.fromkeys(spec.kind for each in schedules for spec in each.workloads)
     assert sorted(WORKLOADS) == sorted(work)
 
@@ -54,12 +60,12 @@ def test_seeds_differ_in_what_they_leave_out():
 
 
 def test_what_was_never_used_or_reached_is_named():
-    faults, knobs, marks = dict.fromkeys(FAULTS, 1), tuple(KNOBS), dict.fromkeys(MARKS, 1)
+    faults, knobs, marks = dict.fromkeys(FAULTS, 1), tuple(RANGES), dict.fromkeys(MARKS, 1)
     marks[next(iter(MARKS))] = 0
     result = Result(label="", replay="", faults=faults, knobs=knobs[1:], marks=marks)
     assert [f"the knob {knobs[0]} was never turned"] == unused([result])
     assert [f"never reached: {next(iter(MARKS.values()))}"] == unreached([result])
-    assert len(FAULTS) + len(KNOBS) == len(unused([]))
+    assert len(FAULTS) + len(RANGES) == len(unused([]))
     assert len(MARKS) == len(unreached([]))
 
 
@@ -71,7 +77,7 @@ def test_a_campaign_that_uses_and_reaches_too_little_fails():
     assert [] == few.uncovered()
     assert unused([]) + untrusting(enough.results) == enough.uncovered()
     assert unused([]) + untrusting(many.results) + unreached([]) == many.uncovered()
-    assert Campaign(complaints=enough.uncovered()).failed
+    assert Campaign(problems=enough.uncovered()).failed
 
 
 def test_a_campaign_that_leaves_a_hundredth_of_its_histories_undecided_fails():
@@ -89,7 +95,7 @@ def test_a_node_asks_for_every_knob(monkeypatch):
     asked: dict[str, object] = {}
 
     def noting(values):
-        usual = knobs_of(values)
+        usual = lookup_of(values)
 
         def knob(name, default):
             asked[name] = default
@@ -97,18 +103,22 @@ def test_a_node_asks_for_every_knob(monkeypatch):
 
         return knob
 
-    monkeypatch.setattr(daemon_module, "knobs_of", noting)
+    monkeypatch.setattr(daemon_module, "lookup_of", noting)
     with World(1) as world:
         Arena(world, Schedule()).add_node("n1")
         world.run_for(2.0)
         assert not world.failures
-    assert not [name for name in [*KNOBS, *PROMISES, *BY_NAME, *USUAL] if name not in asked]
-    for name, allowed in KNOBS.items():
+    assert not [
+        name
+        for name in [*RANGES, *GUARANTEES, *EXPLICIT_ONLY, *SIMULATOR_DEFAULTS]
+        if name not in asked
+    ]
+    for name, allowed in RANGES.items():
         assert type(asked[name]) is type(allowed.least) is type(allowed.most), name
 
 
 def test_a_knob_answers_in_the_type_of_the_default():
-    knob = knobs_of({"raft.election_timeout": 1, "raft.append_entries_max": 7})
+    knob = lookup_of({"raft.election_timeout": 1, "raft.append_entries_max": 7})
     assert 1.0 == knob("raft.election_timeout", 2.0)
     assert isinstance(knob("raft.election_timeout", 2.0), float)
     assert 7 == knob("raft.append_entries_max", 4096)

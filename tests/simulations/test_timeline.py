@@ -10,11 +10,11 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from peerdisco_sim.campaign.execute import Outcome, execute
+from peerdisco_sim.campaign.execute import RunOutcome, execute
 from peerdisco_sim.run.schedule import Fault, Schedule
 from peerdisco_sim.timeline.command import timeline
 from peerdisco_sim.timeline.page import render, timeline_of
-from peerdisco_sim.timeline.watch import STATES, Watcher
+from peerdisco_sim.timeline.watch import STATES, Sampler
 from peerdisco_sim.world.failures import Failure
 from peerdisco_sim.world.recorder import TimedEvent
 from tests.browser import Browser
@@ -35,7 +35,7 @@ SCHEDULE = Schedule(
 
 @pytest.fixture(scope="module")
 def run():
-    watcher = Watcher()
+    watcher = Sampler()
     outcome = execute(SCHEDULE, watchers=[watcher])
     assert not outcome.failures
     return outcome, watcher
@@ -47,7 +47,7 @@ def page(run):
     outcome, watcher = run
     failure = Failure(4.0, "a rule", NASTY, "n2")
     events = [*outcome.events, TimedEvent(4.0, "n2", "violation", f"a rule: {NASTY}")]
-    changed = Outcome(
+    changed = RunOutcome(
         **{name: getattr(outcome, name) for name in outcome.__slots__}
         | {"failures": (failure,), "events": sorted(events, key=lambda event: event.at)}
     )
@@ -109,7 +109,7 @@ def test_without_scripts_the_table_holds_every_event(page):
 def test_an_unhandled_exception_has_its_row_and_its_mark():
     """Whoever records a violation, be it the engine itself."""
 
-    class Saboteur(Watcher):
+    class Saboteur(Sampler):
         def begin(self, arena):
             super().begin(arena)
             arena.world.after(1.0, lambda: loop_of(arena, "n2").call_soon([].pop))

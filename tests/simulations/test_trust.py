@@ -1,7 +1,7 @@
 """Losing a machine when the cluster says that one may be lost."""
 
 from peerdisco.api import cluster
-from peerdisco_sim.campaign.execute import Outcome, execute
+from peerdisco_sim.campaign.execute import RunOutcome, execute
 from peerdisco_sim.campaign.result import result_of, untrusting
 from peerdisco_sim.campaign.swarm import generate
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
@@ -48,8 +48,8 @@ def test_a_verdict_that_is_withheld_for_a_minute_is_a_violation(
 
 
 def test_a_campaign_needs_a_third_of_plays_that_lost_a_machine():
-    lost = result_of(Outcome(Schedule(), marks={"machine.lost": 1}), "", "", 0.0)
-    none = result_of(Outcome(Schedule()), "", "", 0.0)
+    lost = result_of(RunOutcome(Schedule(), marks={"machine.lost": 1}), "", "", 0.0)
+    none = result_of(RunOutcome(Schedule()), "", "", 0.0)
     assert untrusting([lost, none, none]) == []
     assert "only 1 of 4 runs" in untrusting([lost, none, none, none])[0]
 

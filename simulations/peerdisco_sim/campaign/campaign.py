@@ -22,7 +22,7 @@ import msgspec
 from peerdisco.host.allowance import allowed_cores
 from peerdisco_sim.campaign.execute import check
 from peerdisco_sim.campaign.result import Result, undecided, unreached, untrusting, unused
-from peerdisco_sim.campaign.runner import Job, differing, run_all
+from peerdisco_sim.campaign.runner import Run, differing, run_all
 from peerdisco_sim.campaign.swarm import DURATION_S, generate
 from peerdisco_sim.run.schedule import BadSchedule, Schedule, read_schedule
 from peerdisco_sim.scenarios import SCENARIOS
@@ -44,21 +44,21 @@ class Campaign:
     Attributes:
         results: Of all runs, in the order in which they ended.
         repeated: How many were run a second time elsewhere.
-        complaints: Problems of the campaign as a whole, a line each.
+        problems: Problems of the campaign as a whole, a line each.
         wall_s: How long it took.
         is_drawn: Whether the schedules were drawn by the swarm, which must use everything.
     """
 
     results: list[Result] = field(default_factory=list)
     repeated: int = 0
-    complaints: Sequence[str] = ()
+    problems: Sequence[str] = ()
     wall_s: float = 0.0
     is_drawn: bool = True
 
     @property
     def failed(self) -> bool:
         """Whether anything was wrong."""
-        return bool(self.complaints) or any(result.violations for result in self.results)
+        return bool(self.problems) or any(result.violations for result in self.results)
 
     def uncovered(self) -> list[str]:
         """What so many runs should have used, reached and decided, and did not."""
@@ -72,7 +72,7 @@ class Campaign:
         return lines + undecided(self.results)
 
 
-def swarm_job(seed: int, *, duration_s: float = DURATION_S, nodes: int | None = None) -> Job:
+def swarm_run(seed: int, *, duration_s: float = DURATION_S, nodes: int | None = None) -> Run:
     """The run of a seed."""
     schedule = generate(seed, WORKLOADS, duration_s=duration_s, nodes=nodes)
     replay = f"peerdisco simulate run --swarm --seed {seed}"
@@ -80,36 +80,36 @@ def swarm_job(seed: int, *, duration_s: float = DURATION_S, nodes: int | None = 
         replay += f" --duration {duration_s}"
     if nodes is not None:
         replay += f" --nodes {nodes}"
-    return Job(schedule, f"seed {seed}", replay)
+    return Run(schedule, f"seed {seed}", replay)
 
 
-def scenario_jobs(name: str, first: int, number: int, nodes: int | None = None) -> Iterator[Job]:
+def scenario_runs(name: str, first: int, number: int, nodes: int | None = None) -> Iterator[Run]:
     """The runs of a scenario under that many seeds, counting up."""
     scenario = SCENARIOS[name]
     size = nodes or scenario.nodes
     for seed in range(first, first + number):
         replay = f"peerdisco simulate run --scenario {name} --nodes {size} --seed {seed}"
         schedule = msgspec.structs.replace(scenario, seed=seed, nodes=size)
-        yield Job(schedule, f"{name}, seed {seed}", replay)
+        yield Run(schedule, f"{name}, seed {seed}", replay)
 
 
-def file_job(path: Path) -> Job:
+def file_run(path: Path) -> Run:
     """The run of a file. Raises BadSchedule or OSError."""
     try:
         schedule = read_schedule(path)
         check(schedule)
     except BadSchedule as error:
         raise BadSchedule(f"{path}: {error}") from None
-    return Job(schedule, path.name, f"peerdisco simulate replay {shlex.quote(_shown(path))}")
+    return Run(schedule, path.name, f"peerdisco simulate replay {shlex.quote(_shown(path))}")
 
 
-def corpus_jobs(directory: Path = CORPUS) -> list[Job]:
+def corpus_runs(directory: Path = CORPUS) -> list[Run]:
     """The runs of all kept schedules. Raises BadSchedule or OSError."""
-    return [file_job(path) for path in sorted(directory.glob("*.json"))]
+    return [file_run(path) for path in sorted(directory.glob("*.json"))]
 
 
 def run_campaign(
-    jobs: Iterable[Job],
+    runs: Iterable[Run],
     *,
     processes: int,
     repeat_share: float = 0.0,
@@ -121,7 +121,7 @@ def run_campaign(
     """Run all jobs and judge them.
 
     Args:
-        jobs: What to run; may be endless when `until` is given.
+        runs: What to run; may be endless when `until` is given.
         processes: How many at a time.
         repeat_share: Which share is run a second time elsewhere; at least one if not 0.
         until: A time of `time.monotonic` after which nothing new begins.
@@ -135,14 +135,14 @@ def run_campaign(
     if keep is not None:
         keep.mkdir(parents=True, exist_ok=True)
     campaign = Campaign(is_drawn=is_drawn)
-    begun: dict[str, Job] = {}
+    begun: dict[str, Run] = {}
 
-    def noted() -> Iterator[Job]:
-        for job in jobs:
+    def noted() -> Iterator[Run]:
+        for run in runs:
             if until is not None and time.monotonic() > until:
                 return
-            begun[job.label] = job
-            yield job
+            begun[run.label] = run
+            yield run
 
     for result in run_all(noted(), processes=processes):
         campaign.results.append(result)
@@ -153,18 +153,18 @@ def run_campaign(
         every = max(1, round(1 / repeat_share))
         chosen = [(begun[each.label], each) for each in campaign.results[::every]]
         campaign.repeated = len(chosen)
-        campaign.complaints = differing(chosen)
-    campaign.complaints = [*campaign.complaints, *campaign.uncovered()]
+        campaign.problems = differing(chosen)
+    campaign.problems = [*campaign.problems, *campaign.uncovered()]
     campaign.wall_s = time.monotonic() - began
     return campaign
 
 
-def swarm_jobs(
+def swarm_runs(
     first: int, number: int | None, *, duration_s: float = DURATION_S, nodes: int | None = None
-) -> Iterator[Job]:
+) -> Iterator[Run]:
     """The runs of that many seeds, counting up; without end when `number` is None."""
     seeds = itertools.count(first) if number is None else range(first, first + number)
-    return (swarm_job(seed, duration_s=duration_s, nodes=nodes) for seed in seeds)
+    return (swarm_run(seed, duration_s=duration_s, nodes=nodes) for seed in seeds)
 
 
 def any_seed() -> int:

@@ -16,17 +16,17 @@ from peerdisco_sim.campaign.campaign import (
     CORPUS,
     Campaign,
     any_seed,
-    corpus_jobs,
-    file_job,
+    corpus_runs,
+    file_run,
     processors,
     run_campaign,
-    swarm_job,
-    swarm_jobs,
+    swarm_run,
+    swarm_runs,
 )
 from peerdisco_sim.campaign.execute import check, execute
 from peerdisco_sim.campaign.options import KEEP, LEVELS, OUTPUT
 from peerdisco_sim.campaign.result import Result, result_of, summary
-from peerdisco_sim.campaign.runner import Job
+from peerdisco_sim.campaign.runner import Run
 from peerdisco_sim.campaign.shrink import RUNS_MAX, NotFailing, Shrinker
 from peerdisco_sim.run.schedule import BadSchedule, decode_schedule
 from peerdisco_sim.world.recorder import TimedEvent
@@ -46,10 +46,10 @@ from peerdisco_sim.world.recorder import TimedEvent
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def replay(file: Path, events: bool, log_level: str, digest: bool, as_json: bool) -> None:
     """Run the schedule in FILE again. `-` reads it from standard input."""
-    job = _job_of(file)
+    run = _run_of(file)
     began = time.monotonic()
-    outcome = execute(job.schedule, log_level=logging.getLevelName(log_level))
-    result = result_of(outcome, job.label, job.replay, time.monotonic() - began)
+    outcome = execute(run.schedule, log_level=logging.getLevelName(log_level))
+    result = result_of(outcome, run.label, run.replay, time.monotonic() - began)
     if digest:
         click.echo(result.digest)
         return
@@ -87,10 +87,10 @@ def shrink(
     """Save the smallest schedule that fails like this one."""
     if (file is None) == (seed is None):
         raise click.UsageError("pass a FILE or --seed")
-    job = swarm_job(seed) if seed is not None else _job_of(file or Path())
+    run = swarm_run(seed) if seed is not None else _run_of(file or Path())
     shrinker = Shrinker(processes=jobs or processors(), runs_max=runs, say=_to_stderr)
     try:
-        shrunk = shrinker.shrink(job.schedule)
+        shrunk = shrinker.shrink(run.schedule)
     except NotFailing as error:
         raise click.ClickException(str(error)) from None
     violation = shrunk.result.violations[0]
@@ -113,7 +113,7 @@ def shrink(
 def corpus(directory: Path, jobs: int | None, as_json: bool) -> None:
     """Run every schedule that is kept in DIRECTORY; none may fail."""
     try:
-        runs = corpus_jobs(directory)
+        runs = corpus_runs(directory)
     except BadSchedule as error:
         raise click.ClickException(str(error)) from None
     campaign = run_campaign(runs, processes=jobs or processors(), show=shown(False))
@@ -139,7 +139,7 @@ def soak(
     first = any_seed() if seed is None else seed
     _to_stderr(f"seeds from {first}")
     campaign = run_campaign(
-        swarm_jobs(first, None),
+        swarm_runs(first, None),
         processes=jobs or processors(),
         until=time.monotonic() + 60 * minutes,
         repeat_share=0.0,
@@ -162,12 +162,12 @@ def shown(only_failures: bool) -> Callable[[Result], None]:
 
 def conclude(campaign: Campaign, as_json: bool, **more: object) -> None:
     """Print the result of a campaign; ends the program with 1 when it failed."""
-    for line in campaign.complaints:
+    for line in campaign.problems:
         click.echo(f"FAILED: {line}")
     results = campaign.results
     if as_json:
         more |= {"repeated": campaign.repeated, "wall_s": round(campaign.wall_s, 1)}
-        click.echo(summary(results, complaints=list(campaign.complaints), **more))
+        click.echo(summary(results, complaints=list(campaign.problems), **more))
     elif len(results) > 1:
         hours = sum(result.virtual_s for result in results) / 3600
         failed = sum(bool(result.violations) for result in results)
@@ -179,13 +179,13 @@ def conclude(campaign: Campaign, as_json: bool, **more: object) -> None:
         sys.exit(1)
 
 
-def _job_of(file: Path) -> Job:
+def _run_of(file: Path) -> Run:
     try:
         if str(file) == "-":
             schedule = decode_schedule(sys.stdin.buffer.read())
             check(schedule)
-            return Job(schedule, "standard input", "peerdisco simulate replay -")
-        return file_job(file)
+            return Run(schedule, "standard input", "peerdisco simulate replay -")
+        return file_run(file)
     except (BadSchedule, OSError) as error:
         raise click.ClickException(str(error)) from None
 

@@ -24,8 +24,8 @@ from peerdisco_sim.checkers.marks import merged
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.run.arena import Arena, Checker, Phase, Workload
 from peerdisco_sim.run.injector import Injector, check_fault
-from peerdisco_sim.run.knobs import BY_NAME, KNOBS, PROMISES
 from peerdisco_sim.run.schedule import BadSchedule, Fault, Schedule, check_params
+from peerdisco_sim.run.settings import EXPLICIT_ONLY, GUARANTEES, RANGES
 from peerdisco_sim.run.trust import Trust
 from peerdisco_sim.scenarios import SCRIPTS
 from peerdisco_sim.workloads import WORKLOADS
@@ -53,7 +53,7 @@ class Watcher(Protocol):
 
 
 @runtime_checkable
-class Patient(Protocol):
+class Settling(Protocol):
     """A checker that also waits for the core to settle."""
 
     def waiting_for(self) -> str:
@@ -61,7 +61,7 @@ class Patient(Protocol):
 
 
 @dataclass(slots=True)
-class Outcome:
+class RunOutcome:
     """The result of a run.
 
     Attributes:
@@ -108,7 +108,7 @@ def execute(
     more_workloads: Mapping[str, Factory] = NO_WORKLOADS,
     watchers: Sequence[Watcher] = (),
     is_last: bool = False,
-) -> Outcome:
+) -> RunOutcome:
     """Run a schedule; never raises for what goes wrong inside.
 
     Raises BadSchedule when the schedule names something that does not exist.
@@ -124,18 +124,18 @@ def execute(
     check(schedule, workloads)
     began = time.process_time()
     with World(schedule.seed) as world:
-        stage = _Stage(world, schedule, workloads)
+        execution = _Execution(world, schedule, workloads)
         for watcher in watchers:
-            watcher.begin(stage.arena)
+            watcher.begin(execution.arena)
         try:
-            with recorded(world, stage.arena.recorder, log_level):
-                stage.run()
+            with recorded(world, execution.arena.recorder, log_level):
+                execution.run()
         except Exception:
             if not world.failures:
                 world.fail("harness", traceback.format_exc())
         finally:
-            stage.close()
-        outcome = stage.outcome()
+            execution.close()
+        outcome = execution.outcome()
         if is_last:
             world.abandon()
     outcome.cpu_s = time.process_time() - began
@@ -154,7 +154,7 @@ def check(schedule: Schedule, workloads: Mapping[str, Factory] = WORKLOADS) -> N
         if name not in CHECKERS:
             raise BadSchedule(f"unknown checker {name!r}: {', '.join(CHECKERS)}")
     for name, value in schedule.knobs.items():
-        if name not in {*KNOBS, *PROMISES, *BY_NAME}:
+        if name not in {*RANGES, *GUARANTEES, *EXPLICIT_ONLY}:
             raise BadSchedule(f"unknown knob {name!r}; see peerdisco_sim/run/knobs.py")
         if isinstance(value, str | bool):
             raise BadSchedule(f"the knob {name} is a number, not {value!r}")
@@ -167,7 +167,7 @@ def check(schedule: Schedule, workloads: Mapping[str, Factory] = WORKLOADS) -> N
     check_params("the network", schedule.network, dataclasses.asdict(Conditions()))
 
 
-class _Stage:
+class _Execution:
     """One run under way."""
 
     def __init__(self, world: World, schedule: Schedule, workloads: Mapping[str, Factory]) -> None:
@@ -183,7 +183,7 @@ class _Stage:
             workloads[spec.kind](spec.params) for spec in schedule.workloads
         ]
         self._running = self._operations = 0
-        self._calm_s = 0.0
+        self._recovery_s = 0.0
 
     def run(self) -> None:
         """From boot to verdict, or to the first violation."""
@@ -191,7 +191,7 @@ class _Stage:
             self._operations = SCRIPTS[self.schedule.script](self.arena)
             self.injector.fired.update(self.arena.cluster.faults)
             return
-        for act in (self._boot, self._rage, self._calm, self._judge):
+        for act in (self._boot, self._inject_faults, self._recover, self._final_checks):
             act()
             if self.world.failures:
                 return
@@ -214,7 +214,7 @@ class _Stage:
         self._until(self._not_booted, BOOT_S_MAX)
         self.world.network.conditions = self.conditions
 
-    def _rage(self) -> None:
+    def _inject_faults(self) -> None:
         arena = self.arena
         arena.enter(Phase.FAULTS)
         for number, workload in enumerate(self.workloads):
@@ -226,7 +226,7 @@ class _Stage:
             self.trust.begin()
         self.world.run_for(self.schedule.duration_s)
 
-    def _calm(self) -> None:
+    def _recover(self) -> None:
         arena = self.arena
         arena.stopping = True
         if self.schedule.trusting and self.schedule.heal:
@@ -239,9 +239,9 @@ class _Stage:
         if self.schedule.heal:
             self.injector.recover(arena.core)
         self._until(self._unfinished, LIVENESS_S_MAX)
-        self._calm_s = self.world.now - began
+        self._recovery_s = self.world.now - began
 
-    def _judge(self) -> None:
+    def _final_checks(self) -> None:
         self.arena.enter(Phase.REST)
         for workload in self.workloads:
             workload.verify()
@@ -282,12 +282,12 @@ class _Stage:
         down = [name for name in arena.core if arena.node(name) is None]
         if down:
             return f"not ready: {', '.join(down)}"
-        if self.schedule.heal and (doubts := self._doubts()):
-            return doubts
-        waiting = (each.waiting_for() for each in self.checkers if isinstance(each, Patient))
+        if self.schedule.heal and (unseen := self._not_seen_alive()):
+            return unseen
+        waiting = (each.waiting_for() for each in self.checkers if isinstance(each, Settling))
         return next(itertools.chain(filter(None, waiting), [""]))
 
-    def _doubts(self) -> str:
+    def _not_seen_alive(self) -> str:
         """Nodes of the core that do not see every other one alive."""
         nodes = {name: self.arena.node(name) for name in self.arena.core}
         ids = {n: node.identity.node_id for n, node in nodes.items() if node is not None}
@@ -301,13 +301,13 @@ class _Stage:
     def _one_ended(self, _: object) -> None:
         self._running -= 1
 
-    def outcome(self) -> Outcome:
+    def outcome(self) -> RunOutcome:
         """The result."""
         world = self.world
         self.arena.recorder.closed = True
         for client in self.arena.clients:
             client.abandon()
-        return Outcome(
+        return RunOutcome(
             schedule=self.schedule,
             failures=tuple(world.failures),
             fired=dict(self.injector.fired),
@@ -320,7 +320,7 @@ class _Stage:
             operations=self._operations + sum(each.operations for each in self.workloads),
             histories=sum(getattr(checker, "histories", 0) for checker in self.checkers),
             undecided=sum(getattr(checker, "undecided", 0) for checker in self.checkers),
-            recovery_s=self._calm_s,
+            recovery_s=self._recovery_s,
             marks=merged([*self.checkers, *self.workloads, self.trust]),
             facts={k: v for w in self.workloads for k, v in getattr(w, "facts", {}).items()},
         )

@@ -9,11 +9,11 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from peerdisco_sim.campaign.execute import Outcome
+from peerdisco_sim.campaign.execute import RunOutcome
 from peerdisco_sim.checkers.marks import MARKS
 from peerdisco_sim.run.faults import FAULTS
-from peerdisco_sim.run.knobs import KNOBS
 from peerdisco_sim.run.schedule import Schedule
+from peerdisco_sim.run.settings import RANGES
 from peerdisco_sim.version import code_version
 
 DETAIL_CHARACTERS_MAX = 20_000
@@ -39,7 +39,7 @@ class Violation(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """One run; the fields are those of `execute.Outcome`, and what it took.
+    """One run; the fields are those of `execute.RunOutcome`, and what it took.
 
     Attributes:
         label: What was run, for people: `seed 17` or the name of a file.
@@ -83,7 +83,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
         return "\n".join([f"{head}: FAILED", *lines, f"replay: {self.replay}  # {code_version()}"])
 
 
-def result_of(outcome: Outcome, label: str, replay: str, wall_s: float) -> Result:
+def result_of(outcome: RunOutcome, label: str, replay: str, wall_s: float) -> Result:
     """The part of an outcome that travels."""
     schedule = outcome.schedule
     return Result(
@@ -133,7 +133,7 @@ def unused(results: Iterable[Result]) -> list[str]:
         kinds |= dict.fromkeys(result.faults)
         knobs |= dict.fromkeys(result.knobs)
     missing = [f"the fault {kind} never happened" for kind in FAULTS if kind not in kinds]
-    return missing + [f"the knob {name} was never turned" for name in KNOBS if name not in knobs]
+    return missing + [f"the knob {name} was never turned" for name in RANGES if name not in knobs]
 
 
 def unreached(results: Iterable[Result]) -> list[str]:

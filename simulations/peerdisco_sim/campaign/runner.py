@@ -34,7 +34,7 @@ OTHER_HASH_SEED = "1729"
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class Run:
     """One thing to run.
 
     Attributes:
@@ -58,14 +58,14 @@ class Job:
 class _Child:
     """A process that runs."""
 
-    job: Job
+    run: Run
     pid: int
     began: float
     output: bytearray = field(default_factory=bytearray)
 
 
 def run_all(
-    jobs: Iterable[Job],
+    runs: Iterable[Run],
     *,
     processes: int,
     wall_s_max: float = WALL_S_MAX,
@@ -75,7 +75,7 @@ def run_all(
 
     Closing the iterator ends what still runs.
     """
-    waiting = iter(jobs)
+    waiting = iter(runs)
     running: dict[int, _Child] = {}
     # Nothing is frozen here: a world looks through all objects for generators to reseed.
     gc.collect()
@@ -101,15 +101,15 @@ def run_all(
 
 
 def _fill(
-    waiting: Iterator[Job],
+    waiting: Iterator[Run],
     running: dict[int, _Child],
     selector: selectors.BaseSelector,
     processes: int,
     memory_bytes_max: int,
 ) -> None:
     while len(running) < processes:
-        job = next(waiting, None)
-        if job is None:
+        run = next(waiting, None)
+        if run is None:
             return
         reader, writer = os.pipe()
         sys.stdout.flush()
@@ -121,21 +121,21 @@ def _fill(
             pid = os.fork()
         if pid == 0:
             os.close(reader)
-            _be_child(job, writer, memory_bytes_max)
+            _be_child(run, writer, memory_bytes_max)
         os.close(writer)
-        running[reader] = _Child(job, pid, time.monotonic())
+        running[reader] = _Child(run, pid, time.monotonic())
         selector.register(reader, selectors.EVENT_READ)
 
 
-def _be_child(job: Job, writer: int, memory_bytes_max: int) -> None:
+def _be_child(run: Run, writer: int, memory_bytes_max: int) -> None:
     """Run and report the result; never returns."""
     try:
         resource.setrlimit(resource.RLIMIT_AS, (memory_bytes_max, memory_bytes_max))
-        if job.prepare is not None:
-            job.prepare()
-        result = _run_here(job)
+        if run.prepare is not None:
+            run.prepare()
+        result = _run_here(run)
     except BaseException:
-        result = broken(job.schedule, job.label, job.replay, "harness", traceback.format_exc())
+        result = broken(run.schedule, run.label, run.replay, "harness", traceback.format_exc())
     try:
         data = msgspec.json.encode(result)
         while data:
@@ -144,13 +144,13 @@ def _be_child(job: Job, writer: int, memory_bytes_max: int) -> None:
         os._exit(0)
 
 
-def _run_here(job: Job) -> Result:
+def _run_here(run: Run) -> Result:
     """Run in this process, which must end then."""
     began = time.monotonic()
     outcome = execute(
-        job.schedule, more_workloads=job.more_workloads, watchers=job.watchers, is_last=True
+        run.schedule, more_workloads=run.more_workloads, watchers=run.watchers, is_last=True
     )
-    return result_of(outcome, job.label, job.replay, time.monotonic() - began)
+    return result_of(outcome, run.label, run.replay, time.monotonic() - began)
 
 
 def _end_late(children: Iterable[_Child], wall_s_max: float) -> None:
@@ -161,13 +161,13 @@ def _end_late(children: Iterable[_Child], wall_s_max: float) -> None:
 
 def _finish(child: _Child, wall_s_max: float) -> Result:
     _, status = os.waitpid(child.pid, 0)
-    job = child.job
+    run = child.run
     try:
         return msgspec.json.decode(bytes(child.output), type=Result)
     except msgspec.MsgspecError:
         late = time.monotonic() - child.began > wall_s_max
         detail = f"over {wall_s_max:.0f} s" if late else f"wait status {status}"
-        return broken(job.schedule, job.label, job.replay, "the run was ended", detail)
+        return broken(run.schedule, run.label, run.replay, "the run was ended", detail)
 
 
 def digest_elsewhere(schedule: Schedule) -> str:
@@ -184,13 +184,13 @@ def digest_elsewhere(schedule: Schedule) -> str:
     return done.stdout.decode().strip() or done.stderr.decode()[-2000:]
 
 
-def differing(pairs: Iterable[tuple[Job, Result]]) -> Sequence[str]:
+def differing(pairs: Iterable[tuple[Run, Result]]) -> Sequence[str]:
     """Run these again elsewhere; one line for each whose digest is another, and how to get it."""
     lines = []
-    for job, result in pairs:
-        digest = digest_elsewhere(job.schedule)
+    for run, result in pairs:
+        digest = digest_elsewhere(run.schedule)
         if digest != result.digest:
-            replay = f"PYTHONHASHSEED={OTHER_HASH_SEED} {job.replay}  # {code_version()}"
+            replay = f"PYTHONHASHSEED={OTHER_HASH_SEED} {run.replay}  # {code_version()}"
             difference = f"digest {result.digest} here, {digest} elsewhere"
-            lines.append(f"{job.label}: {difference}; replay: {replay}")
+            lines.append(f"{run.label}: {difference}; replay: {replay}")
     return lines

@@ -16,7 +16,7 @@ from typing import TypeVar
 import msgspec
 
 from peerdisco_sim.campaign.result import Result
-from peerdisco_sim.campaign.runner import Job, run_all
+from peerdisco_sim.campaign.runner import Run, run_all
 from peerdisco_sim.run.schedule import Fault, Schedule, Value, WorkloadSpec
 from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_sim.workloads.work import Work
@@ -31,7 +31,7 @@ Judge = Callable[[Sequence[Schedule]], int | None]
 
 
 @dataclass(slots=True)
-class Shrunk:
+class ShrinkResult:
     """The result of shrinking.
 
     Attributes:
@@ -72,7 +72,7 @@ class Shrinker:
         self._rule = ""
         self._last: Result | None = None
 
-    def shrink(self, schedule: Schedule) -> Shrunk:
+    def shrink(self, schedule: Schedule) -> ShrinkResult:
         """The smallest schedule found that breaks the same rule. Raises NotFailing."""
         (result,) = self._run([schedule])
         if not result.violations:
@@ -83,10 +83,17 @@ class Shrinker:
         before = None
         while schedule != before and self._runs < self._runs_max:
             before = schedule
-            for step in (_fewer_faults, _less_work, _shorter, _fewer_nodes, _fewer_knobs, _plainer):
+            for step in (
+                _fewer_faults,
+                _less_work,
+                _shorter,
+                _fewer_nodes,
+                _fewer_settings,
+                _simpler,
+            ):
                 schedule = step(schedule, self._first_failing)
                 self._say(_size(schedule, self._runs))
-        return Shrunk(schedule, self._last, self._runs)
+        return ShrinkResult(schedule, self._last, self._runs)
 
     def _until(self, schedule: Schedule, at: float) -> Schedule:
         """Without what came after the violation: the fault phase begins a little after time 0."""
@@ -111,8 +118,8 @@ class Shrinker:
 
     def _run(self, schedules: Sequence[Schedule]) -> list[Result]:
         self._runs += len(schedules)
-        jobs = [Job(each, str(index), "shrink") for index, each in enumerate(schedules)]
-        results = run_all(jobs, processes=self._processes)
+        runs = [Run(each, str(index), "shrink") for index, each in enumerate(schedules)]
+        results = run_all(runs, processes=self._processes)
         return sorted(results, key=lambda result: int(result.label))
 
 
@@ -170,15 +177,15 @@ def _fewer_nodes(schedule: Schedule, judge: Judge) -> Schedule:
     return schedule if found is None else candidates[found]
 
 
-def _fewer_knobs(schedule: Schedule, judge: Judge) -> Schedule:
-    def with_knobs(names: Sequence[str]) -> Schedule:
+def _fewer_settings(schedule: Schedule, judge: Judge) -> Schedule:
+    def with_settings(names: Sequence[str]) -> Schedule:
         knobs = {name: schedule.knobs[name] for name in names}
         return msgspec.structs.replace(schedule, knobs=knobs)
 
-    return with_knobs(minimize(tuple(schedule.knobs), with_knobs, judge))
+    return with_settings(minimize(tuple(schedule.knobs), with_settings, judge))
 
 
-def _plainer(schedule: Schedule, judge: Judge) -> Schedule:
+def _simpler(schedule: Schedule, judge: Judge) -> Schedule:
     """A usual network, nodes that are alike, and faults as they are by default."""
     if schedule.network:
         plain = msgspec.structs.replace(schedule, network={})

@@ -10,20 +10,20 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from peerdisco_sim.run.faults import FAULTS
-from peerdisco_sim.run.knobs import draw_knobs
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, Value, WorkloadSpec
+from peerdisco_sim.run.settings import draw_settings
 from peerdisco_sim.streams import Stream, stream
-from peerdisco_sim.workloads.turnover import SHORT_LIVES
+from peerdisco_sim.workloads.turnover import SHORT_LEASES
 
 DURATION_S = 60.0
 FAULTS_PER_S = (0.3, 2.0)
 SIZES = (3, 3, 4, 5, 5, 5, 7)
-KNOB_SHARES = (0.0, 0.15, 0.4)
+SETTING_SHARES = (0.0, 0.15, 0.4)
 KINDS_SHARE = 0.4
 KINDS_MIN = 3
 QUIET_START_S = 1.0
 ACCEPTABLE_LOSS = 0.02
-ALIKE_SHARE = 0.6
+UNIFORM_SHARE = 0.6
 TRUSTING_SHARE = 0.65
 """Of the seeds; in the others a machine stays as broken as the fault phase left it."""
 FOREIGN_SHARE = 0.5
@@ -151,12 +151,12 @@ def generate(
     """
     draws = stream(seed, "swarm")
     count = nodes or draws.choice(SIZES)
-    knobs = draw_knobs(stream(seed, "swarm", "knobs"), draws.choice(KNOB_SHARES))
+    knobs = draw_settings(stream(seed, "swarm", "knobs"), draws.choice(SETTING_SHARES))
     names = [name for name in workloads if name != "foreign"]
     work = _work(stream(seed, "swarm", "work"), names)
     if any(spec.kind == "turnover" for spec in work):
         # Alone: other workloads expect that unnamed blobs are kept for a day.
-        knobs, work = {**knobs, **SHORT_LIVES}, (WorkloadSpec("turnover"),)
+        knobs, work = {**knobs, **SHORT_LEASES}, (WorkloadSpec("turnover"),)
     if any(spec.kind == "upgrade" for spec in work):
         knobs["coordination.wire"] = 1
     if stream(seed, "swarm", "scatter").random() < SCATTER_SHARE and "scatter" in names:
@@ -201,7 +201,7 @@ def _network(draws: Stream) -> dict[str, float]:
 
 def _places(draws: Stream, count: int) -> tuple[Place, ...]:
     """Mostly nodes that are alike; else some in common zones, bigger ones, or one without data."""
-    if draws.random() < ALIKE_SHARE:
+    if draws.random() < UNIFORM_SHARE:
         return ()
     zones = draws.choice((("",), ("a", "b"), ("a", "b", "c")))
     places = [Place(draws.choice(zones), draws.choice((1, 1, 2, 4))) for _ in range(count)]

@@ -148,8 +148,8 @@ class BlobChecker:
                 # One zone will do if no node elsewhere could take it.
                 zones = dict.fromkeys(map(zone, ids))
                 elsewhere = [n for n in (*targets.now, *targets.spares) if zone(n) not in zones]
-                in_vain = all((blob, node) in asked for node in elsewhere)
-                enough = len(ids) >= targets.copies and (len(zones) >= targets.zones or in_vain)
+                all_tried = all((blob, node) in asked for node in elsewhere)
+                enough = len(ids) >= targets.copies and (len(zones) >= targets.zones or all_tried)
                 self.rules.acked(name, blob, owner, holders, enough=enough)
 
             return acked
@@ -205,8 +205,8 @@ class BlobChecker:
     def _dropped(self, name: str, node: Node, blob: str) -> None:
         """A cache or a stand-in has the pins of its own writer only; replicas have all."""
         row = node.storage._blob_store.row(blob)
-        is_home = node.identity.node_id in node.storage.blobs.replica_set(blob)
-        if row is not None and row.role is Role.REPLICA and is_home:
+        is_replica = node.identity.node_id in node.storage.blobs.replica_set(blob)
+        if row is not None and row.role is Role.REPLICA and is_replica:
             self.rules.dropped(name, blob)
 
     def _newest_generation(self) -> int:

@@ -56,11 +56,11 @@ class FullnessChecker:
         except ClientError as error:
             # A node that does not respond may be cut off; only the text distinguishes that from
             # 5xx.
-            answered = isinstance(error, Refused) or str(error).startswith(f"{name}: 5")
+            responded = isinstance(error, Refused) or str(error).startswith(f"{name}: 5")
             ending = machine.main is None or machine.main.cancelling()
             same = self._arena.node(name) is node and not ending
             if (
-                answered
+                responded
                 and same
                 and errors == disk_of(machine).errors
                 and has_intact(machine, blob)

@@ -13,7 +13,7 @@ import re
 
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT
-from peerdisco_sim.world.disk import TROUBLE, SimDisk
+from peerdisco_sim.world.disk import DEVICE_ERRNOS, SimDisk
 from peerdisco_sim.world.recorder import TimedEvent
 
 EXPECTED_ERRORS = re.compile(
@@ -54,7 +54,7 @@ class HygieneChecker:
         disk = machine.devices.get("disk") if machine is not None else None
         if not isinstance(disk, SimDisk) or not disk.has_just_failed:
             return False
-        return any(f"[Errno {number}]" in event.detail for number in TROUBLE)
+        return any(f"[Errno {number}]" in event.detail for number in DEVICE_ERRNOS)
 
     def _stopped(self, name: str) -> None:
         """N2: called in the last step of a daemon that was asked to stop."""

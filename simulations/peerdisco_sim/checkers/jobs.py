@@ -44,9 +44,9 @@ from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.putting import BlobInfo, PutOptions
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.rules.histories import JobHistory
-from peerdisco_sim.rules.job_model import DEAD, READY, End, JobModel
+from peerdisco_sim.rules.job_model import DEAD, READY, Finish, JobModel
 from peerdisco_sim.rules.jobs import JobRules, TaskKey
-from peerdisco_sim.rules.linearizability import Operation, Verdict, decide
+from peerdisco_sim.rules.linearizability import Linearizability, Operation, decide
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.processes import SimProcesses
@@ -54,7 +54,7 @@ from peerdisco_sim.world.processes import SimProcesses
 OWNER = "simulation"
 """Jobs of this owner read all of their input."""
 
-ANSWER_S_MAX = 60.0
+STATUS_TIMEOUT_S = 60.0
 
 GARBAGE_S_MAX = 30.0
 """Segments are looked for only where the sweep that deletes the last ones comes this often."""
@@ -106,14 +106,14 @@ class JobChecker:
         def waited(name: str, **_: object) -> taps.Observer:
             before = self.rules.asked(name)
 
-            def told(status: JobStatus) -> None:
-                self.rules.told(name, before, status.version, status.status.value, me)
+            def reported(status: JobStatus) -> None:
+                self.rules.reported(name, before, status.version, status.status.value, me)
                 if status.status is JobPhase.READY:
                     self.rules.called_ready(name, "its status", me)
                 if any(event.message.startswith("READY") for event in status.events):
                     self.rules.called_ready(name, "its events", me)
 
-            return told
+            return reported
 
         def listed(found: JobList) -> None:
             for job in found.jobs:
@@ -146,7 +146,7 @@ class JobChecker:
         taps.before(directory, "purge", self.rules.purged)
 
     def _applies(self, job: str, replica: JobReplica, index: int, command: bytes) -> taps.Observer:
-        if not self.rules.is_news(job, index):
+        if not self.rules.is_new(job, index):
             return lambda _: None
         for event in decode(decode(command, Entry).newer or command, Batch).events:
             self._event(job, event)
@@ -245,8 +245,8 @@ class JobChecker:
 
     def _begins(self, node: Node, request: RunTask) -> None:
         """J7: a worker gets the memory limit that this node's machine allows for one task."""
-        usual = node.config.task_memory_bytes
-        allowed = int(self._arena.schedule.knobs.get("execution.memory_bytes_max", usual))
+        default = node.config.task_memory_bytes
+        allowed = int(self._arena.schedule.knobs.get("execution.memory_bytes_max", default))
         if request.memory_bytes_max > allowed:
             detail = f"{request.assignment.job}: {request.memory_bytes_max} of {allowed} bytes"
             self._fail("J7 too much memory", detail, node.identity.node_id)
@@ -286,11 +286,11 @@ class JobChecker:
             if phase in (READY, DEAD):
                 stored_at = self._stored_at.get(name.removeprefix("job "), 0.0)
                 ended_at = max(job.ended_at, stored_at) if phase == READY else job.ended_at
-                operations.append(Operation(operations[0].call, ended_at, End(phase)))
+                operations.append(Operation(operations[0].call, ended_at, Finish(phase)))
         decision = decide(operations, JobModel())
         self.histories += 1
-        self.undecided += decision.verdict is Verdict.UNDECIDED
-        if decision.verdict is Verdict.VIOLATION:
+        self.undecided += decision.verdict is Linearizability.UNDECIDED
+        if decision.verdict is Linearizability.VIOLATION:
             self._arena.fail("R7 not linearizable", f"{name}: nothing explains {decision.stuck}")
 
     def _known(self, names: list[str]) -> None:
@@ -302,7 +302,7 @@ class JobChecker:
         spawn, status = self._arena.cluster.node(machine).spawn, node.coordination.jobs.status
         for name, task in [(name, spawn(status(name))) for name in names]:
             try:
-                self._arena.world.run_until_done(task, ANSWER_S_MAX)
+                self._arena.world.run_until_done(task, STATUS_TIMEOUT_S)
             except (NoSuchJob, JobUnreachable) as error:
                 self._arena.fail("J5 job lost", f"{name}: {type(error).__name__}: {error}", machine)
 
@@ -312,28 +312,30 @@ class JobChecker:
             f"{what} on {name}"
             for name in self._arena.core
             if (node := self._arena.node(name)) is not None
-            for what in self._rests(node, self._arena.cluster.node(name).devices)
+            for what in self._leftovers(node, self._arena.cluster.node(name).devices)
         ]
 
-    def _rests(self, node: Node, devices: Mapping[str, object]) -> list[str]:
+    def _leftovers(self, node: Node, devices: Mapping[str, object]) -> list[str]:
         disk, processes = devices["disk"], devices["processes"]
         assert isinstance(disk, SimDisk)
         assert isinstance(processes, SimProcesses)
         over = {name for name, job in self.rules.jobs.items() if job.ended}
         jobs = (group.removeprefix(PREFIX) for group in node.groups.names())
-        rests = [f"the group of {job}" for job in jobs if job in over]
+        leftovers = [f"the group of {job}" for job in jobs if job in over]
         running = [each.assignment for each in node.runner.running()]
-        rests += [f"attempt {each.attempt} of {each.job}" for each in running if each.job in over]
+        leftovers += [
+            f"attempt {each.attempt} of {each.job}" for each in running if each.job in over
+        ]
         pool = node.runner._pool
         lost = len(processes.running) - len(pool._idle) - len(pool._busy)
-        rests += [f"{lost} worker processes unknown to their node"] if lost > 0 else []
+        leftovers += [f"{lost} worker processes unknown to their node"] if lost > 0 else []
         roots = [SPOOL]
         if node.coordination.agent._config.garbage_interval_s <= GARBAGE_S_MAX:
             roots.append(SEGMENTS)
         for root in roots:
             found = (job_of(each) for each in disk.files.list(root))
-            rests += [f"{root} of {job}" for job in found if job in over]
-        return rests
+            leftovers += [f"{root} of {job}" for job in found if job in over]
+        return leftovers
 
 
 def _as_ready(operation: Operation, died_at: float) -> Operation:

@@ -49,10 +49,10 @@ class LookupChecker:
         trail = self._trail
         trail.begun(list(crawl._candidates))
 
-        def answered(key: bytes, contacts: Sequence[Contact], _: float) -> None:
-            trail.told(key, [contact.key for contact in contacts])
+        def responded(key: bytes, contacts: Sequence[Contact], _: float) -> None:
+            trail.reported(key, [contact.key for contact in contacts])
 
-        taps.before(crawl, "responded", answered)
+        taps.before(crawl, "responded", responded)
 
     def at_rest(self) -> None:
         """Look for keys from every node of the core."""

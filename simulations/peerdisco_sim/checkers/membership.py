@@ -20,7 +20,7 @@ from peerdisco_gossip.members import Record
 from peerdisco_gossip.messages import Claim, Dead
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.network.network import Conditions
-from peerdisco_sim.rules.membership import Belief, MembershipRules, TellingRules
+from peerdisco_sim.rules.membership import Belief, MembershipRules, RetransmitRules
 from peerdisco_sim.run.arena import Arena, Phase
 from peerdisco_sim.world.recorder import TimedEvent
 
@@ -40,7 +40,7 @@ HARMLESS = (
 )
 """Kinds of faults that must not make any node look dead."""
 
-STILL_S_MAX = 0.5
+SHORT_PAUSE_S_MAX = 0.5
 """Half of the shortest suspicion that the knobs allow: a node that pauses for no longer can refute
 it in time. A second pause before membership has settled counts like any other fault."""
 
@@ -62,7 +62,7 @@ class MembershipChecker:
         self.rules = MembershipRules(self._fail)
         self._configs: dict[str, GossipConfig] = {}
         self.marks: Counter[str] = Counter()
-        self._whole = 0
+        self._recovery_checks = 0
         arena.observe(self._observe)
         arena.recorder.subscribe(self._happened)
 
@@ -95,14 +95,14 @@ class MembershipChecker:
             self._tap_rumours(rumours, name)
 
     def _tap_rumours(self, rumours: Rumours, name: str) -> None:
-        telling = TellingRules(self._arena.fail, name)
+        retransmits = RetransmitRules(self._arena.fail, name)
 
         def put(rumour: Rumour) -> None:
-            telling.put(rumour.encoded)
+            retransmits.put(rumour.encoded)
 
-        def took(taken: tuple[list[bytes], int], room_bytes: int, told_max: int) -> None:
-            del room_bytes
-            telling.took(taken[0], told_max)
+        def took(taken: tuple[list[bytes], int], free_bytes: int, sends_max: int) -> None:
+            del free_bytes
+            retransmits.took(taken[0], sends_max)
 
         taps.before(rumours, "put", put)
         taps.after(rumours, "take", took)
@@ -146,29 +146,29 @@ class MembershipChecker:
         self.marks["member.dead"] += 1
         subject = self._arena.name_of(record.id)
         machine = self._arena.world.nodes.get(subject)
-        if machine is not None and machine.is_running and self._disturbances.none_lately:
+        if machine is not None and machine.is_running and self._disturbances.is_quiet:
             detail = f"{subject} was declared dead without any fault"
             self._arena.fail("M3 false death", detail, self._arena.name_of(ledger.me.id))
 
     def _happened(self, event: TimedEvent) -> None:
         if self._arena.phase is Phase.FAULTS and event.kind == "fault":
-            self._expect_news()
+            self._expect_detection()
         elif self._arena.phase is Phase.RECOVERY and event.kind in ("phase", "ready"):
             self._expect_truth()
 
     def _expect_truth(self) -> None:
         """M2: the recovering core finds out which nodes stay down, counted from its last boot."""
-        self._whole = number = self._whole + 1
+        self._recovery_checks = number = self._recovery_checks + 1
         arena = self._arena
 
         def check() -> None:
-            whole = self._whole == number and all(map(arena.node, arena.core))
+            whole = self._recovery_checks == number and all(map(arena.node, arena.core))
             if whole and arena.phase is Phase.RECOVERY and arena.schedule.heal:
                 self._judge_views(arena.core)
 
         arena.world.after(self._bound_s, check)
 
-    def _expect_news(self) -> None:
+    def _expect_detection(self) -> None:
         """M2: a crash without other faults is known to all nodes within the limit."""
         number = self._disturbances.count
         downs = [n for n in self._arena.cluster.names if not self._arena.cluster.node(n).is_running]
@@ -200,9 +200,9 @@ class MembershipChecker:
             member = node.membership.member(self._arena.id_of(other))
             state = None if member is None else member.state
             if other in must_be_alive and other in self._arena.up and state not in PRESENT:
-                wrong.append(f"{other} is running, but is {_word(state)} here")
+                wrong.append(f"{other} is running, but is {_state_name(state)} here")
             if state in PRESENT and not cluster.node(other).is_running:
-                wrong.append(f"{other} is down, but {_word(state)} here")
+                wrong.append(f"{other} is down, but {_state_name(state)} here")
         return wrong
 
     def _fail(self, rule: str, detail: str, node: str) -> None:
@@ -222,7 +222,7 @@ def detection_bound_s(config: GossipConfig, nodes: int) -> float:
     )
 
 
-def _word(state: MemberState | None) -> str:
+def _state_name(state: MemberState | None) -> str:
     return state.name if state is not None else "unknown"
 
 
@@ -237,11 +237,11 @@ class Disturbances:
         self._arena = arena
         self.count = 0
         self._quiet_from = 0.0
-        self._still_until = -SETTLE_S
+        self._paused_until = -SETTLE_S
         arena.recorder.subscribe(self._happened)
 
     @property
-    def none_lately(self) -> bool:
+    def is_quiet(self) -> bool:
         """Whether there was no fault for a while, and the network is good enough."""
         return self._arena.world.now >= self._quiet_from and not self.lasting
 
@@ -255,7 +255,7 @@ class Disturbances:
         if any(until > world.now for until in network._clogged_until.values()):
             return True
         loops = [self._arena.cluster.node(name).loop for name in self._arena.cluster.names]
-        awake = max(world.now, self._still_until)
+        awake = max(world.now, self._paused_until)
         return any(
             loop is not None and (loop.cost_s > 0 or loop.busy_until > awake) for loop in loops
         )
@@ -263,9 +263,9 @@ class Disturbances:
     def _happened(self, event: TimedEvent) -> None:
         now, for_s = self._arena.world.now, float(event.data.get("for_s", 0.0))
         kind = str(event.data.get("kind", event.detail.partition(" ")[0]))
-        is_short = kind == "pause" and for_s <= STILL_S_MAX
-        if event.kind == "fault" and is_short and now >= self._still_until + SETTLE_S:
-            self._still_until = now + for_s
+        is_short = kind == "pause" and for_s <= SHORT_PAUSE_S_MAX
+        if event.kind == "fault" and is_short and now >= self._paused_until + SETTLE_S:
+            self._paused_until = now + for_s
         elif event.kind == "fault" and kind not in HARMLESS:
             self.count += 1
             self._quiet_from = max(self._quiet_from, now + for_s + SETTLE_S)

@@ -22,10 +22,10 @@ TAG = "tags/sim:calm"
 ROUNDS = 12
 """Of three operations each."""
 
-GET_ON_S = 60.0
+ROUNDS_TIMEOUT_S = 60.0
 """All must have succeeded so long after the core was healed."""
 
-ATTEMPT_S = 5.0
+ATTEMPT_TIMEOUT_S = 5.0
 PAUSE_S = 0.2
 
 
@@ -37,7 +37,7 @@ class ProgressChecker:
     def begin(self, arena: Arena) -> None:
         self._arena = arena
         self._done = 0
-        self._trouble = ""
+        self._last_error = ""
         if arena.schedule.heal:
             arena.recorder.subscribe(self._happened)
 
@@ -45,7 +45,7 @@ class ProgressChecker:
         """Until all rounds are done."""
         if self._done >= ROUNDS or not self._arena.schedule.heal:
             return ""
-        return f"N6: a client has done {self._done} of {ROUNDS} rounds. {self._trouble}"
+        return f"N6: a client has done {self._done} of {ROUNDS} rounds. {self._last_error}"
 
     def at_rest(self) -> None:
         """Nothing: `waiting_for` has checked it."""
@@ -57,11 +57,11 @@ class ProgressChecker:
 
     def _begin(self) -> None:
         self._arena.spawn(self._ask, CLIENT)
-        self._arena.world.after(GET_ON_S, self._judge)
+        self._arena.world.after(ROUNDS_TIMEOUT_S, self._judge)
 
     def _judge(self) -> None:
         if wrong := self.waiting_for():
-            self._arena.fail("N6 clients do not get on", f"after {GET_ON_S:.0f} s: {wrong}")
+            self._arena.fail("N6 clients do not get on", f"after {ROUNDS_TIMEOUT_S:.0f} s: {wrong}")
 
     async def _ask(self) -> None:
         core = self._arena.core
@@ -71,7 +71,7 @@ class ProgressChecker:
             try:
                 await self._round(core[number % len(core)], number)
             except ClientError as error:
-                self._trouble = str(error)
+                self._last_error = str(error)
                 await asyncio.sleep(PAUSE_S)
             else:
                 self._done += 1
@@ -85,11 +85,11 @@ class ProgressChecker:
             self._arena.fail("B5 own write unread", f"{TAG} without {blob.url}", node)
 
     async def _call(
-        self, node: str, method: str, path: str, answer: type[T], body: bytes = b""
+        self, node: str, method: str, path: str, response_type: type[T], body: bytes = b""
     ) -> T:
         client = self._arena.client(CLIENT)
         headers = {"Content-Type": "application/json"} if path == TAG else {}
         response = await client.attempt(
-            node, method, f"/api/v1/{path}", body=body, headers=headers, timeout_s=ATTEMPT_S
+            node, method, f"/api/v1/{path}", body=body, headers=headers, timeout_s=ATTEMPT_TIMEOUT_S
         )
-        return msgspec.json.decode(response.body, type=answer)
+        return msgspec.json.decode(response.body, type=response_type)

@@ -35,15 +35,15 @@ from peerdisco_election.messages import (
 from peerdisco_election.status import Role
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.checkers.lost_disks import LostDisks
-from peerdisco_sim.rules.raft import Item, Members, RaftRules
+from peerdisco_sim.rules.raft import LogEntry, Members, RaftRules
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.world.store import StoreFile
 
-STANDING = (Role.CANDIDATE, Role.LEADER)
+CAMPAIGNING = (Role.CANDIDATE, Role.LEADER)
 
 
 @dataclass(slots=True)
-class _Life:
+class _Member:
     """A member of a group in one process.
 
     Attributes:
@@ -135,47 +135,47 @@ class RaftChecker:
         """A member was opened; it has applied what it knew to be committed already."""
         core = group.core
         self.marks["raft.reopened"] += core.term > 0
-        life = _Life(name, group, _members(core.configuration))
+        member = _Member(name, group, _members(core.configuration))
         self.rules.recovered(group.name, core.me, core.term, core.log.committed)
         if core.configuration.voters and self.rules.group(group.name).members is None:
-            self.rules.reconfigured(group.name, life.members)
-        taps.before(group, "_perform", lambda effects: self._performed(life, effects))
+            self.rules.reconfigured(group.name, member.members)
+        taps.before(group, "_perform", lambda effects: self._performed(member, effects))
 
     def _sent(self, me: str, to: str, group: str, message: GroupMessage) -> None:
         if isinstance(message, VoteRequest | VoteResponse) and message.pre:
             return
         if isinstance(message, VoteResponse) and message.granted:
             self.rules.voted(group, me, message.term, to)
-        self.rules.spoke(group, me, message.term)
+        self.rules.sent(group, me, message.term)
 
-    def _performed(self, life: _Life, effects: list[Effect]) -> None:
-        core, name = life.core, life.group.name
-        self.rules.stands(name, core.me, core.term, core.log.committed)
-        if core.role.name in STANDING:
-            self._stands(life)
+    def _performed(self, member: _Member, effects: list[Effect]) -> None:
+        core, name = member.core, member.group.name
+        self.rules.observed(name, core.me, core.term, core.log.committed)
+        if core.role.name in CAMPAIGNING:
+            self._campaigns(member)
         # A configuration in one effect is in force for the next: any of these may have counted.
-        counted = [life.members] if life.members.voters else []
+        counted = [member.members] if member.members.voters else []
         for effect in effects:
             if isinstance(effect, Persist):
-                self._persists(life, effect)
+                self._persists(member, effect)
             elif isinstance(effect, Apply):
-                self._applies(life, effect, counted)
+                self._applies(member, effect, counted)
             elif isinstance(effect, Restore):
                 self.marks["raft.restored"] += 1
-        life.members = _members(core.configuration)
+        member.members = _members(core.configuration)
 
-    def _stands(self, life: _Life) -> None:
-        core, name = life.core, life.group.name
-        self.rules.stood(name, core.me, core.term)
-        if core.role.name is Role.LEADER and life.led != core.term:
+    def _campaigns(self, member: _Member) -> None:
+        core, name = member.core, member.group.name
+        self.rules.campaigned(name, core.me, core.term)
+        if core.role.name is Role.LEADER and member.led != core.term:
             # Its own vote counts from here on: until then, it may have been lost in a crash.
             self.rules.voted(name, core.me, core.term, core.me)
-            life.led = core.term
+            member.led = core.term
             self.marks["raft.leader"] += 1
             self.rules.led(name, core.me, core.term, core.log.last, core.log.term)
 
-    def _persists(self, life: _Life, effect: Persist) -> None:
-        core, name = life.core, life.group.name
+    def _persists(self, member: _Member, effect: Persist) -> None:
+        core, name = member.core, member.group.name
         snapshot = effect.snapshot
         if effect.erase is not None and effect.entries and snapshot is None:
             self.marks["raft.truncated"] += effect.entries[0].index <= effect.erase[1]
@@ -189,16 +189,16 @@ class RaftChecker:
             state = _state(name, snapshot.data)
             self.rules.snapshotted(name, core.me, snapshot.index, snapshot.term, state)
 
-    def _applies(self, life: _Life, effect: Apply, counted: list[Members]) -> None:
-        name = life.group.name
+    def _applies(self, member: _Member, effect: Apply, counted: list[Members]) -> None:
+        name = member.group.name
         for entry in effect.entries:
             if entry.kind is EntryKind.CONFIGURATION:
                 counted.append(_members(configuration_of(entry)))
                 self.marks["raft.joint"] += bool(counted[-1].outgoing)
-            if self.rules.applied(name, life.core.me, entry.index, _item(entry)):
+            if self.rules.applied(name, member.core.me, entry.index, _item(entry)):
                 if counted:
                     holders = self._holders(name, entry, counted)
-                    self.rules.committed(name, life.core.me, entry.index, counted, holders)
+                    self.rules.committed(name, member.core.me, entry.index, counted, holders)
                 if entry.kind is EntryKind.CONFIGURATION:
                     self.rules.reconfigured(name, counted[-1])
 
@@ -251,5 +251,5 @@ def _members(configuration: Configuration) -> Members:
     return Members(configuration.voters, configuration.outgoing)
 
 
-def _item(entry: Entry) -> Item:
-    return Item(entry.term, int(entry.kind), entry.data)
+def _item(entry: Entry) -> LogEntry:
+    return LogEntry(entry.term, int(entry.kind), entry.data)

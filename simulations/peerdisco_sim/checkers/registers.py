@@ -35,15 +35,15 @@ class RegisterChecker:
             self.rules.asked(me, epoch)
             self.marks["register.joint"] += bool(layouts.layout.previous)
 
-            def answered(held: Sequence[AcceptorResponse]) -> None:
-                self.rules.answered(me, epoch)
-                for ask, answer in zip(asks, held, strict=True):
-                    if answer.granted:
+            def responded(held: Sequence[AcceptorResponse]) -> None:
+                self.rules.responded(me, epoch)
+                for ask, response in zip(asks, held, strict=True):
+                    if response.granted:
                         self._granted(me, ask)
                     else:
                         self.marks["register.outdone"] += 1
 
-            return answered
+            return responded
 
         taps.around_async(node.storage._rows, "respond", asked)
 

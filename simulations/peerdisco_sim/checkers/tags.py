@@ -12,7 +12,7 @@ appended to are judged exactly (`list_append.py`), others by a search with a bud
 from __future__ import annotations
 
 from peerdisco_sim.rules.histories import AppendHistory, TagHistory
-from peerdisco_sim.rules.linearizability import Verdict, decide
+from peerdisco_sim.rules.linearizability import Linearizability, decide
 from peerdisco_sim.rules.list_append import judge
 from peerdisco_sim.rules.tag_model import TagModel
 from peerdisco_sim.run.arena import Arena
@@ -51,8 +51,8 @@ class TagChecker:
     def _judge_tag(self, name: str, history: TagHistory) -> None:
         self.histories += 1
         decision = decide(history.known(), TagModel())
-        if decision.verdict is Verdict.UNDECIDED:
+        if decision.verdict is Linearizability.UNDECIDED:
             self.undecided += 1
-        elif decision.verdict is Verdict.VIOLATION:
+        elif decision.verdict is Linearizability.VIOLATION:
             detail = f"{name}: nothing explains {decision.stuck}"
             self._arena.fail("R7 not linearizable", detail)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from peerdisco.node import Node
 from peerdisco_dht.blobs.messages import Copy, Keep, Offer, Stored
 from peerdisco_sim.checkers import taps
-from peerdisco_sim.rules.traffic import Copying, Rate
+from peerdisco_sim.rules.traffic import CopyLimit, RateLimit
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.world.recorder import TimedEvent
 
@@ -22,10 +22,10 @@ class TrafficChecker:
 
     def begin(self, arena: Arena) -> None:
         self._arena = arena
-        self.datagrams = Rate(arena.fail, "M6 too many datagrams", DATAGRAMS_PER_S)
-        self.bytes = Rate(arena.fail, "M6 too many bytes", DATAGRAM_BYTES_PER_S)
-        self.calls = Rate(arena.fail, "B8 too many calls", CALLS_PER_S)
-        self.copying = Copying(arena.fail)
+        self.datagrams = RateLimit(arena.fail, "M6 too many datagrams", DATAGRAMS_PER_S)
+        self.bytes = RateLimit(arena.fail, "M6 too many bytes", DATAGRAM_BYTES_PER_S)
+        self.calls = RateLimit(arena.fail, "B8 too many calls", CALLS_PER_S)
+        self.copying = CopyLimit(arena.fail)
         arena.observe(self._observe)
         arena.recorder.subscribe(self._happened)
 

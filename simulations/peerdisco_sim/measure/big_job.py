@@ -23,7 +23,7 @@ from peerdisco.node import Node, run_node
 from peerdisco.worker.messages import Completed, encode
 from peerdisco_common.urls import raw_url
 from peerdisco_sim.measure.meter import Callback, Meter
-from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT, SECRET, Ready
+from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT, SECRET, ReadyNodes
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.files import SimFiles
 from peerdisco_sim.world.machine import sim_machine
@@ -84,7 +84,7 @@ class Recording(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return Meter(zlib.decompress(self.costs))
 
 
-class Measured(msgspec.Struct, frozen=True):
+class Measurements(msgspec.Struct, frozen=True):
     """The measurements of a job.
 
     Attributes:
@@ -118,7 +118,7 @@ class Sleeper:
         yield self.done
 
 
-def measure(plan: Plan, meter: Meter) -> Measured:
+def measure(plan: Plan, meter: Meter) -> Measurements:
     """Run the job once. Raises AssertionError when it does not succeed."""
     with World(plan.seed) as world:
         cluster, ready = started(world, plan)
@@ -132,7 +132,7 @@ def measure(plan: Plan, meter: Meter) -> Measured:
         following = cluster.node("n2").spawn(follow(ready.nodes["n2"]))
         status = world.run_until_done(following, JOB_S_MAX)
         assert status.status is JobPhase.READY, status.error
-        return Measured(
+        return Measurements(
             makespan_s=round(world.now - began, 3),
             terms=status.term,
             callback_ms_max=round(1000 * meter.top[0].cost_s, 1),
@@ -147,12 +147,12 @@ def started(
     plan: Plan,
     worker: ServiceFactory = Sleeper,
     costs: WorkerCosts | None = None,
-) -> tuple[Cluster, Ready]:
+) -> tuple[Cluster, ReadyNodes]:
     """A cluster whose nodes all store data."""
     costs = costs or WorkerCosts(frame_s=plan.task_s, byte_s=0.0, jitter=0.0)
 
     async def daemon(sim: SimNode, seeds: tuple[tuple[str, int], ...]) -> None:
-        machine = sim_machine(sim, worker, costs=costs, setting=_knob)
+        machine = sim_machine(sim, worker, costs=costs, setting=_setting)
         await save_secret(machine.disk, SECRET)
         config = NodeConfig(
             sim.name,
@@ -164,7 +164,7 @@ def started(
         )
         await run_node(machine, config, lambda node: ready.add(sim, node))
 
-    cluster, ready = Cluster(world, daemon), Ready()
+    cluster, ready = Cluster(world, daemon), ReadyNodes()
     seeds: tuple[tuple[str, int], ...] = ()
     for number in range(1, plan.nodes + 1):
         sim = cluster.start(f"n{number}", seeds)
@@ -174,11 +174,11 @@ def started(
     return cluster, ready
 
 
-def _knob(name: str, default: T) -> T:
+def _setting(name: str, default: T) -> T:
     return type(default)(JOIN_AFTER_S) if name == "layout.join_after_s" else default  # type: ignore[call-arg]  # a float
 
 
-def _agree(ready: Ready, nodes: int) -> bool:
+def _agree(ready: ReadyNodes, nodes: int) -> bool:
     """Whether all nodes know a layout of all."""
     known = ready.nodes.values()
     return len(known) == nodes and all(len(node.storage.layout.nodes) == nodes for node in known)
@@ -214,7 +214,7 @@ async def follow(node: Node, job: str = JOB) -> JobStatus:
     return status
 
 
-def _kill(cluster: Cluster, ready: Ready, count: int) -> None:
+def _kill(cluster: Cluster, ready: ReadyNodes, count: int) -> None:
     """Kill machines that do not hold the job's log."""
     voters = [name for name in cluster.names if _hosts(ready.nodes[name])]
     others = [name for name in cluster.names[2:] if name not in voters]

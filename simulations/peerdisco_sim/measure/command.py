@@ -8,11 +8,11 @@ import click
 import msgspec
 
 from peerdisco_sim.campaign.options import OUTPUT
-from peerdisco_sim.measure.big_job import Measured, Plan, Recording
+from peerdisco_sim.measure.big_job import Measurements, Plan, Recording
 from peerdisco_sim.measure.big_job import measure as run
 from peerdisco_sim.measure.meter import Meter
 
-USUAL = Plan()
+DEFAULT = Plan()
 
 
 @click.command()
@@ -20,35 +20,38 @@ USUAL = Plan()
 @click.option(
     "--nodes",
     type=click.IntRange(min=3),
-    default=USUAL.nodes,
+    default=DEFAULT.nodes,
     show_default=True,
     help="Size of the cluster.",
 )
 @click.option(
     "--slots",
     type=click.IntRange(min=1),
-    default=USUAL.slots,
+    default=DEFAULT.slots,
     show_default=True,
     help="Slots of each node.",
 )
 @click.option(
     "--tasks",
     type=click.IntRange(min=1),
-    default=USUAL.tasks,
+    default=DEFAULT.tasks,
     show_default=True,
     help="Number of tasks.",
 )
 @click.option(
-    "--task-seconds", type=click.FloatRange(min=0), default=USUAL.task_s, help="Duration of a task."
+    "--task-seconds",
+    type=click.FloatRange(min=0),
+    default=DEFAULT.task_s,
+    help="Duration of a task.",
 )
 @click.option(
     "--killed",
     type=click.IntRange(min=0),
-    default=USUAL.killed,
+    default=DEFAULT.killed,
     show_default=True,
     help="Number of nodes to kill during the job.",
 )
-@click.option("--seed", type=int, default=USUAL.seed, show_default=True, help="Seed of the run.")
+@click.option("--seed", type=int, default=DEFAULT.seed, show_default=True, help="Seed of the run.")
 @click.option("-o", "--output", type=OUTPUT, help="Where to write the recording.")
 @click.option("--json", "as_json", is_flag=True, help="End with one line of JSON.")
 def measure(
@@ -83,7 +86,7 @@ def measure(
         click.echo(msgspec.json.encode(measured).decode())
 
 
-def _show(plan: Plan, measured: Measured) -> None:
+def _show(plan: Plan, measured: Measurements) -> None:
     click.echo(
         f"{plan.tasks} tasks of {plan.task_s:g} s on {plan.nodes} nodes of {plan.slots} slots: "
         f"{measured.makespan_s:.2f} s (ideal {plan.ideal_s:g} s), {measured.terms} coordinators, "

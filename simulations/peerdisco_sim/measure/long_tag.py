@@ -18,7 +18,7 @@ TAG, BLOBS = "long", 1000
 STATUS_WAIT_S = 0.2
 
 
-class Begun(msgspec.Struct, frozen=True):
+class StartTimes(msgspec.Struct, frozen=True):
     """How the job began.
 
     Attributes:
@@ -34,7 +34,7 @@ class Begun(msgspec.Struct, frozen=True):
     slowest: list[Callback]
 
 
-def measure(inputs: int, meter: Meter) -> Begun:
+def measure(inputs: int, meter: Meter) -> StartTimes:
     """Submit one job on three nodes and watch it from another node than its coordinator's."""
     with World(1) as world:
         cluster, ready = started(world, Plan(nodes=3, slots=2, tasks=inputs, task_s=JOB_S_MAX))
@@ -57,7 +57,9 @@ def measure(inputs: int, meter: Meter) -> Begun:
                 times.setdefault("start", world.now - began)
             if status.inputs == inputs:
                 times["listed"] = world.now - began
-        return Begun(round(times["start"], 2), round(times["listed"], 2), status.term, meter.top)
+        return StartTimes(
+            round(times["start"], 2), round(times["listed"], 2), status.term, meter.top
+        )
 
 
 async def _fill(node: Node, inputs: int) -> None:

@@ -18,7 +18,7 @@ from peerdisco_sim.world.processes import WorkerCosts
 from peerdisco_sim.world.world import World
 
 
-class Finished(msgspec.Struct, frozen=True):
+class Throughput(msgspec.Struct, frozen=True):
     """How the jobs went.
 
     Attributes:
@@ -30,7 +30,7 @@ class Finished(msgspec.Struct, frozen=True):
     cpu_ms: float
 
 
-def measure(jobs: int, meter: Meter) -> Finished:
+def measure(jobs: int, meter: Meter) -> Throughput:
     """Submit all jobs at the same time, and follow each. Raises when one does not succeed."""
     with World(1) as world:
         free = WorkerCosts(frame_s=0.0, byte_s=0.0, jitter=0.0)
@@ -46,7 +46,7 @@ def measure(jobs: int, meter: Meter) -> Finished:
         for client in clients:
             world.run_until_done(client, JOB_S_MAX)
         cpu_s = sum(meter.busy_s.values())
-        return Finished(round(world.now - began, 2), round(1000 * cpu_s / jobs, 1))
+        return Throughput(round(world.now - began, 2), round(1000 * cpu_s / jobs, 1))
 
 
 async def _run(node: Node, name: str, pack: bytes) -> None:

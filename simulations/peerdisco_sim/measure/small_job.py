@@ -13,7 +13,7 @@ from peerdisco.messages import Grouping, JobSpec, Stage
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import RAW
 from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, started
-from peerdisco_sim.run.daemon import Ready
+from peerdisco_sim.run.daemon import ReadyNodes
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.processes import WorkerCosts
@@ -37,7 +37,7 @@ def measure() -> float:
     return round((slow - fast) / (SYNC_S[1] - SYNC_S[0]), 1)
 
 
-def _seconds(world: World, cluster: Cluster, ready: Ready, sync_s: float) -> float:
+def _seconds(world: World, cluster: Cluster, ready: ReadyNodes, sync_s: float) -> float:
     """How long a job takes on disks of that kind, on average."""
 
     def duration(operation: str, size: int = 0) -> float:

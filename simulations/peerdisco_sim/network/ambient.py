@@ -205,12 +205,12 @@ class Ambient:
         self._library_states: dict[int, Any] = {}
         self._found: type[_Scan] = _Scan
 
-    def look_around(self) -> None:
+    def scan_modules(self) -> None:
         """Find what the modules loaded so far hold; what is loaded later sees the world anyway."""
         self._found = _scan()
 
     @contextmanager
-    def lent(self) -> Iterator[None]:
+    def installed(self) -> Iterator[None]:
         """While this is entered, clocks, randomness and sockets are the world's."""
         if _Running.world is not None:
             raise EscapedSimulation("a world is running already")

@@ -99,10 +99,10 @@ class Dial:
         if listener is not None and listener.waiting >= listener.backlog:
             return
         delay = self._network.delay(target.ip, self._node.ip, HEADER_BYTES)
-        self._world.push(self._world.now + delay, self._answer_arrives, (target, listener))
+        self._world.push(self._world.now + delay, self._response_arrives, (target, listener))
 
-    def _answer_arrives(self, answer: tuple[SimNode, Listener | None]) -> None:
-        target, listener = answer
+    def _response_arrives(self, response: tuple[SimNode, Listener | None]) -> None:
+        target, listener = response
         if self._is_over:
             return
         if listener is None:

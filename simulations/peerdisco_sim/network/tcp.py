@@ -37,14 +37,14 @@ _TIMEOUT_S = 924.0
 _WIRE_TCP = 2
 
 
-class Sign(enum.Enum):
+class Flag(enum.Enum):
     """What travels beside bytes."""
 
     ACK = b"ack"
     FIN = b"fin"
 
 
-Item = bytes | Sign
+Item = bytes | Flag
 
 
 class End:
@@ -77,7 +77,7 @@ class End:
         self._finished = False
         # Sending: what waits, what is under way, and the number of the current transmission.
         self.waiting: collections.deque[Item] = collections.deque()
-        self.under_way: collections.deque[Item] = collections.deque()
+        self.in_flight: collections.deque[Item] = collections.deque()
         self.transmission = 0
         self.last_arrival = 0.0
         self.unconfirmed = 0
@@ -90,12 +90,12 @@ class End:
         """Whether the kernel that knew this connection is gone."""
         return not self.node.is_powered or self.node.kernel_boot != self.kernel_boot
 
-    def room(self) -> int:
+    def free_bytes(self) -> int:
         """How many bytes the kernel takes now."""
         return PIPE_BYTES - self.held
 
     def send(self, data: bytes) -> None:
-        """Take bytes for sending; never more than `room`."""
+        """Take bytes for sending; never more than `free_bytes`."""
         self.held += len(data)
         draws = self.node.segment_draws
         while data:
@@ -110,7 +110,7 @@ class End:
         """Say that nothing more will be sent. Idempotent."""
         if not self._finished:
             self._finished = True
-            self.waiting.append(Sign.FIN)
+            self.waiting.append(Flag.FIN)
             self.connection.transmit(self)
 
     def consumed(self, size: int) -> None:
@@ -143,7 +143,7 @@ class End:
         """The connection is broken: the process learns it when it reads or writes next."""
         self.error = error
         self.waiting.clear()
-        self.under_way.clear()
+        self.in_flight.clear()
         self.transmission += 1
         self.wake()
 
@@ -179,7 +179,7 @@ class Connection:
     def acknowledge(self, listener: Listener) -> None:
         """The client is connected: when its ACK arrives, the listener gets the other end."""
         self._listener = listener
-        self.ends[0].waiting.append(Sign.ACK)
+        self.ends[0].waiting.append(Flag.ACK)
         self.transmit(self.ends[0])
 
     # -- sending -----------------------------------------------------------------------------
@@ -202,7 +202,7 @@ class Connection:
                 when += retry_s
                 retry_s *= 2
             end.last_arrival = when = max(when, end.last_arrival)
-            end.under_way.append(item)
+            end.in_flight.append(item)
             world.push(when, self._arrive, (end, end.transmission))
 
     def send_reset(self, end: End) -> None:
@@ -227,7 +227,7 @@ class Connection:
             self._stall(sender)
         else:
             sender.stalled_since = None
-        item = sender.under_way.popleft()
+        item = sender.in_flight.popleft()
         data = item if isinstance(item, bytes) else item.value
         self._world.record_wire(_WIRE_TCP, sender.address[1], receiver.address[1], data)
         if receiver.is_closed or receiver.is_orphan:
@@ -236,7 +236,7 @@ class Connection:
         elif isinstance(item, bytes):
             receiver.received.append(item)
             receiver.wake()
-        elif item is Sign.FIN:
+        elif item is Flag.FIN:
             receiver.saw_end = True
             receiver.wake()
         else:
@@ -269,8 +269,8 @@ class Connection:
 
     def _take_back(self, sender: End) -> None:
         """What was under way is lost: it will be sent again, in order."""
-        sender.waiting.extendleft(reversed(sender.under_way))
-        sender.under_way.clear()
+        sender.waiting.extendleft(reversed(sender.in_flight))
+        sender.in_flight.clear()
         sender.transmission += 1
         self._stall(sender)
 
@@ -284,7 +284,7 @@ class Connection:
         sender, since, interval_s = retry
         if sender.stalled_since != since or sender.is_orphan or sender.error is not None:
             return
-        waits = sender.awaits_ack or sender.waiting or sender.under_way
+        waits = sender.awaits_ack or sender.waiting or sender.in_flight
         if waits and self._world.now - since >= _TIMEOUT_S:
             sender.fail(TimeoutError(errno.ETIMEDOUT, "Connection timed out"))
             return

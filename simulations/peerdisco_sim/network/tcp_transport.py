@@ -183,10 +183,10 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
             return
         data = bytes(data)
         if not self._buffer:
-            room = self._end.room()
-            if room > 0:
-                self._end.send(data[:room])
-                data = data[room:]
+            free_bytes = self._end.free_bytes()
+            if free_bytes > 0:
+                self._end.send(data[:free_bytes])
+                data = data[free_bytes:]
         if data:
             self._buffer += data
             self._maybe_pause_protocol()  # type: ignore[attr-defined]  # of the mixin
@@ -203,11 +203,11 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
 
     def _write_ready(self) -> None:
         self._write_queued = False
-        room = self._end.room()
-        if self._lost or room <= 0 or self._end.is_closed or self._end.error is not None:
+        free_bytes = self._end.free_bytes()
+        if self._lost or free_bytes <= 0 or self._end.is_closed or self._end.error is not None:
             return
-        data = bytes(self._buffer[:room])
-        del self._buffer[:room]
+        data = bytes(self._buffer[:free_bytes])
+        del self._buffer[:free_bytes]
         self._end.send(data)
         self._maybe_resume_protocol()  # type: ignore[attr-defined]  # of the mixin
         if self._buffer:

@@ -12,7 +12,7 @@ from peerdisco_sim.campaign.campaign import processors
 from peerdisco_sim.campaign.result import Result, summary
 from peerdisco_sim.planted import BUGS, CANARY
 from peerdisco_sim.planted.bug import swarm_schedule
-from peerdisco_sim.planted.search import SEEDS_MAX, Found, expected_rule, run_planted, search
+from peerdisco_sim.planted.search import SEEDS_MAX, SearchResult, expected_rule, run_planted, search
 
 CANARY_SEEDS = 3
 
@@ -53,7 +53,7 @@ def planted(
         for bug in bugs:
             click.echo(run_planted(bug, seed).text())
         return
-    found: list[Found] = []
+    found: list[SearchResult] = []
     for bug in bugs:
         found.append(search(bug, processes=jobs or processors(), seeds_max=seeds, show=show))
         click.echo(found[-1].text())

@@ -11,7 +11,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 
 from peerdisco_sim.campaign.result import Result
-from peerdisco_sim.campaign.runner import Job, run_all
+from peerdisco_sim.campaign.runner import Run, run_all
 from peerdisco_sim.planted.bug import Bug
 from peerdisco_sim.run.arena import Arena
 
@@ -20,7 +20,7 @@ PAST_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class SearchResult:
     """The result of a search.
 
     Attributes:
@@ -48,23 +48,23 @@ def search(
     processes: int,
     seeds_max: int = SEEDS_MAX,
     show: Callable[[Result], None] = lambda _: None,
-) -> Found:
+) -> SearchResult:
     """Run seeds from 1 on with the bug planted until it is found."""
-    cpu_s, run = 0.0, 0
-    with closing(run_all(_jobs(bug, seeds_max, planted=True), processes=processes)) as runs:
-        for result in runs:
+    cpu_s, seeds = 0.0, 0
+    with closing(run_all(_runs(bug, seeds_max, planted=True), processes=processes)) as results:
+        for result in results:
             show(result)
             cpu_s += result.cpu_s
-            run += 1
+            seeds += 1
             rule = expected_rule(bug, result)
-            if rule and not expected_rule(bug, _alone(bug, result)):
-                return Found(bug.name, result.seed, rule, cpu_s)
-    return Found(bug.name, run, "", cpu_s)
+            if rule and not expected_rule(bug, _without_bug(bug, result)):
+                return SearchResult(bug.name, result.seed, rule, cpu_s)
+    return SearchResult(bug.name, seeds, "", cpu_s)
 
 
 def run_planted(bug: Bug, seed: int) -> Result:
     """Run one seed with the bug planted."""
-    return next(run_all([_job(bug, seed, planted=True)], processes=1))
+    return next(run_all([_run(bug, seed, planted=True)], processes=1))
 
 
 def expected_rule(bug: Bug, result: Result) -> str:
@@ -73,14 +73,14 @@ def expected_rule(bug: Bug, result: Result) -> str:
     return next((rule for rule in rules if bug.is_found_by([rule])), "")
 
 
-def _alone(bug: Bug, found: Result) -> Result:
+def _without_bug(bug: Bug, found: Result) -> Result:
     """The same run without the bug, up to the moment at which it was found."""
-    until = _Until(found.violations[0].at + PAST_S)
-    job = replace(_job(bug, found.seed, planted=False), watchers=(until,))
-    return next(run_all([job], processes=1))
+    until = _StopAt(found.violations[0].at + PAST_S)
+    run = replace(_run(bug, found.seed, planted=False), watchers=(until,))
+    return next(run_all([run], processes=1))
 
 
-class _Until:
+class _StopAt:
     """Ends a run at a moment."""
 
     def __init__(self, when: float) -> None:
@@ -90,11 +90,11 @@ class _Until:
         arena.world.at(self._when, lambda: arena.world.fail("stopped", "seen enough"))
 
 
-def _jobs(bug: Bug, seeds_max: int, *, planted: bool) -> Iterator[Job]:
-    return (_job(bug, seed, planted=planted) for seed in range(1, seeds_max + 1))
+def _runs(bug: Bug, seeds_max: int, *, planted: bool) -> Iterator[Run]:
+    return (_run(bug, seed, planted=planted) for seed in range(1, seeds_max + 1))
 
 
-def _job(bug: Bug, seed: int, *, planted: bool) -> Job:
+def _run(bug: Bug, seed: int, *, planted: bool) -> Run:
     replay = f"peerdisco simulate planted --only {bug.name} --seed {seed}"
     label = f"{bug.name}, seed {seed}" + ("" if planted else ", without the bug")
-    return Job(bug.schedule(seed), label, replay, prepare=bug.plant if planted else None)
+    return Run(bug.schedule(seed), label, replay, prepare=bug.plant if planted else None)

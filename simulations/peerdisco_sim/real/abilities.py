@@ -53,10 +53,10 @@ def _try_network() -> None:
     switch = Switch(f"{PREFIX}{os.getpid()}-probe")
     switch.open()
     try:
-        wire = switch.add()
-        wire.deafen([wire.address])
-        wire.lose(0.5)
-        wire.heal()
+        host = switch.add()
+        host.block([host.address])
+        host.lose(0.5)
+        host.heal()
     finally:
         switch.close()
 

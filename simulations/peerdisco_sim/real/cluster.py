@@ -30,9 +30,9 @@ from peerdisco.security.certificates import authority_certificate, fingerprint
 from peerdisco.security.secrets import SECRET_BYTES, ClusterSecret
 from peerdisco.security.tokens import make_grant
 from peerdisco_sim.real.abilities import Abilities
-from peerdisco_sim.real.daemons import PLAY, Daemon
+from peerdisco_sim.real.daemons import RUN_VARIABLE, Daemon
 from peerdisco_sim.real.descendants import end_marked, marked
-from peerdisco_sim.real.namespaces import PREFIX, Switch, Wire
+from peerdisco_sim.real.namespaces import PREFIX, Host, Switch
 from peerdisco_sim.real.power import PowerDisk
 from peerdisco_webui.rest.messages import MemberList, MemberState
 
@@ -41,7 +41,7 @@ T = TypeVar("T")
 START_S_MAX = 60.0
 JOIN_S_MAX = 180.0
 GRANT_LIFE_S = 7 * 86400.0
-PATIENCE_S = 60.0
+RETRY_FOR_S = 60.0
 POLL_S = 0.1
 
 
@@ -55,7 +55,7 @@ class RealCluster:
 
     def __init__(self, root: Path, switch: Switch | None, abilities: Abilities) -> None:
         self.daemons: dict[str, Daemon] = {}
-        self.client_wire: Wire | None = switch.add() if switch is not None else None
+        self.client_host: Host | None = switch.add() if switch is not None else None
         self._root = root
         self._switch = switch
         self._abilities = abilities
@@ -73,9 +73,9 @@ class RealCluster:
     def add(self) -> Daemon:
         """One more daemon, on a new host, that joins through the running ones."""
         name = f"n{len(self.daemons) + 1}"
-        wire = self._switch.add() if self._switch is not None else None
+        host = self._switch.add() if self._switch is not None else None
         disk = None if self._abilities.no_power else PowerDisk(self._root, name)
-        daemon = Daemon(name, self._root, wire, disk)
+        daemon = Daemon(name, self._root, host, disk)
         others = list(self.daemons.values())[:3]
         self.daemons[name] = daemon
         if disk is not None:
@@ -85,7 +85,7 @@ class RealCluster:
         nonce = secrets.token_bytes(8)
         daemon.start(join_token(self._secret, addresses, _expiry(), nonce) if others else None)
         if not others:
-            self.wait(lambda: self._answers(daemon), START_S_MAX, f"{name} did not start")
+            self.wait(lambda: self._responds(daemon), START_S_MAX, f"{name} did not start")
         return daemon
 
     def rest(self, first: int = 0) -> Rest:
@@ -101,12 +101,12 @@ class RealCluster:
         else:
             mark = fingerprint(self._authority.public_bytes(Encoding.DER))
             target = Target(addresses, mark, self._grant)
-        return Rest(Session(target, patience_s=PATIENCE_S))
+        return Rest(Session(target, patience_s=RETRY_FOR_S))
 
-    def ask(self, daemon: Daemon, path: str, answer: type[T]) -> T:
+    def ask(self, daemon: Daemon, path: str, response_type: type[T]) -> T:
         """The response of one daemon to a GET. Raises OSError when there is none."""
         token = self._grant if self._switch is not None else ""
-        return daemon.ask(path, answer, self._context(), token)
+        return daemon.ask(path, response_type, self._context(), token)
 
     def settled(self) -> str:
         """Why not all daemons agree that all are alive and hold data; "" when they do."""
@@ -150,15 +150,15 @@ class RealCluster:
 
     def processes(self, *marks: str) -> dict[int, str]:
         """Processes of the daemons and their descendants; only those with `marks`, if given."""
-        return marked(f"{PLAY}={self._root}", *marks)
+        return marked(f"{RUN_VARIABLE}={self._root}", *marks)
 
     def close(self) -> None:
         """End every daemon and remove what belongs to it. Idempotent."""
         for daemon in self.daemons.values():
             daemon.close()
-        end_marked(f"{PLAY}={self._root}")
+        end_marked(f"{RUN_VARIABLE}={self._root}")
 
-    def _answers(self, daemon: Daemon) -> bool:
+    def _responds(self, daemon: Daemon) -> bool:
         if not daemon.is_running:
             raise PeerdiscoError(f"{daemon.name} ended at its start:\n{daemon.tail()}")
         with contextlib.suppress(OSError):

@@ -17,7 +17,7 @@ from types import FrameType
 import click
 
 from peerdisco.errors import PeerdiscoError
-from peerdisco_sim.campaign.campaign import file_job
+from peerdisco_sim.campaign.campaign import file_run
 from peerdisco_sim.real.abilities import Abilities, find_abilities
 from peerdisco_sim.real.draw import draw_schedule
 from peerdisco_sim.real.execute import RealReport, execute_real
@@ -25,7 +25,7 @@ from peerdisco_sim.real.namespaces import sweep
 from peerdisco_sim.real.shell import ToolFailed
 from peerdisco_sim.run.schedule import BadSchedule, Schedule
 
-STORM_S = 60.0
+FAULT_PHASE_S = 60.0
 NODES_MAX = 30
 
 
@@ -58,20 +58,20 @@ def real(
     own; unsupported faults are skipped and listed. Everything is removed at the end.
     """
     signal.signal(signal.SIGTERM, _interrupt)
-    tell = _quiet if as_json else click.echo
+    log = _quiet if as_json else click.echo
     if not loopback:
-        _sweep(tell)
+        _sweep(log)
     abilities = Abilities("--loopback", "--loopback") if loopback else find_abilities()
     for what, why in (("network", abilities.no_network), ("power", abilities.no_power)):
         if why:
-            tell(f"no {what} faults: {why}")
+            log(f"no {what} faults: {why}")
     deadline = time.monotonic() + minutes * 60
     reports: list[RealReport] = []
     while not reports or (file is None and time.monotonic() < deadline):
-        schedule = _read(file) if file else draw_schedule(seed + len(reports), nodes, STORM_S)
+        schedule = _read(file) if file else draw_schedule(seed + len(reports), nodes, FAULT_PHASE_S)
         try:
             replay = _replay(file, schedule, loopback=loopback)
-            reports.append(execute_real(schedule, abilities, tell, replay))
+            reports.append(execute_real(schedule, abilities, log, replay))
         except (PeerdiscoError, ToolFailed) as error:
             raise click.ClickException(f"the cluster did not start: {error}") from None
         click.echo(reports[-1].text(), err=as_json)
@@ -137,7 +137,7 @@ def _replay(file: str | None, schedule: Schedule, *, loopback: bool) -> str:
 
 def _read(file: str) -> Schedule:
     try:
-        schedule = file_job(Path(file)).schedule
+        schedule = file_run(Path(file)).schedule
     except BadSchedule as error:
         raise click.ClickException(str(error)) from None
     if schedule.nodes > NODES_MAX:
@@ -145,10 +145,10 @@ def _read(file: str) -> Schedule:
     return schedule
 
 
-def _sweep(tell: Callable[[str], object]) -> None:
+def _sweep(log: Callable[[str], object]) -> None:
     with contextlib.suppress(OSError):  # not root, or no `ip`: then there is nothing of ours either
         for name in sweep():
-            tell(f"removed {name}, left by a run that was killed")
+            log(f"removed {name}, left by a run that was killed")
 
 
 def _interrupt(_: int, __: FrameType | None) -> None:

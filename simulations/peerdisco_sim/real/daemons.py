@@ -33,18 +33,18 @@ from peerdisco.joining.identity import save_secret
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
 from peerdisco_sim.real.descendants import Descendant, descendants
-from peerdisco_sim.real.namespaces import Wire
+from peerdisco_sim.real.namespaces import Host
 from peerdisco_sim.real.power import PowerDisk
 
 T = TypeVar("T")
 
 SLOTS = 2
 STOP_S_MAX = 8.0
-ASK_S_MAX = 1.0
+REQUEST_TIMEOUT_S = 1.0
 TAIL_LINES = 12
 TRACEBACK_CHARACTERS_MAX = 300
 LOOPBACK = "127.0.0.1"
-PLAY = "PDSIM_PLAY"
+RUN_VARIABLE = "PDSIM_PLAY"
 """Set in the environment of each daemon and its descendants, with the run's directory."""
 
 _MARGIN = re.compile(r"^ +[+|] ", re.MULTILINE)
@@ -62,9 +62,9 @@ class Daemon:
         disk: Its disk; None for an ordinary directory.
     """
 
-    def __init__(self, name: str, root: Path, wire: Wire | None, disk: PowerDisk | None) -> None:
+    def __init__(self, name: str, root: Path, host: Host | None, disk: PowerDisk | None) -> None:
         self.name = name
-        self.wire = wire
+        self.host = host
         self.disk = disk
         self.data = disk.directory if disk is not None else root / name
         self.log = root / f"{name}.log"
@@ -73,12 +73,12 @@ class Daemon:
         self.has_failed_disk = False
         self.born = time.monotonic()
         peer, http = (
-            (DEFAULT_PEER_PORT, DEFAULT_HTTP_PORT) if wire is not None else free_ports(LOOPBACK, 2)
+            (DEFAULT_PEER_PORT, DEFAULT_HTTP_PORT) if host is not None else free_ports(LOOPBACK, 2)
         )
-        host = wire.address if wire is not None else LOOPBACK
-        self.peer_address: Address = (host, peer)
-        self.http_address: Address = (host, http)
-        self._environment = _environment() | {PLAY: str(root)}
+        ip = host.address if host is not None else LOOPBACK
+        self.peer_address: Address = (ip, peer)
+        self.http_address: Address = (ip, http)
+        self._environment = _environment() | {RUN_VARIABLE: str(root)}
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -101,7 +101,7 @@ class Daemon:
         assert not self.is_running, f"{self.name} runs already"
         self.is_paused = False
         command = [
-            *(self.wire.enter() if self.wire is not None else ()),
+            *(self.host.enter() if self.host is not None else ()),
             sys.executable, "-m", "peerdisco",
             "--data", str(self.data), "--name", self.name, "--slots", str(SLOTS),
             "--listen", format_address(self.peer_address),
@@ -149,15 +149,15 @@ class Daemon:
         if not self.is_powered:
             return
         self.is_powered = False
-        if self.wire is not None:
-            self.wire.unplug()
+        if self.host is not None:
+            self.host.unplug()
         if self._process is not None:
             self._process.kill()
         self.disk.cut()
         if self._process is not None:
             self._process.wait()
-        if self.wire is not None:
-            self.wire.kill_all()
+        if self.host is not None:
+            self.host.kill_all()
         self.disk.unmount()
 
     def fail_disk(self) -> None:
@@ -175,8 +175,8 @@ class Daemon:
             assert self.disk is not None
             self.disk.mount()
             self.is_powered, self.has_failed_disk = True, False
-            if self.wire is not None:
-                self.wire.plug()
+            if self.host is not None:
+                self.host.plug()
         if not self.is_running:
             self.start()
 
@@ -196,23 +196,25 @@ class Daemon:
     def close(self) -> None:
         """Remove everything. Idempotent."""
         self.kill()
-        if self.wire is not None:
-            self.wire.kill_all()
+        if self.host is not None:
+            self.host.kill_all()
         if self.disk is not None:
             self.disk.close()
         else:
             shutil.rmtree(self.data, ignore_errors=True)
 
-    def ask(self, path: str, answer: type[T], context: ssl.SSLContext | None, token: str) -> T:
+    def ask(
+        self, path: str, response_type: type[T], context: ssl.SSLContext | None, token: str
+    ) -> T:
         """The immediate response of this very node to a GET. Raises OSError if there is none."""
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         connection = Connection(self.http_address, context)
         try:
-            response = connection.exchange("GET", path, b"", headers, ASK_S_MAX)
+            response = connection.exchange("GET", path, b"", headers, REQUEST_TIMEOUT_S)
             body = response.read()
             if response.status != HTTPStatus.OK:
                 raise ConnectionError(f"{self.name} answers {response.status}")
-            return msgspec.json.decode(body, type=answer)
+            return msgspec.json.decode(body, type=response_type)
         except (*NETWORK_ERRORS, msgspec.MsgspecError) as error:
             raise ConnectionError(f"{self.name}: {error}") from error
         finally:

@@ -20,10 +20,10 @@ from dataclasses import dataclass, field
 from peerdisco.errors import PeerdiscoError
 from peerdisco_sim.real.abilities import Abilities
 from peerdisco_sim.real.cluster import RealCluster, open_cluster
-from peerdisco_sim.real.inflict import Injector
+from peerdisco_sim.real.inflict import RealInjector
 from peerdisco_sim.real.namespaces import run_inside
 from peerdisco_sim.real.shell import ToolFailed
-from peerdisco_sim.real.targets import NotNow, Skipped, Targets
+from peerdisco_sim.real.targets import NotNow, RealTargetResolver, Skipped
 from peerdisco_sim.real.workload import TASK, Clients
 from peerdisco_sim.run.schedule import Fault, Schedule
 from peerdisco_sim.version import code_version
@@ -35,7 +35,7 @@ WATCH_S = 0.5
 WAIT_S, LOOK_AGAIN_S = 6.0, 0.3
 """How long a fault looks for a victim, as in the simulator; `wait_s` of a fault changes it."""
 
-Tell = Callable[[str], None]
+Log = Callable[[str], None]
 
 
 @dataclass(slots=True)
@@ -88,16 +88,16 @@ class RealReport:
         return "\n".join(lines)
 
 
-def execute_real(schedule: Schedule, abilities: Abilities, tell: Tell, replay: str) -> RealReport:
+def execute_real(schedule: Schedule, abilities: Abilities, log: Log, replay: str) -> RealReport:
     """Run it. Violations are in the report; raises only what keeps a cluster from starting."""
     report = RealReport(schedule.seed, schedule.nodes, replay)
     report.skipped.update(left_out(schedule))
     began = time.monotonic()
     interrupted = threading.Event()
     with open_cluster(abilities) as cluster:
-        run = _Run(cluster, schedule, abilities, report, interrupted, tell)
+        run = _RealExecution(cluster, schedule, abilities, report, interrupted, log)
         try:
-            run_inside(cluster.client_wire, run.run)
+            run_inside(cluster.client_host, run.run)
         except BaseException:
             interrupted.set()
             raise
@@ -118,7 +118,7 @@ def left_out(schedule: Schedule) -> list[str]:
     return [f"{part} {', '.join(names)}: {why}" for part, (names, why) in parts.items() if names]
 
 
-class _Run:
+class _RealExecution:
     """One run in one open cluster."""
 
     def __init__(
@@ -128,14 +128,14 @@ class _Run:
         abilities: Abilities,
         report: RealReport,
         interrupted: threading.Event,
-        tell: Tell,
+        log: Log,
     ) -> None:
         self._cluster = cluster
         self._schedule = schedule
         self._abilities = abilities
         self._report = report
         self._interrupted = interrupted
-        self._tell = tell
+        self._log = log
         self._clients = Clients(cluster.rest, schedule.seed, self._fail)
         self._agenda: list[tuple[float, int, Callable[[], None]]] = []
         self._serial = itertools.count()
@@ -146,15 +146,15 @@ class _Run:
         """From start to verdict."""
         self._cluster.start(self._schedule.nodes)
         self._cluster.wait_settled()
-        self._tell(f"{self._schedule.nodes} daemons are one cluster")
+        self._log(f"{self._schedule.nodes} daemons are one cluster")
         injector = self._make_injector()
         self._clients.start()
         self._inject_all(injector)
-        self._tell("the fault phase is over: healing everything")
+        self._log("the fault phase is over: healing everything")
         injector.heal()
         try:
             # A daemon whose disk was full at the end of the fault phase may end only now.
-            self._cluster.wait_settled(SETTLE_S_MAX, lambda: self._tend(injector))
+            self._cluster.wait_settled(SETTLE_S_MAX, lambda: self._tick(injector))
         except PeerdiscoError as error:
             self._fail("no agreement", str(error))
         self._clients.stop()
@@ -167,13 +167,15 @@ class _Run:
         self._report.jobs = self._clients.jobs
         self._report.unknown = self._clients.unknown
 
-    def _make_injector(self) -> Injector:
+    def _make_injector(self) -> RealInjector:
         draws = random.Random(f"{self._schedule.seed}/real/choices")
-        targets = Targets(self._cluster, lambda: self._clients.running_job, draws)
+        targets = RealTargetResolver(self._cluster, lambda: self._clients.running_job, draws)
         may_end_task = self._clients.may_lose_process
-        return Injector(self._cluster, self._abilities, targets, self._later, draws, may_end_task)
+        return RealInjector(
+            self._cluster, self._abilities, targets, self._later, draws, may_end_task
+        )
 
-    def _inject_all(self, injector: Injector) -> None:
+    def _inject_all(self, injector: RealInjector) -> None:
         self._began = time.monotonic()
         for fault in self._schedule.faults:
             self._at(fault.at, lambda fault=fault: self._inflict(injector, fault))  # type: ignore[misc]  # mypy does not infer defaults of lambdas
@@ -181,12 +183,12 @@ class _Run:
             until = min(self._agenda[0][0] if self._agenda else now + WATCH_S, now + WATCH_S)
             if self._interrupted.wait(max(0.0, until - now)):
                 raise KeyboardInterrupt
-            self._tend(injector)
+            self._tick(injector)
         self._agenda.clear()
         for fault in list(self._pending):
             self._skip(fault, "the fault phase was over")
 
-    def _tend(self, injector: Injector) -> None:
+    def _tick(self, injector: RealInjector) -> None:
         """Inflict what is due, and check which daemons have ended."""
         while self._agenda and self._agenda[0][0] <= self._now():
             self._act(heapq.heappop(self._agenda)[2])
@@ -198,7 +200,7 @@ class _Run:
         except ToolFailed as error:
             self._fail("harness", str(error))
 
-    def _inflict(self, injector: Injector, fault: Fault) -> None:
+    def _inflict(self, injector: RealInjector, fault: Fault) -> None:
         try:
             victims = injector.inflict(fault)
         except NotNow as reason:
@@ -212,7 +214,7 @@ class _Run:
             return
         self._pending.remove(fault)
         self._report.faults[fault.kind] += 1
-        self._tell(f"{self._now():6.1f} s  {fault.kind} {victims}")
+        self._log(f"{self._now():6.1f} s  {fault.kind} {victims}")
         if rest := injector.left_out(fault):
             self._report.skipped[f"{fault.kind}: without {rest}"] += 1
 
@@ -220,17 +222,17 @@ class _Run:
         self._pending.remove(fault)
         self._report.skipped[f"{fault.kind}: {reason}"] += 1
         victim = fault.target or "the network"
-        self._tell(f"{self._now():6.1f} s  skipped {fault.kind} of {victim}: {reason}")
+        self._log(f"{self._now():6.1f} s  skipped {fault.kind} of {victim}: {reason}")
 
-    def _watch(self, injector: Injector) -> None:
+    def _watch(self, injector: RealInjector) -> None:
         """No daemon may end by itself, unless its disk failed."""
         for name, daemon in self._cluster.daemons.items():
-            if daemon.is_running or name in injector.meant_down:
+            if daemon.is_running or name in injector.expected_down:
                 continue
             if injector.may_end(name, daemon.quiet_s()):
                 injector.supervise(daemon)
             else:
-                injector.meant_down[name] = None
+                injector.expected_down[name] = None
                 self._fail("a daemon ended by itself", f"{name}:\n{daemon.tail()}")
 
     def _judge_daemons(self) -> None:
@@ -253,7 +255,7 @@ class _Run:
 
     def _fail(self, rule: str, detail: str) -> None:
         self._report.violations.append((rule, detail))
-        self._tell(f"VIOLATION {rule}: {detail}")
+        self._log(f"VIOLATION {rule}: {detail}")
 
     def _later(self, seconds: float, action: Callable[[], None]) -> None:
         self._at(self._now() + seconds, action)

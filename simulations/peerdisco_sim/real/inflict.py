@@ -10,6 +10,7 @@ import random
 import signal
 import time
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 from peerdisco_dht.blobs.blob_store import BLOBS, file_path
@@ -18,11 +19,11 @@ from peerdisco_sim.real.abilities import Abilities
 from peerdisco_sim.real.cluster import RealCluster
 from peerdisco_sim.real.daemons import Daemon
 from peerdisco_sim.real.descendants import Descendant, send
-from peerdisco_sim.real.namespaces import Wire
-from peerdisco_sim.real.targets import NotNow, Skipped, Targets
+from peerdisco_sim.real.namespaces import Host
+from peerdisco_sim.real.targets import NotNow, RealTargetResolver, Skipped
 from peerdisco_sim.run.faults import FAULTS
 from peerdisco_sim.run.schedule import Fault, Value
-from peerdisco_sim.world.disk import TROUBLE_S
+from peerdisco_sim.world.disk import ERROR_GRACE_S
 
 Params = Mapping[str, Value]
 Later = Callable[[float, Callable[[], None]], None]
@@ -63,7 +64,7 @@ SETTLED_S = 5.0
 """A file that is younger may have no row in the index yet, and go with a crash."""
 
 
-class Injector:
+class RealInjector:
     """Inflicts faults on a real cluster.
 
     Args:
@@ -83,12 +84,12 @@ class Injector:
         self,
         cluster: RealCluster,
         abilities: Abilities,
-        targets: Targets,
+        targets: RealTargetResolver,
         later: Later,
         draws: random.Random,
         may_end_task: Callable[[], bool] = lambda: True,
     ) -> None:
-        self.meant_down: dict[str, None] = {}
+        self.expected_down: dict[str, None] = {}
         self.depths: collections.Counter[int] = collections.Counter()
         self._may_end_task = may_end_task
         self._hanging: list[Descendant] = []
@@ -129,7 +130,7 @@ class Injector:
 
     def supervise(self, daemon: Daemon) -> None:
         """Start a daemon again that ended because its disk refused a write."""
-        self.meant_down[daemon.name] = None
+        self.expected_down[daemon.name] = None
         self._later(SUPERVISOR_S, lambda: self._start(daemon))
 
     def heal(self) -> None:
@@ -139,8 +140,8 @@ class Injector:
         for daemon in self._cluster.daemons.values():
             if daemon.disk is not None:
                 self._empty_disk(daemon)
-            if daemon.wire is not None:
-                daemon.wire.heal()
+            if daemon.host is not None:
+                daemon.host.heal()
             self._start(daemon)
 
     # -- processes and machines --------------------------------------------------------------
@@ -163,7 +164,7 @@ class Injector:
         if not running:
             raise NotNow("down already")
         for daemon in running:
-            self.meant_down[daemon.name] = None
+            self.expected_down[daemon.name] = None
             how(daemon)
             back_s = float(params["back_s"])
             if back_s >= 0:
@@ -171,7 +172,7 @@ class Injector:
 
     def _start(self, daemon: Daemon) -> None:
         daemon.restart()
-        self.meant_down.pop(daemon.name, None)
+        self.expected_down.pop(daemon.name, None)
 
     def _pause(self, daemons: list[Daemon], params: Params) -> None:
         awake = [daemon for daemon in daemons if daemon.is_running and not daemon.is_paused]
@@ -189,27 +190,27 @@ class Injector:
     # -- network -----------------------------------------------------------------------------
 
     def _partition(self, daemons: list[Daemon], params: Params) -> None:
-        inside, outside = self._wires(daemons), self._wires(self._others(daemons))
-        if params["clients"] and self._cluster.client_wire is not None:
-            outside.append(self._cluster.client_wire)
+        inside, outside = self._hosts(daemons), self._hosts(self._others(daemons))
+        if params["clients"] and self._cluster.client_host is not None:
+            outside.append(self._cluster.client_host)
         self._cut(inside, outside, params)
         self._cut(outside, inside, params)
 
     def _one_way(self, daemons: list[Daemon], params: Params) -> None:
-        inside, outside = self._wires(daemons), self._wires(self._others(daemons))
-        sources, hearers = (inside, outside) if params["mute"] else (outside, inside)
-        self._cut(sources, hearers, params)
+        inside, outside = self._hosts(daemons), self._hosts(self._others(daemons))
+        sources, receivers = (inside, outside) if params["mute"] else (outside, inside)
+        self._cut(sources, receivers, params)
 
     def _cut_link(self, daemons: list[Daemon], params: Params) -> None:
-        one = self._wires(daemons[:1])
-        other = self._wires([self._draws.choice(self._others(daemons[:1]))])
+        one = self._hosts(daemons[:1])
+        other = self._hosts([self._draws.choice(self._others(daemons[:1]))])
         self._cut(one, other, params)
         self._cut(other, one, params)
 
     def _swizzle(self, daemons: list[Daemon], params: Params) -> None:
         """Cut off one after the other; each comes back after a time of its own."""
         # Must fail now if it cannot be done: later errors are not reported.
-        self._wires(self._others(daemons[:1]))
+        self._hosts(self._others(daemons[:1]))
         span = float(params["for_s"]) / 3
         order = self._draws.sample(daemons, len(daemons))
         for index, daemon in enumerate(order):
@@ -221,27 +222,27 @@ class Injector:
             )
 
     def _degrade(self, _: list[Daemon], params: Params) -> None:
-        self._lose(self._wires(list(self._cluster.daemons.values())), "", params)
+        self._lose(self._hosts(list(self._cluster.daemons.values())), "", params)
 
     def _bad_link(self, daemons: list[Daemon], params: Params) -> None:
-        wires = self._wires(daemons)
-        self._lose(wires, "", params)
-        for wire in wires:
-            self._lose(self._wires(self._others(daemons)), wire.address, params)
+        hosts = self._hosts(daemons)
+        self._lose(hosts, "", params)
+        for host in hosts:
+            self._lose(self._hosts(self._others(daemons)), host.address, params)
 
-    def _cut(self, sources: list[Wire], hearers: list[Wire], params: Params) -> None:
-        addresses = [wire.address for wire in sources]
-        for hearer in hearers:
-            hearer.deafen(addresses)
-            self._later(float(params["for_s"]), lambda hearer=hearer: hearer.hear(addresses))  # type: ignore[misc]  # likewise
+    def _cut(self, sources: list[Host], receivers: list[Host], params: Params) -> None:
+        addresses = [host.address for host in sources]
+        for receiver in receivers:
+            receiver.block(addresses)
+            self._later(float(params["for_s"]), partial(receiver.unblock, addresses))
 
-    def _lose(self, hearers: list[Wire], source: str, params: Params) -> None:
+    def _lose(self, receivers: list[Host], source: str, params: Params) -> None:
         """Loss only: delay, duplicates and reordering would need `tc netem`."""
         if not float(params["loss"]):
             raise Skipped("packets can only be lost here, and none shall be")
-        for hearer in hearers:
-            hearer.lose(float(params["loss"]), source)
-            self._later(float(params["for_s"]), lambda hearer=hearer: hearer.lose(0.0, source))  # type: ignore[misc]  # likewise
+        for receiver in receivers:
+            receiver.lose(float(params["loss"]), source)
+            self._later(float(params["for_s"]), partial(receiver.lose, 0.0, source))
 
     def _others(self, daemons: list[Daemon]) -> list[Daemon]:
         others = [d for d in self._cluster.daemons.values() if d not in daemons]
@@ -249,10 +250,10 @@ class Injector:
             raise Skipped("there is no other node")
         return others
 
-    def _wires(self, daemons: list[Daemon]) -> list[Wire]:
+    def _hosts(self, daemons: list[Daemon]) -> list[Host]:
         if self._abilities.no_network:
             raise Skipped(self._abilities.no_network)
-        return [daemon.wire for daemon in daemons if daemon.wire is not None]
+        return [daemon.host for daemon in daemons if daemon.host is not None]
 
     # -- disks and workers -------------------------------------------------------------------
 
@@ -284,7 +285,7 @@ class Injector:
             self._later(float(params["for_s"]), lambda daemon=daemon: self._start(daemon))  # type: ignore[misc]  # likewise
 
     def _excuse(self, daemon: Daemon, params: Params) -> None:
-        until = time.monotonic() + float(params["for_s"]) + TROUBLE_S
+        until = time.monotonic() + float(params["for_s"]) + ERROR_GRACE_S
         self._refuses_until[daemon.name] = max(until, self._refuses_until.get(daemon.name, 0.0))
 
     def _with_disks(self, daemons: list[Daemon]) -> list[Daemon]:
@@ -293,14 +294,14 @@ class Injector:
             raise NotNow("without power, or without a disk")
         return found
 
-    def _spoil(self, daemons: list[Daemon], params: Params) -> None:
+    def _corrupt(self, daemons: list[Daemon], params: Params) -> None:
         readable = self._with_disks(list(self._cluster.daemons.values()))
-        spoilt = 0
+        corrupted = 0
         for daemon in daemons:
             if daemon in readable:
                 others = [each.data for each in readable if each is not daemon]
-                spoilt += self._corruption.spoil(daemon.data, others, int(params["files"]))
-        if not spoilt:
+                corrupted += self._corruption.corrupt(daemon.data, others, int(params["files"]))
+        if not corrupted:
             raise NotNow("no file here has enough good copies elsewhere")
 
     def _worker_kill(self, daemons: list[Daemon], _: Params) -> str:
@@ -337,25 +338,25 @@ class Injector:
         return chosen, f"{name}, at depth {depth}"
 
 
-KINDS: Mapping[str, Callable[[Injector, list[Daemon], Params], str | None]] = {
-    "kill": Injector._kill,
-    "power_cut": Injector._power_cut,
-    "stop": Injector._stop,
-    "pause": Injector._pause,
-    "join": Injector._join,
-    "partition": Injector._partition,
-    "one_way": Injector._one_way,
-    "cut_link": Injector._cut_link,
-    "swizzle": Injector._swizzle,
-    "degrade": Injector._degrade,
-    "bad_link": Injector._bad_link,
-    "disk_full": Injector._fill_disk,
-    "disk_low": Injector._fill_disk,
-    "disk_error": Injector._fail_disk,
-    "bit_rot": Injector._spoil,
-    "worker_kill": Injector._worker_kill,
-    "worker_crash": Injector._worker_crash,
-    "worker_hang": Injector._worker_hang,
+KINDS: Mapping[str, Callable[[RealInjector, list[Daemon], Params], str | None]] = {
+    "kill": RealInjector._kill,
+    "power_cut": RealInjector._power_cut,
+    "stop": RealInjector._stop,
+    "pause": RealInjector._pause,
+    "join": RealInjector._join,
+    "partition": RealInjector._partition,
+    "one_way": RealInjector._one_way,
+    "cut_link": RealInjector._cut_link,
+    "swizzle": RealInjector._swizzle,
+    "degrade": RealInjector._degrade,
+    "bad_link": RealInjector._bad_link,
+    "disk_full": RealInjector._fill_disk,
+    "disk_low": RealInjector._fill_disk,
+    "disk_error": RealInjector._fail_disk,
+    "bit_rot": RealInjector._corrupt,
+    "worker_kill": RealInjector._worker_kill,
+    "worker_crash": RealInjector._worker_crash,
+    "worker_hang": RealInjector._worker_hang,
 }
 """The faults for real processes."""
 
@@ -369,9 +370,9 @@ class Corruption:
 
     def __init__(self, draws: random.Random) -> None:
         self._draws = draws
-        self._spoilt: dict[str, None] = {}
+        self._corrupted: dict[str, None] = {}
 
-    def spoil(self, disk: Path, others: Sequence[Path], count: int) -> int:
+    def corrupt(self, disk: Path, others: Sequence[Path], count: int) -> int:
         """Change a byte in so many files below a data directory, if `others` allow; how many."""
         names = sorted(path.name for path in (disk / BLOBS).glob("*/b3-*"))
         done = 0
@@ -379,9 +380,9 @@ class Corruption:
             if done == count:
                 break
             good = sum(is_good(other, blob) for other in others)
-            if blob in self._spoilt or good < GOOD_ELSEWHERE_MIN or not is_good(disk, blob):
+            if blob in self._corrupted or good < GOOD_ELSEWHERE_MIN or not is_good(disk, blob):
                 continue
-            self._spoilt[blob] = None
+            self._corrupted[blob] = None
             self._change(disk / file_path(blob))
             done += 1
         return done

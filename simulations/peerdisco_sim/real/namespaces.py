@@ -27,15 +27,15 @@ SUBNET = "10.99.0"
 HOSTS_MAX = 250
 PREFIX = "pdsim"
 _BRIDGE = "bridge"
-_CARD = "eth0"
+_INTERFACE = "eth0"
 _TABLE = "inet faults"
 _DIRECTORY = Path("/run/netns")
 _CLONE_NEWNET = 0x40000000
 _GONE_S_MAX = 5.0
-_DICE = 10_000
+_RANDOM_RANGE = 10_000
 
 
-class Wire:
+class Host:
     """One host: a namespace with one network card on the switch."""
 
     def __init__(self, switch: str, run: str, number: int) -> None:
@@ -43,7 +43,7 @@ class Wire:
         self.address = f"{SUBNET}.{number}"
         self._switch = switch
         self._port = f"port{number}"
-        self._deaf_to: dict[str, int] = {}
+        self._blocked: dict[str, int] = {}
         """How many faults cut off each address."""
         self._loss: dict[str, float] = {}
 
@@ -52,30 +52,30 @@ class Wire:
         inside = ("ip", "-n", self.namespace)
         call("ip", "netns", "add", self.namespace)
         call(
-            "ip", "link", "add", _CARD, "netns", self.namespace,
+            "ip", "link", "add", _INTERFACE, "netns", self.namespace,
             "type", "veth", "peer", "name", self._port, "netns", self._switch,
         )  # fmt: skip
         call("ip", "-n", self._switch, "link", "set", self._port, "master", _BRIDGE, "up")
-        call(*inside, "addr", "add", f"{self.address}/24", "dev", _CARD)
-        call(*inside, "link", "set", _CARD, "up")
+        call(*inside, "addr", "add", f"{self.address}/24", "dev", _INTERFACE)
+        call(*inside, "link", "set", _INTERFACE, "up")
         call(*inside, "link", "set", "lo", "up")
 
     def enter(self) -> list[str]:
         """The beginning of a command that runs on this host."""
         return ["nsenter", f"--net={_DIRECTORY / self.namespace}"]
 
-    def deafen(self, sources: list[str]) -> None:
+    def block(self, sources: list[str]) -> None:
         """Drop all packets from these addresses."""
         for source in sources:
-            self._deaf_to[source] = self._deaf_to.get(source, 0) + 1
+            self._blocked[source] = self._blocked.get(source, 0) + 1
         self._filter()
 
-    def hear(self, sources: list[str]) -> None:
-        """Undo one `deafen`."""
+    def unblock(self, sources: list[str]) -> None:
+        """Undo one `block`."""
         for source in sources:
-            left = self._deaf_to.pop(source, 0) - 1
+            left = self._blocked.pop(source, 0) - 1
             if left > 0:
-                self._deaf_to[source] = left
+                self._blocked[source] = left
         self._filter()
 
     def lose(self, probability: float, source: str = "") -> None:
@@ -87,7 +87,7 @@ class Wire:
 
     def heal(self) -> None:
         """Accept all packets again."""
-        self._deaf_to.clear()
+        self._blocked.clear()
         self._loss.clear()
         self._filter()
         self.plug()
@@ -118,11 +118,13 @@ class Wire:
     def _filter(self) -> None:
         """Write the filter anew as a whole: that is atomic."""
         rules = ["type filter hook input priority 0; policy accept;", "iif lo accept"]
-        rules += [f"ip saddr {source} drop" for source in self._deaf_to]
+        rules += [f"ip saddr {source} drop" for source in self._blocked]
         for source, probability in self._loss.items():
             origin = f"ip saddr {source} " if source else ""
-            share = round(probability * _DICE)
-            chance = f"numgen random mod {_DICE} < {share} " if share < _DICE else ""
+            share = round(probability * _RANDOM_RANGE)
+            chance = (
+                f"numgen random mod {_RANDOM_RANGE} < {share} " if share < _RANDOM_RANGE else ""
+            )
             rules.append(f"{origin}{chance}drop")
         lines = [
             f"table {_TABLE}",
@@ -146,7 +148,7 @@ class Switch:
     def __init__(self, run: str) -> None:
         self.run = run
         self._namespace = f"{run}-switch"
-        self._wires: list[Wire] = []
+        self._hosts: list[Host] = []
 
     def open(self) -> None:
         """Make the switch. Raises ToolFailed when this machine cannot; nothing is left then."""
@@ -158,44 +160,44 @@ class Switch:
             self.close()
             raise
 
-    def add(self) -> Wire:
+    def add(self) -> Host:
         """One more host."""
-        number = len(self._wires) + 1
+        number = len(self._hosts) + 1
         assert number <= HOSTS_MAX
-        wire = Wire(self._namespace, self.run, number)
-        self._wires.append(wire)
-        wire.connect()
-        return wire
+        host = Host(self._namespace, self.run, number)
+        self._hosts.append(host)
+        host.connect()
+        return host
 
     def close(self) -> None:
         """End what runs on the hosts and remove them. Idempotent."""
-        wires, self._wires = self._wires, []
-        for wire in wires:
-            if (_DIRECTORY / wire.namespace).exists():
-                wire.kill_all()
-        names = [*(wire.namespace for wire in wires), self._namespace]
+        hosts, self._hosts = self._hosts, []
+        for host in hosts:
+            if (_DIRECTORY / host.namespace).exists():
+                host.kill_all()
+        names = [*(host.namespace for host in hosts), self._namespace]
         there = [name for name in names if (_DIRECTORY / name).exists()]
         attempt([("ip", "netns", "del", name) for name in there])
 
 
-def run_inside(wire: Wire | None, function: Callable[[], T]) -> T:
+def run_inside(host: Host | None, function: Callable[[], T]) -> T:
     """Call a function in a thread whose sockets are on that host; here when there is none.
 
     Threads that it starts are on that host too.
     """
-    if wire is None:
+    if host is None:
         return function()
     results: list[T] = []
     errors: list[BaseException] = []
 
     def body() -> None:
         try:
-            _move_thread(wire)
+            _move_thread(host)
             results.append(function())
         except BaseException as error:
             errors.append(error)
 
-    thread = threading.Thread(target=body, name=f"in {wire.namespace}", daemon=True)
+    thread = threading.Thread(target=body, name=f"in {host.namespace}", daemon=True)
     thread.start()
     thread.join()
     if errors:
@@ -203,14 +205,14 @@ def run_inside(wire: Wire | None, function: Callable[[], T]) -> T:
     return results[0]
 
 
-def _move_thread(wire: Wire) -> None:
+def _move_thread(host: Host) -> None:
     """Put the calling thread, and no other, into the host's namespace."""
     library = ctypes.CDLL(None, use_errno=True)
-    descriptor = os.open(_DIRECTORY / wire.namespace, os.O_RDONLY | os.O_CLOEXEC)
+    descriptor = os.open(_DIRECTORY / host.namespace, os.O_RDONLY | os.O_CLOEXEC)
     try:
         if library.setns(descriptor, _CLONE_NEWNET):
             number = ctypes.get_errno()
-            raise OSError(number, os.strerror(number), wire.namespace)
+            raise OSError(number, os.strerror(number), host.namespace)
     finally:
         os.close(descriptor)
 
@@ -227,9 +229,9 @@ def sweep() -> list[str]:
         owner = entry.name.removeprefix(PREFIX).partition("-")[0]
         if not owner.isdecimal() or Path("/proc", owner).exists():
             continue
-        wire = Wire("", entry.name.rpartition("-")[0], 0)
-        wire.namespace = entry.name
-        wire.kill_all()
+        host = Host("", entry.name.rpartition("-")[0], 0)
+        host.namespace = entry.name
+        host.kill_all()
         call("ip", "netns", "del", entry.name)
         removed.append(entry.name)
     return removed

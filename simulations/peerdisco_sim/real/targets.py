@@ -26,7 +26,7 @@ class NotNow(Skipped):
     """No node matches the target at the moment; a little later one may."""
 
 
-class Targets:
+class RealTargetResolver:
     """Finds victims in a real cluster.
 
     Args:

@@ -269,8 +269,8 @@ class Clients:
                 history.reads.append(Read(began, ended, seen))
             else:
                 # The answer leaves a long list out, and one that could not be read just then.
-                is_told = 0 < tag.entries == len(tag.urls)
-                append = Append(began, ended, (value,), seen=seen if is_told else None)
+                has_list = 0 < tag.entries == len(tag.urls)
+                append = Append(began, ended, (value,), seen=seen if has_list else None)
                 history.appends.append(append)
             self.reads += is_read
             self.appends += not is_read
@@ -336,7 +336,7 @@ class Clients:
             except TimedOut:
                 pass
             except JobError as error:
-                self._fail("job died", f"{error}\n{_story(job)}")
+                self._fail("job died", f"{error}\n{_last_events(job)}")
                 return
             except PeerdiscoError as error:
                 if deadline is not None and time.monotonic() > deadline:
@@ -402,7 +402,7 @@ def _submit(rest: Rest, tag: str, *, is_burden: bool, scatters: bool) -> Job:
     )
 
 
-def _story(job: Job) -> str:
+def _last_events(job: Job) -> str:
     """The last events of a job, which show why it died."""
     try:
         events = [event for _, event in job.events()]

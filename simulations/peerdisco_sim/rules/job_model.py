@@ -23,7 +23,7 @@ class Submit:
 
 
 @dataclass(frozen=True, slots=True)
-class End:
+class Finish:
     """The job ended like this by itself, without having been killed."""
 
     phase: str
@@ -40,7 +40,7 @@ class Purge:
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class GetStatus:
     """Read its state, which may be UNKNOWN."""
 
 
@@ -55,13 +55,13 @@ class JobModel:
         match operation.action:
             case Submit():
                 return ACTIVE if state == ABSENT else state
-            case End(phase):
+            case Finish(phase):
                 return phase if state == ACTIVE else None
             case Kill():
                 return DEAD if state == ACTIVE else state
             case Purge():
                 return PURGED if state in (READY, DEAD) else state
-            case Look():
-                told = UNKNOWN if state in (ABSENT, PURGED) else state
-                return state if told == operation.result else None
+            case GetStatus():
+                reported = UNKNOWN if state in (ABSENT, PURGED) else state
+                return state if reported == operation.result else None
         raise AssertionError(f"a job cannot {operation.action}")

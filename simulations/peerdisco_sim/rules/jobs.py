@@ -26,7 +26,7 @@ COPIES_MAX = SchedulerConfig().copies_max
 ATTEMPTS_MAX = 64 + STARVED_MAX
 """Of one task: what the budgets of `coordination/state/` add up to, and a few backups."""
 
-AFTERLIFE_S = 45.0
+LATE_START_S_MAX = 45.0
 """So late may an assignment that was committed before the end still reach its node."""
 
 STORM_S, STORM_ATTEMPTS = 10.0, 20
@@ -55,7 +55,7 @@ class _Job:
     is_withheld: bool = False
     acknowledged: bool = False
     purged: bool = False
-    told: tuple[int, str] = (-1, "")
+    reported: tuple[int, str] = (-1, "")
 
     def may_run_ahead(self, attempt: int, node: str) -> bool:
         """Whether the first assignments are uncommitted, and no other node has run any of them."""
@@ -64,7 +64,7 @@ class _Job:
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class SeenStatus:
     """The newest state that any client had seen when a request was sent."""
 
     version: int
@@ -92,7 +92,7 @@ class JobRules:
 
     # -- log entries, each once, in order ------------------------------------------------------
 
-    def is_news(self, name: str, index: int) -> bool:
+    def is_new(self, name: str, index: int) -> bool:
         """Whether this entry of the job's log is applied for the first time."""
         job = self.job(name)
         if index <= job.index:
@@ -191,8 +191,8 @@ class JobRules:
     def withheld(self, name: str) -> None:
         """The end as ready is taken back, which no client may have seen (J4)."""
         job = self.job(name)
-        if job.told[1]:
-            self._fail("J4 end not final", f"{name}: {job.told[1]}, then withheld", "")
+        if job.reported[1]:
+            self._fail("J4 end not final", f"{name}: {job.reported[1]}, then withheld", "")
         job.ended, job.is_withheld = "", True
 
     # -- what nodes do -------------------------------------------------------------------------
@@ -210,7 +210,7 @@ class JobRules:
         if attempt in job.ran:
             self._fail("J2 run twice", f"{name}: attempt {attempt}, by {job.ran[attempt]}", node)
         job.ran[attempt] = node
-        if job.ended and now > job.ended_at + AFTERLIFE_S:
+        if job.ended and now > job.ended_at + LATE_START_S_MAX:
             late = now - job.ended_at
             self._fail("J6 started after the end", f"{name}: {late:.1f} s after it", node)
         if busy > slots:
@@ -252,11 +252,11 @@ class JobRules:
             if (name, blob) not in self._stored:
                 self._fail("J9 ready before stored", f"{name} in {where}: {blob[:15]}", node)
 
-    def asked(self, name: str) -> Told:
-        """A client asks for the job's status; to be given to `told`."""
-        return Told(*self.job(name).told)
+    def asked(self, name: str) -> SeenStatus:
+        """A client asks for the job's status; to be given to `reported`."""
+        return SeenStatus(*self.job(name).reported)
 
-    def told(self, name: str, before: Told, version: int, phase: str, node: str) -> None:
+    def reported(self, name: str, before: SeenStatus, version: int, phase: str, node: str) -> None:
         """The answer (J4): not older than any response that a client had before the request."""
         job = self.job(name)
         is_final = phase != "active"
@@ -270,4 +270,4 @@ class JobRules:
             self._fail("J4 wrong end", f"{name} is {job.ended}, not {phase}", node)
         if is_final and not job.ended and not job.temporary:
             self._fail("J4 end not committed", f"{name}: reported as {phase}", node)
-        job.told = max(job.told, (version, phase if is_final else ""))
+        job.reported = max(job.reported, (version, phase if is_final else ""))

@@ -61,7 +61,7 @@ class Model(Protocol):
         """
 
 
-class Verdict(enum.StrEnum):
+class Linearizability(enum.StrEnum):
     """What was found out."""
 
     LINEARIZABLE = "linearizable"
@@ -80,7 +80,7 @@ class Decision:
             was reached in the longest order found.
     """
 
-    verdict: Verdict
+    verdict: Linearizability
     states: int
     stuck: Operation | None = None
 
@@ -131,7 +131,7 @@ def decide(history: Sequence[Operation], model: Model, *, states_max: int = STAT
             key = (lifted | 1 << node.number, following)
             if following is not None and key not in seen:
                 if len(seen) >= states_max:
-                    return Decision(Verdict.UNDECIDED, len(seen))
+                    return Decision(Linearizability.UNDECIDED, len(seen))
                 seen[key] = None
                 path.append((node, state))
                 state, lifted = following, key[0]
@@ -144,12 +144,12 @@ def decide(history: Sequence[Operation], model: Model, *, states_max: int = STAT
         if node is not None and len(path) > furthest:
             furthest, stuck = len(path), history[node.number]
         if not path:
-            return Decision(Verdict.VIOLATION, len(seen), stuck)
+            return Decision(Linearizability.VIOLATION, len(seen), stuck)
         node, state = path.pop()
         lifted &= ~(1 << node.number)
         node.unlift()
         node = node.after
-    return Decision(Verdict.LINEARIZABLE, len(seen))
+    return Decision(Linearizability.LINEARIZABLE, len(seen))
 
 
 def _linked(history: Sequence[Operation]) -> _Node:

@@ -52,8 +52,8 @@ def judge(appends: Sequence[Append], reads: Sequence[Read], final: Sequence[str]
         reads: All that were answered.
         final: What the list holds when everything has come to rest.
     """
-    told = [append for append in appends if append.seen is not None]
-    reads = [*reads, *(Read(a.call, a.end, a.seen or (), a.process) for a in told)]
+    with_list = [append for append in appends if append.seen is not None]
+    reads = [*reads, *(Read(a.call, a.end, a.seen or (), a.process) for a in with_list)]
     places = {value: place for place, value in enumerate(final)}
     tried = [value for append in appends for value in append.values]
     assert len(dict.fromkeys(tried)) == len(tried), "values must be unique"
@@ -64,16 +64,18 @@ def judge(appends: Sequence[Append], reads: Sequence[Read], final: Sequence[str]
     lost = [a for a in appends if a.end != NEVER and a.values[0] not in places]
     if lost:
         wrong.append(f"acknowledged and lost: {[a.values[0] for a in lost[:3]]} of {len(lost)}")
-    if blind := [a for a in told if a.values[-1] not in (a.seen or ())]:
-        wrong.append(f"acknowledged without being there: {blind[0].values[:3]}")
+    if unseen := [a for a in with_list if a.values[-1] not in (a.seen or ())]:
+        wrong.append(f"acknowledged without being there: {unseen[0].values[:3]}")
     known = dict.fromkeys(tried)
     phantoms = [value for value in final if value not in known]
     if phantoms:
         wrong.append(f"never appended: {phantoms[:3]}")
-    strange = [read for read in reads if tuple(final[: len(read.values)]) != read.values]
-    if strange:
-        wrong.append(f"a read saw another order: {_difference(strange[0], final)}")
-    return wrong or _torn(appends, reads, final, places) or _out_of_time(appends, reads, places)
+    reordered = [read for read in reads if tuple(final[: len(read.values)]) != read.values]
+    if reordered:
+        wrong.append(f"a read saw another order: {_difference(reordered[0], final)}")
+    return (
+        wrong or _torn(appends, reads, final, places) or _against_real_time(appends, reads, places)
+    )
 
 
 def _torn(
@@ -95,7 +97,7 @@ def _torn(
     return []
 
 
-def _out_of_time(
+def _against_real_time(
     appends: Sequence[Append], reads: Sequence[Read], places: dict[str, int]
 ) -> list[str]:
     """Pairs of operations whose places contradict the clock.
@@ -117,7 +119,7 @@ def _out_of_time(
             if ended > latest:
                 latest, last = ended, operations[index][3]
         if place < latest and last is not None:
-            return [f"{_word(operation)} came after {_word(last)} had ended, but stands before it"]
+            return [f"{_describe(operation)} came after {_describe(last)} ended, but is before it"]
         heapq.heappush(running, (end, place, number))
     return []
 
@@ -130,7 +132,7 @@ def _difference(read: Read, final: Sequence[str]) -> str:
     return "a prefix of itself"
 
 
-def _word(operation: Append | Read) -> str:
+def _describe(operation: Append | Read) -> str:
     if isinstance(operation, Append):
         return f"the append of {operation.values[0]} (t={operation.call:.3f}..{operation.end:.3f})"
     return f"a read of {len(operation.values)} (t={operation.call:.3f}..{operation.end:.3f})"

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 HOPS_MORE = 2
-ASKS_BASE, ASKS_PER_NODE = 16, 6
+DATAGRAMS_BASE, DATAGRAMS_PER_NODE = 16, 6
 """Datagrams that a node may send during one lookup, its answers to others included."""
 
 
@@ -29,7 +29,7 @@ class Trail:
         """It begins with these."""
         self.hops = dict.fromkeys(seeds, 1)
 
-    def told(self, by: bytes, keys: Sequence[bytes]) -> None:
+    def reported(self, by: bytes, keys: Sequence[bytes]) -> None:
         """One of them returned others."""
         if by in self.hops:
             for key in keys:
@@ -59,7 +59,7 @@ def wrong_with(
     nodes = len(live) + 1
     if (hops := trail.hops.get(nearest, 1)) > hops_max(nodes):
         return f"{hops} hops among {nodes} nodes"
-    if datagrams > ASKS_BASE + ASKS_PER_NODE * nodes:
+    if datagrams > DATAGRAMS_BASE + DATAGRAMS_PER_NODE * nodes:
         return f"{datagrams} datagrams among {nodes} nodes"
     return ""
 

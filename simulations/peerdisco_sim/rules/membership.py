@@ -54,7 +54,7 @@ class MembershipRules:
         if subject not in self._own:
             self._fail("M7 unknown node", f"{subject[:8]} is not a node of this cluster", observer)
             return
-        self._spoken(observer, subject, life)
+        self._check_origin(observer, subject, life)
 
     def believed(
         self, observer: str, subject: str, before: tuple[Belief, Life], after: tuple[Belief, Life]
@@ -67,36 +67,36 @@ class MembershipRules:
         if was_gone and is_present and after[1] <= before[1]:
             detail = f"{subject[:8]} is {after[0].name} {after[1]} after {before[0].name}"
             self._fail("M5 resurrection", detail, observer)
-        self._spoken(observer, subject, after[1])
+        self._check_origin(observer, subject, after[1])
 
-    def _spoken(self, observer: str, subject: str, life: Life) -> None:
+    def _check_origin(self, observer: str, subject: str, life: Life) -> None:
         own = self._own.get(subject)
         if own is not None and life > own:
             detail = f"{subject[:8]} is believed to be {life} but never was more than {own}"
             self._fail("M4 raised by another", detail, observer)
 
 
-class TellingRules:
+class RetransmitRules:
     """Checks one queue of gossip updates (M6)."""
 
     def __init__(self, fail: Fail, node: str) -> None:
         self._fail = fail
         self._node = node
-        self._told: dict[bytes, int] = {}
-        self._most = 0
+        self._sent: dict[bytes, int] = {}
+        self._sends_max = 0
 
     def put(self, rumour: bytes) -> None:
         """It was queued, perhaps again."""
-        self._told[rumour] = 0
+        self._sent[rumour] = 0
 
-    def took(self, rumours: list[bytes], told_max: int) -> None:
+    def took(self, rumours: list[bytes], sends_max: int) -> None:
         """These are sent; none may have been sent that often before.
 
         The limit depends on the largest size of the cluster so far.
         """
-        self._most = max(self._most, told_max)
+        self._sends_max = max(self._sends_max, sends_max)
         for rumour in rumours:
-            told = self._told[rumour] = self._told.get(rumour, 0) + 1
-            if told > self._most:
-                detail = f"an update was sent {told} times, {self._most} are allowed"
+            sent = self._sent[rumour] = self._sent.get(rumour, 0) + 1
+            if sent > self._sends_max:
+                detail = f"an update was sent {sent} times, {self._sends_max} are allowed"
                 self._fail("M6 sent too often", detail, self._node)

@@ -28,7 +28,7 @@ again."""
 
 
 @dataclass(frozen=True, slots=True)
-class Item:
+class LogEntry:
     """An entry as the rules see it."""
 
     term: int
@@ -65,12 +65,12 @@ class _Group:
     """
 
     leaders: dict[int, str] = field(default_factory=dict)
-    stood: dict[int, None] = field(default_factory=lambda: {0: None, 1: None})
+    campaigned: dict[int, None] = field(default_factory=lambda: {0: None, 1: None})
     votes: dict[tuple[str, int], str] = field(default_factory=dict)
-    entries: dict[tuple[int, int], tuple[Item, int | None]] = field(default_factory=dict)
-    applied: dict[int, Item] = field(default_factory=dict)
+    entries: dict[tuple[int, int], tuple[LogEntry, int | None]] = field(default_factory=dict)
+    applied: dict[int, LogEntry] = field(default_factory=dict)
     snapshots: dict[int, object] = field(default_factory=dict)
-    said: dict[str, int] = field(default_factory=dict)
+    sent_term: dict[str, int] = field(default_factory=dict)
     left: dict[str, int] = field(default_factory=dict)
     top: int = 0
     settled: int = 0
@@ -104,9 +104,9 @@ class RaftRules:
 
     def recovered(self, group: str, node: str, term: int, commit: int) -> None:
         """A member was opened, after a restart or for the first time (R5)."""
-        said = self.group(group).said.get(node, 0)
-        if term < said:
-            detail = f"{group}: came back in term {term} after it had spoken in term {said}"
+        sent_term = self.group(group).sent_term.get(node, 0)
+        if term < sent_term:
+            detail = f"{group}: came back in term {term} after it had spoken in term {sent_term}"
             self._fail("R5 term forgotten", detail, node)
         self._seen[group, node] = (term, commit)
         self.group(group).left.pop(node, None)  # its earlier copy no longer counts
@@ -117,10 +117,10 @@ class RaftRules:
         Up to its `last` entry it may have acknowledged all before.
         """
         self.group(group).left[node] = last
-        self.group(group).said.pop(node, None)
+        self.group(group).sent_term.pop(node, None)
         self._seen.pop((group, node), None)
 
-    def stands(self, group: str, node: str, term: int, commit: int) -> None:
+    def observed(self, group: str, node: str, term: int, commit: int) -> None:
         """The state of a member after an input (R5, R6)."""
         before = self._seen.get((group, node), (0, 0))
         if term < before[0]:
@@ -131,20 +131,20 @@ class RaftRules:
 
     # -- elections ---------------------------------------------------------------------------
 
-    def stood(self, group: str, node: str, term: int) -> None:
+    def campaigned(self, group: str, node: str, term: int) -> None:
         """A member is a candidate or the leader in this term (R10)."""
         known = self.group(group)
-        known.stood[term] = None
+        known.campaigned[term] = None
         if term > known.settled + TERMS_MAX:
             detail = f"{group}: term {term}, and nothing was committed since {known.settled}"
             self._fail("R10 elections without end", detail, node)
 
-    def spoke(self, group: str, node: str, term: int) -> None:
+    def sent(self, group: str, node: str, term: int) -> None:
         """A message with this term left the node (not for pre-votes, which are not binding)."""
         known = self.group(group)
-        if term > known.said.get(node, 0):
-            known.said[node] = term
-            if term not in known.stood:
+        if term > known.sent_term.get(node, 0):
+            known.sent_term[node] = term
+            if term not in known.campaigned:
                 self._fail(
                     "R5 term without candidate",
                     f"{group}: no member was a candidate in term {term}",
@@ -184,21 +184,21 @@ class RaftRules:
     def _elected_by_quorum(self, known: _Group, group: str, node: str, term: int) -> None:
         if known.members is None or not known.members.voters:
             return
-        voters = [voter for voter in self._everybody(known) if (voter, term) in known.votes]
+        voters = [voter for voter in self._all_voters(known) if (voter, term) in known.votes]
         votes = [voter for voter in voters if known.votes[voter, term] == node]
         if known.members.reached_without([*votes, node]):
             detail = f"{group}: elected by {votes} alone in term {term}, members {known.members}"
             self._fail("R9 disjoint quorums", detail, node)
 
     @staticmethod
-    def _everybody(known: _Group) -> Sequence[str]:
+    def _all_voters(known: _Group) -> Sequence[str]:
         assert known.members is not None
         return list(dict.fromkeys([*known.members.voters, *known.members.outgoing]))
 
     # -- logs --------------------------------------------------------------------------------
 
     def wrote(
-        self, group: str, node: str, index: int, item: Item, previous_term: int | None
+        self, group: str, node: str, index: int, item: LogEntry, previous_term: int | None
     ) -> None:
         """A member put an entry into its log (R2); None when the term before is folded away."""
         entries = self.group(group).entries
@@ -216,7 +216,7 @@ class RaftRules:
             detail = f"{group}: before entry {index} of term {item.term} stand different ones"
             self._fail("R2 log matching", detail, node)
 
-    def applied(self, group: str, node: str, index: int, item: Item) -> bool:
+    def applied(self, group: str, node: str, index: int, item: LogEntry) -> bool:
         """A member applied an entry (R4); True when it is the first of all to do so."""
         known = self.group(group)
         first = known.applied.setdefault(index, item)

@@ -27,7 +27,7 @@ class AcceptorRules:
         if epoch < before:
             self._fail("T2 epoch went back", f"from {before} to {epoch}", node)
 
-    def answered(self, node: str, epoch: int) -> None:
+    def responded(self, node: str, epoch: int) -> None:
         """It has responded under that layout."""
         self._epochs[node] = max(self._epochs.get(node, 0), epoch)
 

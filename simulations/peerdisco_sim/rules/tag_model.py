@@ -17,7 +17,7 @@ Values = tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Append:
+class AddEntry:
     """Put a value before all others; `unique` leaves it out when it is there already."""
 
     value: str
@@ -90,23 +90,31 @@ class TagModel:
             case Get():
                 assert isinstance(result, Seen)
                 return state if self._shows(here, version, result) else None
-            case Append(value, unique):
+            case AddEntry(value, unique):
                 if unique and value in self._members[here]:
-                    return _told(state, result)
-                return _told((self._child(max(here, _EMPTY), value), version + 1, _ABSENT), result)
+                    return _unless_contradicted(state, result)
+                return _unless_contradicted(
+                    (self._child(max(here, _EMPTY), value), version + 1, _ABSENT), result
+                )
             case Replace(values, if_version):
                 current = version if here != _ABSENT else 0
                 met = if_version is None or if_version == current
                 if operation.is_known and met == _is_refused(result):
                     return None
-                return _told((self._intern(values), version + 1, _ABSENT), result) if met else state
+                return (
+                    _unless_contradicted((self._intern(values), version + 1, _ABSENT), result)
+                    if met
+                    else state
+                )
             case Delete():
                 return state if here == _ABSENT else (_ABSENT, version + 1, here)
             case Undelete():
                 met = here == _ABSENT and deleted != _ABSENT
                 if operation.is_known and met == _is_refused(result):
                     return None
-                return _told((deleted, version + 1, _ABSENT), result) if met else state
+                return (
+                    _unless_contradicted((deleted, version + 1, _ABSENT), result) if met else state
+                )
         raise AssertionError(f"a tag cannot {action}")
 
     def _shows(self, here: int, version: int, seen: Seen) -> bool:
@@ -129,7 +137,7 @@ class TagModel:
         return found
 
 
-def _told(state: tuple[int, int, int], result: object) -> Hashable | None:
+def _unless_contradicted(state: tuple[int, int, int], result: object) -> Hashable | None:
     """The state that a write leaves, unless its client got another version."""
     is_wrong = isinstance(result, Done) and result.version not in (0, state[1])
     return None if is_wrong else state

@@ -11,7 +11,7 @@ from peerdisco_sim.rules.raft import Fail
 WINDOW_S = 5.0
 
 
-class Rate:
+class RateLimit:
     """Counts events in windows of `WINDOW_S` and complains once when one has too many.
 
     Args:
@@ -42,7 +42,7 @@ class Rate:
             self._fail(self._rule, detail, who)
 
 
-class Copying:
+class CopyLimit:
     """B8: one node sends another the same blob at most twice, and once more for each put of it."""
 
     def __init__(self, fail: Fail, times: int = 2) -> None:

@@ -15,7 +15,7 @@ from typing import Any, Protocol
 from peerdisco.addresses import Address
 from peerdisco.node import Node
 from peerdisco_sim.run.client import Client
-from peerdisco_sim.run.daemon import PEER_PORT, Ready, daemon
+from peerdisco_sim.run.daemon import PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.run.schedule import Place, Schedule, Value
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.failures import Failure
@@ -60,7 +60,7 @@ class Arena:
         self.world = world
         self.schedule = schedule
         self.recorder = Recorder(lambda: world.now)
-        self.ready = Ready(self._observe, self._note_ready, self._note_ended)
+        self.ready = ReadyNodes(self._observe, self._note_ready, self._note_ended)
         self.cluster = Cluster(world, daemon)
         self.phase = Phase.BOOT
         self.stopping = False

@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-ANSWER_TIMEOUT_S = 15.0
+RESPONSE_TIMEOUT_S = 15.0
 CONNECT_TIMEOUT_S = 2.0
-PATIENCE_S = 60.0
+RETRY_FOR_S = 60.0
 PAUSE_MIN_S, PAUSE_MAX_S = 0.05, 1.0
 _BIG_BYTES = 1 << 20
 _READS = ("GET", "HEAD")
@@ -94,7 +94,7 @@ class Client:
         *,
         body: bytes = b"",
         headers: Mapping[str, str] | None = None,
-        timeout_s: float = ANSWER_TIMEOUT_S,
+        timeout_s: float = RESPONSE_TIMEOUT_S,
     ) -> Response:
         """One request to one node, once. Raises Refused, Unavailable or Unknown.
 
@@ -117,7 +117,7 @@ class Client:
         except aiohttp.ClientConnectorError as error:
             raise Unavailable(f"{node}: {error}") from None
         except (OSError, aiohttp.ClientError) as error:
-            raise _no_answer(method, f"{node}: {type(error).__name__} {error}") from None
+            raise _no_response(method, f"{node}: {type(error).__name__} {error}") from None
         finally:
             writing[node] -= is_write
         if response.status < 400:
@@ -127,7 +127,7 @@ class Client:
         if response.status == 500:
             detail = f"{method} {path}: {data[:500].decode(errors='replace')}"
             self._arena.fail("internal server error", detail, node)
-        raise _no_answer(method, f"{node}: {response.status} {data[:300]!r}")
+        raise _no_response(method, f"{node}: {response.status} {data[:300]!r}")
 
     async def request(
         self,
@@ -136,18 +136,18 @@ class Client:
         *,
         body: bytes = b"",
         headers: Mapping[str, str] | None = None,
-        timeout_s: float = ANSWER_TIMEOUT_S,
-        patience_s: float = PATIENCE_S,
+        timeout_s: float = RESPONSE_TIMEOUT_S,
+        retry_for_s: float = RETRY_FOR_S,
         repeatable: bool | None = None,
     ) -> Response:
         """One request to any node, and to the next one if that fails.
 
         After an unknown outcome it goes on only when `repeatable` (default: for reads); otherwise
         it raises Unknown at once. Raises Refused as soon as a node refuses, and Unavailable (or
-        Unknown, if one attempt was) after `patience_s`.
+        Unknown, if one attempt was) after `retry_for_s`.
         """
         repeatable = method in _READS if repeatable is None else repeatable
-        deadline = asyncio.get_running_loop().time() + patience_s
+        deadline = asyncio.get_running_loop().time() + retry_for_s
         backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S)
         unknown: Unknown | None = None
         while True:
@@ -174,12 +174,12 @@ class Client:
         self,
         method: str,
         path: str,
-        answer: type[T],
+        response_type: type[T],
         *,
         value: object = None,
         body: bytes = b"",
-        timeout_s: float = ANSWER_TIMEOUT_S,
-        patience_s: float = PATIENCE_S,
+        timeout_s: float = RESPONSE_TIMEOUT_S,
+        retry_for_s: float = RETRY_FOR_S,
         repeatable: bool | None = None,
     ) -> T:
         """Like `request`, for an answer in JSON; `value` is sent as JSON, `body` as it is."""
@@ -190,10 +190,10 @@ class Client:
             body=body if value is None else msgspec.json.encode(value),
             headers=headers,
             timeout_s=timeout_s,
-            patience_s=patience_s,
+            retry_for_s=retry_for_s,
             repeatable=repeatable,
         )
-        return msgspec.json.decode(response.body, type=answer)
+        return msgspec.json.decode(response.body, type=response_type)
 
     def avoid(self) -> None:
         """Begin with another node next time: the last one has outdated information."""
@@ -225,7 +225,7 @@ class Client:
         return self._session
 
 
-def _no_answer(method: str, reason: str) -> ClientError:
+def _no_response(method: str, reason: str) -> ClientError:
     return Unavailable(reason) if method in _READS else Unknown(reason)
 
 

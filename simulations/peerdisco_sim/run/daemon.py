@@ -15,8 +15,8 @@ from peerdisco.security.secrets import ClusterSecret
 from peerdisco.worker.service import Service
 from peerdisco_dht import StorageError
 from peerdisco_election import RaftError
-from peerdisco_sim.run.knobs import knobs_of
 from peerdisco_sim.run.schedule import Place, Value
+from peerdisco_sim.run.settings import lookup_of
 from peerdisco_sim.world.foreign import SimForeignTask
 from peerdisco_sim.world.machine import disk_of, sim_machine
 from peerdisco_sim.world.node import SimNode
@@ -29,7 +29,7 @@ UDP_PORTS = (UdpLibrary.AIOUDP, UdpLibrary.ASYNCIO)
 
 _SERVICE = partial(Service, foreign=SimForeignTask)
 
-DISK_TROUBLE = (OSError, RaftError, StorageError)
+DISK_ERRORS = (OSError, RaftError, StorageError)
 """Errors of a node whose disk has failed."""
 
 Observer = Callable[[str, Node], None]
@@ -43,7 +43,7 @@ def _nothing(name: str, reason: str) -> None:
     """Does nothing."""
 
 
-class Ready:
+class ReadyNodes:
     """The product's nodes in the world's machines.
 
     Args:
@@ -91,7 +91,7 @@ class Ready:
 async def daemon(
     sim: SimNode,
     seeds: tuple[Address, ...],
-    ready: Ready,
+    ready: ReadyNodes,
     knobs: Mapping[str, Value] | None = None,
     place: Place | None = None,
 ) -> None:
@@ -102,12 +102,12 @@ async def daemon(
     """
     ready.nodes.pop(sim.name, None)
     try:
-        await _be_node(sim, seeds, ready, knobs or {}, place or Place())
+        await _run_node(sim, seeds, ready, knobs or {}, place or Place())
     except asyncio.CancelledError:
         ready.ended(sim.name, "stopped")
     except PeerdiscoError as error:
         ready.ended(sim.name, str(error))
-    except (*DISK_TROUBLE, ExceptionGroup) as error:
+    except (*DISK_ERRORS, ExceptionGroup) as error:
         if not disk_of(sim).has_just_failed or not _is_about_disk(error):
             raise
         ready.ended(sim.name, f"its disk failed: {error}")
@@ -116,18 +116,18 @@ async def daemon(
 def _is_about_disk(error: Exception) -> bool:
     if isinstance(error, ExceptionGroup):
         return all(_is_about_disk(each) for each in error.exceptions)
-    return isinstance(error, DISK_TROUBLE)
+    return isinstance(error, DISK_ERRORS)
 
 
-async def _be_node(
+async def _run_node(
     sim: SimNode,
     seeds: tuple[Address, ...],
-    ready: Ready,
+    ready: ReadyNodes,
     knobs: Mapping[str, Value],
     place: Place,
 ) -> None:
     sim.tcp_ports.forwarded = (HTTP_PORT,)
-    machine = sim_machine(sim, _SERVICE, setting=knobs_of(knobs))
+    machine = sim_machine(sim, _SERVICE, setting=lookup_of(knobs))
     if await load_secret(machine.disk) is None:
         await save_secret(machine.disk, SECRET)
     config = NodeConfig(

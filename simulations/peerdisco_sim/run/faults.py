@@ -2,7 +2,7 @@
 
 The vocabulary is that of `schedule.Fault`; `real/` applies the same to real processes. A kind gets
 the names of its victims and its parameters, and returns how to undo it, or None when it ends by
-itself. It raises `Moot` when there is nothing to do, such as killing a dead process. `injector.py`
+itself. It raises `NothingToDo` if it has no effect, such as killing a dead process. `injector.py`
 decides when it fires and when it is undone.
 """
 
@@ -36,12 +36,12 @@ NEVER = -1.0
 """As `back_s`: the machine stays down, until the recovery phase at least."""
 
 
-class Moot(Exception):
+class NothingToDo(Exception):
     """There is nothing to do: the victim is down already, nothing is stored there, ..."""
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class FaultKind:
     """One kind of fault.
 
     Attributes:
@@ -61,7 +61,7 @@ class Kind:
     needs_target: bool = True
     keeps: bool = False
     lasting: Mapping[str, Value] = field(default_factory=dict)
-    words: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    choices: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
 
 # -- processes and machines -----------------------------------------------------------------
@@ -133,11 +133,11 @@ def _slow(injector: Injector, names: list[str], params: Params) -> Undo:
     for node in nodes:
         node.slow_down(float(params["step_s"]))
 
-    def quicken() -> None:
+    def restore() -> None:
         for node in nodes:
             node.slow_down(0.0)
 
-    return quicken
+    return restore
 
 
 def _jump_clock(injector: Injector, names: list[str], params: Params) -> None:
@@ -147,7 +147,7 @@ def _jump_clock(injector: Injector, names: list[str], params: Params) -> None:
 
 def _join(injector: Injector, _: list[str], __: Params) -> None:
     if len(injector.cluster.names) >= injector.nodes_max:
-        raise Moot
+        raise NothingToDo
     injector.add_node()
 
 
@@ -210,7 +210,7 @@ def _degrade(injector: Injector, _: list[str], params: Params) -> Undo:
 
     def restore() -> None:
         if network.conditions is changed:
-            network.conditions = injector.usual_conditions
+            network.conditions = injector.normal_conditions
 
     return restore
 
@@ -218,7 +218,7 @@ def _degrade(injector: Injector, _: list[str], params: Params) -> Undo:
 def _bad_link(injector: Injector, names: list[str], params: Params) -> Undo:
     """All links of the victims, both ways, are bad."""
     network = injector.world.network
-    conditions = _conditions(injector.usual_conditions, params)
+    conditions = _conditions(injector.normal_conditions, params)
     nodes = [injector.cluster.node(name) for name in names]
     pairs = [
         pair
@@ -266,7 +266,7 @@ def _disk_slow(injector: Injector, names: list[str], params: Params) -> Undo:
 
 def _corrupt(injector: Injector, names: list[str], params: Params) -> None:
     """Flip bits in outputs of tasks, and in blobs; in the last good copy only with `last_copy`."""
-    rotted = 0
+    corrupted = 0
     for name in names:
         disk = disk_of(injector.cluster.node(name))
         paths = disk.files.paths(SEGMENTS)
@@ -274,7 +274,7 @@ def _corrupt(injector: Injector, names: list[str], params: Params) -> None:
         outputs = [path for path in paths if path.rpartition("/")[0] in finished]
         for path in injector.draws.sample(outputs, min(int(params["files"]), len(outputs))):
             disk.corrupt(path)
-            rotted += 1
+            corrupted += 1
         blobs = blobs_in_files(injector.cluster, name)
         for blob in injector.draws.sample(blobs, min(int(params["files"]), len(blobs))):
             if is_last_copy(injector.arena, name, blob):
@@ -282,9 +282,9 @@ def _corrupt(injector: Injector, names: list[str], params: Params) -> None:
                     continue
                 injector.give_up(name, blob)
             disk.corrupt(file_path(blob))
-            rotted += 1
-    if not rotted:
-        raise Moot
+            corrupted += 1
+    if not corrupted:
+        raise NothingToDo
 
 
 def _lose_disk(injector: Injector, names: list[str], params: Params) -> None:
@@ -295,10 +295,10 @@ def _lose_disk(injector: Injector, names: list[str], params: Params) -> None:
     """
     name = names[0]
     if injector.disks_lost or len(injector.cluster.names) < 3:
-        raise Moot
+        raise NothingToDo
     last = last_copies(injector.arena, name)
     if last and not params["last_copy"]:
-        raise Moot
+        raise NothingToDo
     for blob in last:
         injector.give_up(name, blob)
     injector.disks_lost.append(name)
@@ -318,7 +318,7 @@ def _worker_kill(injector: Injector, names: list[str], _: Params) -> None:
         if running:
             injector.draws.choice(running).kill()
             return
-    raise Moot
+    raise NothingToDo
 
 
 def _worker_crash(injector: Injector, names: list[str], params: Params) -> Undo:
@@ -341,33 +341,37 @@ def _worker_slow(injector: Injector, names: list[str], params: Params) -> Undo:
     return _workers(injector, names, {"slowness": float(params["factor"])})
 
 
-FAULTS: Mapping[str, Kind] = {
-    "kill": Kind("kill -9", _kill, {"back_s": 2.0}, keeps=True),
-    "power_cut": Kind("power cut: silence, torn writes", _cut_power, {"back_s": 3.0}, keeps=True),
-    "crash_at_step": Kind(
+FAULTS: Mapping[str, FaultKind] = {
+    "kill": FaultKind("kill -9", _kill, {"back_s": 2.0}, keeps=True),
+    "power_cut": FaultKind(
+        "power cut: silence, torn writes", _cut_power, {"back_s": 3.0}, keeps=True
+    ),
+    "crash_at_step": FaultKind(
         "the end at the n-th step of the disk",
         _crash_at_step,
         {"steps": 10, "power": True, "back_s": 2.0},
     ),
-    "stop": Kind("SIGTERM, and a later start", _stop, {"back_s": 2.0}),
-    "pause": Kind("SIGSTOP for a while", _pause, {"for_s": 2.0}),
-    "slow": Kind(
+    "stop": FaultKind("SIGTERM, and a later start", _stop, {"back_s": 2.0}),
+    "pause": FaultKind("SIGSTOP for a while", _pause, {"for_s": 2.0}),
+    "slow": FaultKind(
         "every step costs CPU time",
         _slow,
         {"for_s": 4.0, "step_s": 0.002},
         keeps=True,
         lasting={"step_s": 0.0005},
     ),
-    "clock_jump": Kind("the calendar jumps", _jump_clock, {"by_s": 3600.0}),
-    "join": Kind("a new machine joins", _join, needs_target=False),
-    "partition": Kind(
+    "clock_jump": FaultKind("the calendar jumps", _jump_clock, {"by_s": 3600.0}),
+    "join": FaultKind("a new machine joins", _join, needs_target=False),
+    "partition": FaultKind(
         "two sides, both ways", _partition, {"for_s": 5.0, "clients": False}, keeps=True
     ),
-    "one_way": Kind("cut in one direction", _one_way, {"for_s": 5.0, "mute": True}, keeps=True),
-    "cut_link": Kind("one pair cannot talk", _cut_link, {"for_s": 5.0}),
-    "clog": Kind("traffic is held back, then bursts", _clog, {"for_s": 2.0}),
-    "swizzle": Kind("cut off one by one, let back in another order", _swizzle, {"for_s": 9.0}),
-    "degrade": Kind(
+    "one_way": FaultKind(
+        "cut in one direction", _one_way, {"for_s": 5.0, "mute": True}, keeps=True
+    ),
+    "cut_link": FaultKind("one pair cannot talk", _cut_link, {"for_s": 5.0}),
+    "clog": FaultKind("traffic is held back, then bursts", _clog, {"for_s": 2.0}),
+    "swizzle": FaultKind("cut off one by one, let back in another order", _swizzle, {"for_s": 9.0}),
+    "degrade": FaultKind(
         "the whole network is bad",
         _degrade,
         {
@@ -380,7 +384,7 @@ FAULTS: Mapping[str, Kind] = {
         },
         needs_target=False,
     ),
-    "bad_link": Kind(
+    "bad_link": FaultKind(
         "one machine's links are bad",
         _bad_link,
         {
@@ -394,39 +398,47 @@ FAULTS: Mapping[str, Kind] = {
         keeps=True,
         lasting={"loss": 0.05, "latency_s_max": 0.05},
     ),
-    "disk_error": Kind(
+    "disk_error": FaultKind(
         "EIO",
         _disk_error,
         {"for_s": 3.0, "what": "sync"},
         keeps=True,
-        words={"what": ("read", "write", "sync")},
+        choices={"what": ("read", "write", "sync")},
     ),
-    "disk_full": Kind("ENOSPC", _fill_disk, {"for_s": 5.0, "free_share": 0.0}, keeps=True),
-    "disk_low": Kind(
+    "disk_full": FaultKind("ENOSPC", _fill_disk, {"for_s": 5.0, "free_share": 0.0}, keeps=True),
+    "disk_low": FaultKind(
         "little room: no new copies, below 0.02 no puts either",
         _fill_disk,
         {"for_s": 10.0, "free_share": 0.05},
         keeps=True,
     ),
-    "disk_slow": Kind("a slow disk", _disk_slow, {"for_s": 5.0, "factor": 30.0}, keeps=True),
-    "bit_rot": Kind("bits flip in blobs and outputs", _corrupt, {"files": 1, "last_copy": False}),
-    "disk_loss": Kind("back with an empty disk", _lose_disk, {"back_s": 3.0, "last_copy": False}),
-    "worker_kill": Kind("a worker is killed", _worker_kill),
-    "worker_crash": Kind("workers crash", _worker_crash, {"for_s": 4.0, "chance": 0.2}, keeps=True),
-    "worker_hang": Kind("workers hang", _worker_hang, {"for_s": 4.0, "chance": 0.1}, keeps=True),
-    "worker_leak": Kind(
+    "disk_slow": FaultKind("a slow disk", _disk_slow, {"for_s": 5.0, "factor": 30.0}, keeps=True),
+    "bit_rot": FaultKind(
+        "bits flip in blobs and outputs", _corrupt, {"files": 1, "last_copy": False}
+    ),
+    "disk_loss": FaultKind(
+        "back with an empty disk", _lose_disk, {"back_s": 3.0, "last_copy": False}
+    ),
+    "worker_kill": FaultKind("a worker is killed", _worker_kill),
+    "worker_crash": FaultKind(
+        "workers crash", _worker_crash, {"for_s": 4.0, "chance": 0.2}, keeps=True
+    ),
+    "worker_hang": FaultKind(
+        "workers hang", _worker_hang, {"for_s": 4.0, "chance": 0.1}, keeps=True
+    ),
+    "worker_leak": FaultKind(
         "workers lose memory until the kernel kills them",
         _worker_leak,
         {"for_s": 6.0, "responses": 8},
         keeps=True,
     ),
-    "worker_lie": Kind(
+    "worker_lie": FaultKind(
         "workers claim progress that they have not made",
         _worker_lie,
         {"for_s": 6.0, "chance": 0.5},
         keeps=True,
     ),
-    "worker_slow": Kind(
+    "worker_slow": FaultKind(
         "workers are slow", _worker_slow, {"for_s": 6.0, "factor": 20.0}, keeps=True
     ),
 }
@@ -439,7 +451,7 @@ FAULTS: Mapping[str, Kind] = {
 def _running(injector: Injector, names: list[str]) -> list[str]:
     running = [name for name in names if injector.cluster.node(name).is_running]
     if not running:
-        raise Moot
+        raise NothingToDo
     return running
 
 
@@ -447,7 +459,7 @@ def _others(injector: Injector, names: list[str], *, clients: bool) -> list[str]
     everyone = list(injector.world.nodes) if clients else injector.cluster.names
     others = [name for name in everyone if name not in names]
     if not others:
-        raise Moot
+        raise NothingToDo
     return others
 
 
@@ -465,10 +477,10 @@ def _cut(injector: Injector, directions: list[tuple[list[str], list[str]]]) -> U
     return mend
 
 
-def _conditions(usual: Conditions, params: Params) -> Conditions:
+def _conditions(defaults: Conditions, params: Params) -> Conditions:
     names = [item.name for item in dataclasses.fields(Conditions)]
     return dataclasses.replace(
-        usual, **{name: float(params[name]) for name in names if name in params}
+        defaults, **{name: float(params[name]) for name in names if name in params}
     )
 
 
@@ -483,18 +495,18 @@ def _workers(injector: Injector, names: list[str], changes: dict[str, float]) ->
     return _set([each.faults for each in processes], changes, WorkerFaults())
 
 
-def _set(faults: Sequence[object], changes: Mapping[str, Any], usual: object) -> Undo:
+def _set(faults: Sequence[object], changes: Mapping[str, Any], defaults: object) -> Undo:
     def assign(values: Mapping[str, Any]) -> None:
         for each in faults:
             for key, value in values.items():
                 setattr(each, key, value)
 
     assign(changes)
-    return functools.partial(assign, {key: getattr(usual, key) for key in changes})
+    return functools.partial(assign, {key: getattr(defaults, key) for key in changes})
 
 
 def _processes(node: SimNode) -> SimProcesses:
     processes = node.devices.get("processes")
     if not isinstance(processes, SimProcesses):
-        raise Moot
+        raise NothingToDo
     return processes

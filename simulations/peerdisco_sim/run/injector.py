@@ -17,10 +17,10 @@ import msgspec
 
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.run.arena import Arena
-from peerdisco_sim.run.faults import FAULTS, Moot, Undo
+from peerdisco_sim.run.faults import FAULTS, NothingToDo, Undo
 from peerdisco_sim.run.schedule import BadSchedule, Fault, Value, check_params
 from peerdisco_sim.run.stored import blobs_in_files, is_last_copy
-from peerdisco_sim.run.targets import Targets, Terms, check_target
+from peerdisco_sim.run.targets import TargetResolver, Terms, check_target
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.world.disk import DiskFaults
 from peerdisco_sim.world.machine import disk_of
@@ -38,7 +38,7 @@ _COMMON: Mapping[str, Value] = {"wait_s": WAIT_S, "after_s": 0.0}
 
 
 @dataclass(slots=True)
-class Active:
+class ActiveFault:
     """A fault that has fired and was not undone yet."""
 
     fault: Fault
@@ -60,14 +60,14 @@ class Injector:
         healings: How often the whole network was healed; older cuts are gone.
     """
 
-    def __init__(self, arena: Arena, usual_conditions: Conditions) -> None:
+    def __init__(self, arena: Arena, normal_conditions: Conditions) -> None:
         self.arena = arena
         self.world = arena.world
         self.cluster = arena.cluster
         self.fired: collections.Counter[str] = collections.Counter()
         self.missed: collections.Counter[str] = collections.Counter()
         self.fired_faults: list[Fault] = []
-        self.usual_conditions = usual_conditions
+        self.normal_conditions = normal_conditions
         self.disks_lost: list[str] = []
         self.gone: list[str] = []
         self.healings = 0
@@ -75,7 +75,7 @@ class Injector:
         self.draws = self.world.stream("faults")
         self._began = 0.0
         self._is_over = False
-        self._active: list[Active] = []
+        self._active: list[ActiveFault] = []
         self._held: dict[str, int] = {}
         self._holds = 0
         arena.on_ended(self._ended)
@@ -97,12 +97,12 @@ class Injector:
             self.world.after(fault.at, functools.partial(self._due, fault, draws))
 
     def _due(self, fault: Fault, draws: Stream) -> None:
-        targets = Targets(self.arena, draws)
+        targets = TargetResolver(self.arena, draws)
         deadline = self.world.now + float(fault.params.get("wait_s", WAIT_S))
         self._look(fault, targets, targets.terms(), deadline, POLL_S_MIN)
 
     def _look(
-        self, fault: Fault, targets: Targets, armed: Terms, deadline: float, poll_s: float
+        self, fault: Fault, targets: TargetResolver, armed: Terms, deadline: float, poll_s: float
     ) -> None:
         """Fire when the target is there; look again a little later while it is not."""
         if self._is_over:
@@ -124,7 +124,7 @@ class Injector:
         params: dict[str, Value] = {**kind.params, **fault.params}
         try:
             undo = kind.inflict(self, names, params)
-        except Moot:
+        except NothingToDo:
             return
         self.fired[fault.kind] += 1
         self.missed[fault.kind] -= 1
@@ -136,12 +136,12 @@ class Injector:
         data = {**params, "kind": fault.kind, "target": fault.target, "nodes": named}
         node = names[0] if len(names) == 1 else ""
         self.arena.recorder.note("fault", detail, node, **data)
-        active = Active(fault, names, undo)
+        active = ActiveFault(fault, names, undo)
         if undo is not None:
             self._active.append(active)
             self.later(float(params.get("for_s", 0.0)), lambda: self._end(active))
 
-    def _end(self, active: Active) -> None:
+    def _end(self, active: ActiveFault) -> None:
         if active in self._active and active.undo is not None:
             self._active.remove(active)
             active.undo()
@@ -165,7 +165,7 @@ class Injector:
         """
         running = [name for name in names if self.cluster.node(name).is_running]
         if not running:
-            raise Moot
+            raise NothingToDo
         for name in running:
             self.arena.recorder.note("down", "by a fault", name)
             end(name)
@@ -196,17 +196,17 @@ class Injector:
 
         self.world.after(SUPERVISOR_S, start)
 
-    def lose(self, name: str, *, for_good: bool) -> None:
+    def lose(self, name: str, *, permanently: bool) -> None:
         """Lose a machine with its disk; it is replaced in the recovery phase, or never."""
         self.disks_lost.append(name)
-        if for_good:
+        if permanently:
             self.gone.append(name)
         node = self.cluster.node(name)
         node.cut_power()
         node.devices.clear()
         self.hold(name, -1.0)
-        words = "machine lost for good" if for_good else "machine lost, to be replaced"
-        self.arena.recorder.note("fault", words, name, kind="disk_loss", nodes=name)
+        detail = "machine lost for good" if permanently else "machine lost, to be replaced"
+        self.arena.recorder.note("fault", detail, name, kind="disk_loss", nodes=name)
 
     def add_node(self) -> None:
         """A new machine joins."""
@@ -249,7 +249,7 @@ class Injector:
         self._is_over = True
         self.healings += 1
         self.world.network.heal()
-        self.world.network.conditions = self.usual_conditions
+        self.world.network.conditions = self.normal_conditions
         active, self._active = self._active, []
         for name in self.cluster.names:
             if name in core:
@@ -273,7 +273,7 @@ class Injector:
         if not node.is_running:
             self.arena.boot(name)
 
-    def _break(self, name: str, active: list[Active]) -> None:
+    def _break(self, name: str, active: list[ActiveFault]) -> None:
         """Make the faults of a machine permanent; there is at least one."""
         draws = self.world.stream("core", name)
         node = self.cluster.node(name)
@@ -300,9 +300,9 @@ def check_fault(fault: Fault) -> None:
     if kind is None:
         raise BadSchedule(f"unknown kind of fault {fault.kind!r}: {', '.join(FAULTS)}")
     check_params(fault.kind, fault.params, {**kind.params, **_COMMON})
-    for name, words in kind.words.items():
-        if fault.params.get(name, words[0]) not in words:
-            raise BadSchedule(f"{name} of {fault.kind} is one of {', '.join(words)}")
+    for name, choices in kind.choices.items():
+        if fault.params.get(name, choices[0]) not in choices:
+            raise BadSchedule(f"{name} of {fault.kind} is one of {', '.join(choices)}")
     if kind.needs_target and not fault.target:
         raise BadSchedule(f"{fault.kind} needs a target")
     if fault.target:

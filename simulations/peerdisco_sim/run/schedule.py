@@ -23,7 +23,7 @@ NODES_MAX = 10_000
 FAULTS_MAX = 100_000
 DURATION_S_MAX = 7 * 86400.0
 Value = float | int | str | bool
-SORTS = {int: "a number", float: "a number", str: "a word", bool: "true or false"}
+TYPE_NAMES = {int: "a number", float: "a number", str: "a word", bool: "true or false"}
 SIGNED = frozenset(("back_s", "by_s"))
 """Never back, and backwards: all other numbers are at least 0."""
 SHARES = frozenset(("loss", "duplicate", "reorder", "chance", "free_share"))
@@ -125,14 +125,14 @@ class Schedule(
         return msgspec.json.format(msgspec.json.encode(stamped), indent=1) + b"\n"
 
 
-def check_params(owner: str, params: Mapping[str, Value], usual: Mapping[str, Value]) -> None:
-    """Raises BadSchedule for invalid values, and for parameters that `usual` lacks."""
+def check_params(owner: str, params: Mapping[str, Value], defaults: Mapping[str, Value]) -> None:
+    """Raises BadSchedule for invalid values, and for parameters that `defaults` lacks."""
     for name, value in params.items():
-        if name not in usual:
-            raise BadSchedule(f"{owner} has no parameter {name!r}: {', '.join(usual)}")
-        sort = SORTS[type(usual[name])]
-        if SORTS[type(value)] != sort:
-            raise BadSchedule(f"{name} of {owner} is {sort}, not {value!r}")
+        if name not in defaults:
+            raise BadSchedule(f"{owner} has no parameter {name!r}: {', '.join(defaults)}")
+        expected = TYPE_NAMES[type(defaults[name])]
+        if TYPE_NAMES[type(value)] != expected:
+            raise BadSchedule(f"{name} of {owner} is {expected}, not {value!r}")
         if isinstance(value, str | bool):
             continue
         least, most = -math.inf if name in SIGNED else 0, 1 if name in SHARES else math.inf

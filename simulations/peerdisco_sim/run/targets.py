@@ -36,7 +36,7 @@ NEW_S = 15.0
 Terms = dict[str, int]
 
 
-class Targets:
+class TargetResolver:
     """Finds victims in one arena.
 
     Args:
@@ -173,18 +173,18 @@ def _is_job(group: str) -> bool:
     return group.startswith(JOB_PREFIX)
 
 
-SELECTORS: Mapping[str, Callable[[Targets, str], list[str]]] = {
-    "any": Targets.any,
-    "all": Targets.all,
-    "half": Targets.half,
-    "minority": Targets.minority,
-    "coordinator": Targets.coordinator,
-    "leader": Targets.leader,
-    "follower": Targets.follower,
-    "worker": Targets.worker,
-    "holder": Targets.holder,
-    "writer": Targets.writer,
-    "joined": Targets.joined,
+SELECTORS: Mapping[str, Callable[[TargetResolver, str], list[str]]] = {
+    "any": TargetResolver.any,
+    "all": TargetResolver.all,
+    "half": TargetResolver.half,
+    "minority": TargetResolver.minority,
+    "coordinator": TargetResolver.coordinator,
+    "leader": TargetResolver.leader,
+    "follower": TargetResolver.follower,
+    "worker": TargetResolver.worker,
+    "holder": TargetResolver.holder,
+    "writer": TargetResolver.writer,
+    "joined": TargetResolver.joined,
 }
 """The selectors, without what follows the colon."""
 

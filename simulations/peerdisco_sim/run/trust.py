@@ -69,7 +69,7 @@ class Trust:
         nodes = self._nodes()
         living = [node.identity.node_id for _, node in nodes]
         for name, node in nodes:
-            facts, verdict = told(node)
+            facts, verdict = status_of(node)
             if facts.stuck or facts.awaited or verdict.can_lose < allowed(node, living):
                 return f"{name} reports: {verdict.headline}. {verdict.detail}"
         return ""
@@ -81,7 +81,7 @@ class Trust:
     def _is_promised(self) -> bool:
         """Whether all nodes report that one can be lost."""
         nodes = self._nodes()
-        return bool(nodes) and all(told(node)[1].can_lose > 0 for _, node in nodes)
+        return bool(nodes) and all(status_of(node)[1].can_lose > 0 for _, node in nodes)
 
     def _look(self) -> None:
         if self._world.now - self._lost_at >= AGREED_S and self._is_promised():
@@ -103,11 +103,11 @@ class Trust:
             for blob in last_copies(arena, name):
                 if rows[blob].replicas == 1:
                     self._injector.give_up(name, blob)
-            self._injector.lose(name, for_good=self._draws.random() < GONE_SHARE)
+            self._injector.lose(name, permanently=self._draws.random() < GONE_SHARE)
             self.marks["machine.lost"] += 1
 
 
-def told(node: Node) -> tuple[ClusterFacts, Verdict]:
+def status_of(node: Node) -> tuple[ClusterFacts, Verdict]:
     """The response of a node to a status request."""
     facts = node.api.cluster.status()
     return facts, judge(facts, node.api.cluster.members())

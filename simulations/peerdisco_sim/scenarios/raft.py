@@ -25,7 +25,7 @@ from peerdisco_sim.rules.histories import AppendHistory
 from peerdisco_sim.rules.linearizability import NEVER
 from peerdisco_sim.rules.list_append import Append, Read, judge
 from peerdisco_sim.run.arena import Arena
-from peerdisco_sim.scenarios.raft_node import Plan, RaftNode, Request, ask
+from peerdisco_sim.scenarios.raft_node import GroupPlan, LedgerRequest, RaftNode, ask
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.node import SimNode
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
     from peerdisco.node import Node
     from peerdisco_sim.streams import Stream
 
-STORM_S = 2.0
-CALM_S = 20.0
-ASK_S = 2.5
+FAULT_PHASE_S = 2.0
+RECOVERY_S = 20.0
+REQUEST_TIMEOUT_S = 2.5
 CLIENTS = {"one": 2, "two": 1}
 """Groups, and how many clients use each."""
 
@@ -59,14 +59,14 @@ class RaftRun:
         self.cluster = arena.cluster = Cluster(self.world, self._serve)
         self.names = [f"n{number}" for number in range(1, arena.schedule.nodes + 1)]
         self.histories = {group: AppendHistory() for group in GROUPS}
-        self.lives: dict[str, RaftNode] = {}
+        self.processes: dict[str, RaftNode] = {}
         self._changing: dict[str, RaftNode] = {}
         self.operations = 0
         self._config = self._draw_config(self.draws)
-        self._aim = self.draws.choice([0.5, 0.9])
+        self._leader_share = self.draws.choice([0.5, 0.9])
         size = min(3, len(self.names))
         founders = {"one": self.names[:size], "two": self.names[-size:]}
-        self._plans = {group: Plan(voters, voters) for group, voters in founders.items()}
+        self._plans = {group: GroupPlan(voters, voters) for group, voters in founders.items()}
         self._addresses: dict[str, str] = {}
         self._ready = arena.ready
         RaftChecker().begin(arena)
@@ -91,17 +91,17 @@ class RaftRun:
             self._addresses[name] = node.ip
         self.world.run_for(0.5)
         for _ in range(self.draws.randint(6, 12)):
-            self.world.after(self.draws.uniform(0.0, STORM_S), self._disturb)
-        self.world.after(STORM_S, self._calm)
-        self.cluster.client(self._clients, timeout=STORM_S + 2 * CALM_S)
+            self.world.after(self.draws.uniform(0.0, FAULT_PHASE_S), self._disturb)
+        self.world.after(FAULT_PHASE_S, self._recover)
+        self.cluster.client(self._clients, timeout=FAULT_PHASE_S + 2 * RECOVERY_S)
         self._compare()
         return self.operations
 
     async def _serve(self, machine: SimNode) -> None:
-        life = RaftNode(machine, self._addresses, self._config, self._plans)
-        self.lives[machine.name] = life
-        self._ready.observe(machine.name, cast("Node", life))
-        await life.run()
+        process = RaftNode(machine, self._addresses, self._config, self._plans)
+        self.processes[machine.name] = process
+        self._ready.observe(machine.name, cast("Node", process))
+        await process.run()
 
     # Clients.
 
@@ -115,13 +115,13 @@ class RaftRun:
         """Work through the fault phase, and once more after it, within its time."""
         history, draws = self.histories[group], self.world.stream("client", me)
         number = 0
-        async with asyncio.timeout(STORM_S + CALM_S):
+        async with asyncio.timeout(FAULT_PHASE_S + RECOVERY_S):
             done = False
             while not done:
-                done = self.world.now > STORM_S + 0.5
+                done = self.world.now > FAULT_PHASE_S + 0.5
                 if draws.random() < 0.3:
                     began = self.world.now
-                    entries = await self._ask(Request(group, None), draws)
+                    entries = await self._ask(LedgerRequest(group, None), draws)
                     if entries is not None:
                         history.reads.append(Read(began, self.world.now, entries, me))
                 number += 1
@@ -133,23 +133,23 @@ class RaftRun:
         appends, began = self.histories[group].appends, self.world.now
         number = len(appends)
         appends.append(Append(began, NEVER, (token,), me))
-        while (entries := await self._ask(Request(group, token.encode()), draws)) is None:
+        while (entries := await self._ask(LedgerRequest(group, token.encode()), draws)) is None:
             pass
         appends[number] = Append(began, self.world.now, (token,), me, seen=entries)
 
-    async def _ask(self, request: Request, draws: Stream) -> tuple[str, ...] | None:
+    async def _ask(self, request: LedgerRequest, draws: Stream) -> tuple[str, ...] | None:
         """The ledger, from some node or the leader that it names; None if unknown."""
         self.operations += 1
         name = draws.choice(self.names)
         for _ in range(2):
             try:
-                async with asyncio.timeout(ASK_S):
-                    answer = await ask(self._addresses[name], request)
+                async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                    response = await ask(self._addresses[name], request)
             except (OSError, TimeoutError):
                 break
-            if answer.entries is not None or answer.leader not in self._addresses:
-                return answer.entries
-            name = answer.leader
+            if response.entries is not None or response.leader not in self._addresses:
+                return response.entries
+            name = response.leader
         await asyncio.sleep(0.03)
         return None
 
@@ -166,19 +166,19 @@ class RaftRun:
         return self.draws.choice(leading) if leading else None
 
     def _member(self, name: str, group: str) -> Group | None:
-        return self.lives[name].groups.get(group)
+        return self.processes[name].groups.get(group)
 
     def _disturb(self) -> None:
         draws = self.draws
         name = draws.choice(self.names)
-        if draws.random() < self._aim:
+        if draws.random() < self._leader_share:
             name = self._leader() or name
         faults: list[Callable[[str], None]] = [
             self._crash,
             self._crash,
             self._disconnect,
             self._disconnect,
-            self._spoil_disk,
+            self._break_disk,
             self._stall,
             self._degrade,
             self._reorganise,
@@ -200,14 +200,14 @@ class RaftRun:
             self.cluster.cut([name], [other for other in self.names if other != name])
         self._later(self.cluster.heal)
 
-    def _spoil_disk(self, name: str) -> None:
+    def _break_disk(self, name: str) -> None:
         disk = disk_of(self.cluster.node(name))
         kind = self.draws.choice(["sync", "full", "slow"])
         self.cluster.faults[f"disk {kind}"] += 1
         if kind == "sync":
             disk.faults.sync_error = errno.EIO
         elif kind == "full":
-            disk.files.foreign_bytes += disk.files.room_bytes
+            disk.files.foreign_bytes += disk.files.unused_bytes
         else:
             disk.faults.slowness = self.draws.choice([20.0, 200.0])
         self._later(lambda: self._revive(name))
@@ -234,20 +234,24 @@ class RaftRun:
         kind = self.draws.choice(["change", "change", "transfer", "rumour"])
         self.cluster.faults[kind] += 1
         if kind == "rumour":
-            life = self.lives[name]
-            self.cluster.node(name).spawn(_rumour(life, self.draws.choice(others)))
+            process = self.processes[name]
+            self.cluster.node(name).spawn(_false_hint(process, self.draws.choice(others)))
         elif group.is_leader and kind == "transfer":
             handing = group.transfer(self.draws.choice(others), timeout=3.0)
             self.cluster.node(name).spawn(_succeeds(handing))
         elif group.is_leader and not self._is_changing(group.name):
             voters = self.draws.sample(self.names, self.draws.choice([1, 2, 3, 3]))
-            self._changing[group.name] = self.lives[name]
+            self._changing[group.name] = self.processes[name]
             self.cluster.node(name).spawn(self._change(group, voters))
 
     def _is_changing(self, group: str) -> bool:
         """Whether a process that still runs is changing the members."""
-        life = self._changing.get(group)
-        return life is not None and life is self.lives[life.me] and life.me in self.cluster.running
+        process = self._changing.get(group)
+        return (
+            process is not None
+            and process is self.processes[process.me]
+            and process.me in self.cluster.running
+        )
 
     async def _change(self, group: Group, voters: Sequence[str]) -> None:
         """As the product does it: new members join first, and removed ones delete the group."""
@@ -255,11 +259,11 @@ class RaftRun:
         plan.wanted = list(dict.fromkeys([*plan.wanted, *voters]))
         plan.floor = max(plan.floor, group.known_commit)
         for name in self.cluster.running:
-            self.cluster.node(name).spawn(_succeeds(self.lives[name].join(group.name)))
+            self.cluster.node(name).spawn(_succeeds(self.processes[name].join(group.name)))
         if await _succeeds(group.change_voters(voters, timeout=3.0)):
             plan.wanted = voters
             for name in self.cluster.running:
-                self.cluster.node(name).spawn(_succeeds(self.lives[name].leave(group.name)))
+                self.cluster.node(name).spawn(_succeeds(self.processes[name].leave(group.name)))
         self._changing.pop(group.name, None)
 
     def _later(self, undo: Callable[[], object]) -> None:
@@ -273,7 +277,7 @@ class RaftRun:
         if not self.cluster.node(name).is_running:
             self.cluster.restart(name)
 
-    def _calm(self) -> None:
+    def _recover(self) -> None:
         self.cluster.heal()
         self.cluster.degrade(Conditions())
         for name in self.names:
@@ -284,7 +288,7 @@ class RaftRun:
 
     def _compare(self) -> None:
         """All members of a group become equal, and its clients' histories are linearizable."""
-        end = self.world.now + CALM_S
+        end = self.world.now + RECOVERY_S
         while (wrong := self._unequal()) and self.world.now < end and not self.world.failures:
             self.world.run_for(0.5)
         if wrong:
@@ -292,7 +296,7 @@ class RaftRun:
             return
         for group in GROUPS:
             leader = next(name for name in self.names if self._leads(name, group))
-            ledger = self.lives[leader].ledgers[group].entries
+            ledger = self.processes[leader].ledgers[group].entries
             history = self.histories[group]
             for problem in judge(history.appends, history.reads, ledger)[:1]:
                 self.world.fail("history", f"{group}: {problem}")
@@ -307,11 +311,11 @@ class RaftRun:
             leaders = [name for name in self.names if self._leads(name, group)]
             if len(leaders) != 1:
                 return f"{group}: led by {leaders}"
-            ledger = self.lives[leaders[0]].ledgers[group].entries
+            ledger = self.processes[leaders[0]].ledgers[group].entries
             member = self._member(leaders[0], group)
             assert member is not None
             for name in member.voters:
-                if self.lives[name].ledgers[group].entries != ledger:
+                if self.processes[name].ledgers[group].entries != ledger:
                     return f"{group}: {leaders[0]} and {name} differ"
         return ""
 
@@ -324,8 +328,8 @@ async def _succeeds(doing: Awaitable[object]) -> bool:
     return True
 
 
-async def _rumour(life: RaftNode, about: str) -> None:
-    life.groups.failure_hint(about, suspected=True)
+async def _false_hint(process: RaftNode, about: str) -> None:
+    process.groups.failure_hint(about, suspected=True)
 
 
 def run(arena: Arena) -> int:

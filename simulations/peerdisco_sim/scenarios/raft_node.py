@@ -24,14 +24,14 @@ RECONNECT_S = 0.05
 WORK_TIMEOUT_S = 2.0
 
 
-class Request(Message, frozen=True, array_like=True):
+class LedgerRequest(Message, frozen=True, array_like=True):
     """A client's command, or without one, a read of the ledger."""
 
     group: str
     command: bytes | None
 
 
-class Answer(Message, frozen=True, array_like=True):
+class LedgerResponse(Message, frozen=True, array_like=True):
     """The ledger up to the command, or None, and a node that may know more."""
 
     entries: tuple[str, ...] | None = None
@@ -39,7 +39,7 @@ class Answer(Message, frozen=True, array_like=True):
 
 
 @dataclass(slots=True)
-class Plan:
+class GroupPlan:
     """The intended members of a group.
 
     Attributes:
@@ -55,7 +55,7 @@ class Plan:
     left: dict[str, None] = field(default_factory=dict)
 
 
-class Ledger:
+class LedgerMachine:
     """A state machine that keeps every command once; the result is the list up to it."""
 
     def __init__(self) -> None:
@@ -90,10 +90,10 @@ class RaftNode:
         machine: SimNode,
         addresses: Mapping[str, str],
         config: RaftConfig,
-        plans: Mapping[str, Plan],
+        plans: Mapping[str, GroupPlan],
     ) -> None:
         self.me = machine.name
-        self.ledgers = {name: Ledger() for name in plans}
+        self.ledgers = {name: LedgerMachine() for name in plans}
         self._plans = plans
         self._addresses = addresses
         self._names = {address: name for name, address in addresses.items()}
@@ -141,8 +141,8 @@ class RaftNode:
         else:
             await self.join(name)
 
-    def _machine(self, name: str) -> Ledger:
-        ledger = self.ledgers[name] = Ledger()
+    def _machine(self, name: str) -> LedgerMachine:
+        ledger = self.ledgers[name] = LedgerMachine()
         return ledger
 
     async def join(self, name: str) -> None:
@@ -183,25 +183,25 @@ class RaftNode:
 
     # Clients.
 
-    def answer_soon(self, request: bytes, say: Callable[[bytes], None]) -> None:
+    def respond_soon(self, request: bytes, write_frame: Callable[[bytes], None]) -> None:
         """Handle a client's request, and respond when it is done."""
         if self._tasks is not None and not self._ended:
-            self._tasks.create_task(self._answer(request, say))
+            self._tasks.create_task(self._respond(request, write_frame))
 
-    async def _answer(self, data: bytes, say: Callable[[bytes], None]) -> None:
-        request = decode(data, Request)
+    async def _respond(self, data: bytes, write_frame: Callable[[bytes], None]) -> None:
+        request = decode(data, LedgerRequest)
         group = self.groups.get(request.group)
-        answer = Answer()
+        response = LedgerResponse()
         if group is not None:
             try:
-                answer = Answer(await self._work(group, request))
+                response = LedgerResponse(await self._work(group, request))
             except NotLeader as error:
-                answer = Answer(leader=error.leader or "")
+                response = LedgerResponse(leader=error.leader or "")
             except (Dropped, Unknown):
                 pass
-        say(encode(answer))
+        write_frame(encode(response))
 
-    async def _work(self, group: Group, request: Request) -> tuple[str, ...]:
+    async def _work(self, group: Group, request: LedgerRequest) -> tuple[str, ...]:
         if request.command is None:
             await group.read_index(timeout=WORK_TIMEOUT_S)
             return tuple(self.ledgers[group.name].entries)
@@ -232,7 +232,7 @@ class _Framed(asyncio.Protocol):
             del self._buffer[:end]
             self.frame_received(frame)
 
-    def say(self, frame: bytes) -> None:
+    def write_frame(self, frame: bytes) -> None:
         if self.transport is not None and not self.transport.is_closing():
             self.transport.write(len(frame).to_bytes(4) + frame)
 
@@ -252,10 +252,10 @@ class _Link(_Framed):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self.lost.clear()
-        self.say(self._me.encode())
+        self.write_frame(self._me.encode())
         waiting, self._waiting = self._waiting, []
         for frame in waiting:
-            self.say(frame)
+            self.write_frame(frame)
 
     def connection_lost(self, exc: Exception | None) -> None:
         del exc
@@ -264,7 +264,7 @@ class _Link(_Framed):
 
     def send(self, frame: bytes) -> bool:
         if self.transport is not None:
-            self.say(frame)
+            self.write_frame(frame)
         elif len(self._waiting) < QUEUED_FRAMES_MAX:
             self._waiting.append(frame)
         else:
@@ -287,7 +287,7 @@ class _Incoming(_Framed):
         elif self._peer:
             self._node.groups.receive(self._peer, frame)
         else:
-            self._node.answer_soon(frame, self.say)
+            self._node.respond_soon(frame, self.write_frame)
 
 
 class _Datagrams(asyncio.DatagramProtocol):
@@ -318,14 +318,14 @@ class _Datagrams(asyncio.DatagramProtocol):
             self._handler(sender, addr, data)
 
 
-async def ask(address: str, request: Request) -> Answer:
+async def ask(address: str, request: LedgerRequest) -> LedgerResponse:
     """Send a request to a node; raises OSError when the connection fails."""
     reader, writer = await asyncio.open_connection(address, PORT)
     try:
         body = encode(request)
         writer.write((0).to_bytes(4) + len(body).to_bytes(4) + body)
         size = int.from_bytes(await reader.readexactly(4))
-        return decode(await reader.readexactly(size), Answer)
+        return decode(await reader.readexactly(size), LedgerResponse)
     except (EOFError, BadMessage) as error:
         raise ConnectionResetError(str(error)) from None
     finally:

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import click
 
-from peerdisco_sim.campaign.campaign import file_job, swarm_job
+from peerdisco_sim.campaign.campaign import file_run, swarm_run
 from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.campaign.options import LEVELS, OUTPUT
 from peerdisco_sim.campaign.result import result_of, summary
 from peerdisco_sim.run.schedule import BadSchedule
 from peerdisco_sim.timeline.page import render
-from peerdisco_sim.timeline.watch import MESSAGES_MAX, Watcher
+from peerdisco_sim.timeline.watch import MESSAGES_MAX, Sampler
 
 
 @click.command()
@@ -47,14 +47,14 @@ def timeline(
     if (file is None) == (seed is None):
         raise click.UsageError("pass a FILE or --seed")
     try:
-        job = swarm_job(seed) if seed is not None else file_job(file or Path())
-        watcher = Watcher(messages)
+        run = swarm_run(seed) if seed is not None else file_run(file or Path())
+        sampler = Sampler(messages)
         began = time.monotonic()
         outcome = execute(
-            job.schedule, log_level=logging.getLevelName(log_level), watchers=[watcher]
+            run.schedule, log_level=logging.getLevelName(log_level), watchers=[sampler]
         )
-        result = result_of(outcome, job.label, job.replay, time.monotonic() - began)
-        page = render(outcome, watcher, title=job.label, replay=job.replay)
+        result = result_of(outcome, run.label, run.replay, time.monotonic() - began)
+        page = render(outcome, sampler, title=run.label, replay=run.replay)
         output.write_text(page, encoding="utf-8")
     except (BadSchedule, OSError) as error:
         raise click.ClickException(str(error)) from None

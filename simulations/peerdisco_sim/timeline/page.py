@@ -14,8 +14,8 @@ import re
 from collections.abc import Mapping, Sequence
 from importlib.resources import files
 
-from peerdisco_sim.campaign.execute import Outcome
-from peerdisco_sim.timeline.watch import LEADS, RUNS, STATES, Watcher
+from peerdisco_sim.campaign.execute import RunOutcome
+from peerdisco_sim.timeline.watch import LEADS, RUNS, STATES, Sampler
 from peerdisco_sim.world.recorder import TimedEvent
 from peerdisco_webui.timeline import Bar, Link, Look, Mark, Row, Timeline
 
@@ -33,12 +33,12 @@ LOOKS: Mapping[str, Look] = {
 _PLACE = re.compile(r"\{\{ (\w+) \}\}")
 
 
-def render(outcome: Outcome, watcher: Watcher, *, title: str, replay: str) -> str:
+def render(outcome: RunOutcome, sampler: Sampler, *, title: str, replay: str) -> str:
     """The page about a run.
 
     Args:
         outcome: The result of the run.
-        watcher: What it has seen of the nodes.
+        sampler: What it has seen of the nodes.
         title: What was run.
         replay: The command that repeats it.
     """
@@ -61,17 +61,17 @@ def render(outcome: Outcome, watcher: Watcher, *, title: str, replay: str) -> st
     parts = {name: html.escape(text) for name, text in texts.items()} | {
         "style": style,
         "script": script,
-        "data": timeline_of(outcome, watcher).encode(),
+        "data": timeline_of(outcome, sampler).encode(),
         "rows": "\n".join(map(_row, _listed(outcome))),
     }
     # In one pass: the inserted text may contain placeholders itself.
     return _PLACE.sub(lambda place: parts[place[1]], _asset(__package__, "page.html"))
 
 
-def timeline_of(outcome: Outcome, watcher: Watcher) -> Timeline:
+def timeline_of(outcome: RunOutcome, sampler: Sampler) -> Timeline:
     """A row for faults, one for each node, and one for the whole cluster."""
-    watcher.finish(outcome.virtual_s)
-    names = list(watcher.bars)
+    sampler.finish(outcome.virtual_s)
+    names = list(sampler.bars)
     marks: dict[str, list[Mark]] = {name: [] for name in [*names, ""]}
     for key, event in enumerate(_listed(outcome)):
         look = LOOKS.get(event.kind, Look.QUIET)
@@ -81,7 +81,7 @@ def timeline_of(outcome: Outcome, watcher: Watcher) -> Timeline:
         end=round(outcome.virtual_s, 4),
         rows=(
             Row("Faults", _faults(outcome.events, outcome.virtual_s)),
-            *(Row(name, tuple(watcher.bars[name]), tuple(marks[name])) for name in names),
+            *(Row(name, tuple(sampler.bars[name]), tuple(marks[name])) for name in names),
             Row("Cluster", (), tuple(marks[""])),
         ),
         legend=LEGEND,
@@ -90,7 +90,7 @@ def timeline_of(outcome: Outcome, watcher: Watcher) -> Timeline:
             Link(
                 round(sent.at, 5), 1 + names.index(sent.source), 1 + names.index(sent.target), what
             )
-            for sent in watcher.sent
+            for sent in sampler.sent
             if sent.source in names and sent.target in names
             for what in [f"{sent.what} ({sent.size} bytes)"]
         ),
@@ -111,7 +111,7 @@ def _faults(events: Sequence[TimedEvent], end: float) -> tuple[Bar, ...]:
     )
 
 
-def _listed(outcome: Outcome) -> list[TimedEvent]:
+def _listed(outcome: RunOutcome) -> list[TimedEvent]:
     """The events of the table: all, or the last ones before the first violation or the end."""
     events = [event for event in outcome.events if event.kind != "phase"]
     return events[-TABLE_ROWS_MAX:]

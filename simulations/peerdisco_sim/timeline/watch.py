@@ -34,7 +34,7 @@ LEADS, RUNS = Look.CHANGE, Look.ACTIVE
 
 
 @dataclass(frozen=True, slots=True)
-class Sent:
+class SentMessage:
     """One message when it was sent; it may have been lost.
 
     Attributes:
@@ -52,8 +52,8 @@ class Sent:
     size: int
 
 
-class Watcher:
-    """Samples the nodes of a run; see `execute.Watcher`.
+class Sampler:
+    """Samples the nodes of a run; see `execute.Sampler`.
 
     Args:
         messages_max: How many of the last messages are kept.
@@ -65,7 +65,7 @@ class Watcher:
 
     def __init__(self, messages_max: int = MESSAGES_MAX) -> None:
         self.bars: dict[str, list[Bar]] = {}
-        self.sent: collections.deque[Sent] = collections.deque(maxlen=messages_max)
+        self.sent: collections.deque[SentMessage] = collections.deque(maxlen=messages_max)
         self._open: dict[str, dict[str, Bar]] = {}
         self._arena: Arena | None = None
 
@@ -138,7 +138,7 @@ class Watcher:
     def _sent(self, source: str, target: str, what: str, size: int) -> None:
         assert self._arena is not None
         if source != target and not self._arena.world.failures:
-            self.sent.append(Sent(self._arena.world.now, source, target, what, size))
+            self.sent.append(SentMessage(self._arena.world.now, source, target, what, size))
 
     def _name(self, node_id: str) -> str:
         assert self._arena is not None
@@ -169,9 +169,11 @@ def _tasks(node: Node) -> list[str]:
 
 def _datagram(channel: int, payload: bytes) -> str:
     if channel == GOSSIP:
-        return _said(lambda: type(gossip.decode_packet(payload)[0]).__name__, "gossip")
+        return _decoded(lambda: type(gossip.decode_packet(payload)[0]).__name__, "gossip")
     if channel == HEARTBEAT:
-        return _said(lambda: type(codec.decode(payload, raft.Datagram).part).__name__, "heartbeat")
+        return _decoded(
+            lambda: type(codec.decode(payload, raft.Datagram).part).__name__, "heartbeat"
+        )
     return "dht lookup" if channel == DHT else f"datagram on channel {channel}"
 
 
@@ -179,7 +181,7 @@ def _frame(data: bytes) -> str:
     def parts() -> str:
         return ", ".join(map(_part, codec.decode(data, raft.Frame).parts))
 
-    return _said(parts, "frame")
+    return _decoded(parts, "frame")
 
 
 def _part(part: object) -> str:
@@ -188,7 +190,7 @@ def _part(part: object) -> str:
     return type(part).__name__
 
 
-def _said(decode: Callable[[], str], otherwise: str) -> str:
+def _decoded(decode: Callable[[], str], otherwise: str) -> str:
     """The decoded kind of a message, or its channel when it cannot be decoded."""
     try:
         return decode()

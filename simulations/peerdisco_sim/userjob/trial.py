@@ -8,8 +8,7 @@ from dataclasses import dataclass
 
 from peerdisco_sim.campaign.campaign import processors
 from peerdisco_sim.campaign.result import Result, summary
-from peerdisco_sim.campaign.runner import Job as Run
-from peerdisco_sim.campaign.runner import run_all
+from peerdisco_sim.campaign.runner import Run, run_all
 from peerdisco_sim.campaign.swarm import generate
 from peerdisco_sim.run.schedule import Schedule, WorkloadSpec
 from peerdisco_sim.userjob.load import Program

@@ -130,7 +130,7 @@ class _JobClient:
             "/api/v1/blobs",
             BlobView,
             body=piece.data,
-            patience_s=PATIENCE_S,
+            retry_for_s=PATIENCE_S,
             repeatable=True,
         )
         return blob.url
@@ -142,7 +142,7 @@ class _JobClient:
             f"/api/v1/tags/{INPUTS}",
             TagView,
             value=Append(urls=tuple((url,) for url in blobs), session=NAME, sequence=1),
-            patience_s=PATIENCE_S,
+            retry_for_s=PATIENCE_S,
             repeatable=True,
         )
 
@@ -169,7 +169,7 @@ class _JobClient:
                 "/api/v1/jobs",
                 Submitted,
                 body=pack,
-                patience_s=PATIENCE_S,
+                retry_for_s=PATIENCE_S,
                 repeatable=True,
             )
         except Refused as error:
@@ -219,7 +219,7 @@ class _JobClient:
         path = f"/api/v1/jobs/{quote(job, safe='')}"
         while True:
             try:
-                await self._client.request("DELETE", path, patience_s=PATIENCE_S)
+                await self._client.request("DELETE", path, retry_for_s=PATIENCE_S)
             except ClientError:
                 await asyncio.sleep(PAUSE_S)
             else:

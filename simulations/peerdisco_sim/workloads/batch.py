@@ -11,8 +11,8 @@ from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads import programs
 from peerdisco_sim.workloads.jobs import JobRunner
-from peerdisco_sim.workloads.programs import PROGRAMS, Program
-from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
+from peerdisco_sim.workloads.programs import PROGRAMS, SampleProgram
+from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 from peerdisco_webui.rest.messages import Chunked
 
 DEFAULTS: Mapping[str, Value] = {"jobs_max": 40, "pause_s": 1.5}
@@ -64,7 +64,7 @@ class IngestWork(BatchWork):
                 f"{API}/tags/{tag}/chunks?chunk_size=4096",
                 Chunked,
                 body=text.encode(),
-                patience_s=RECOVERY_PATIENCE_S,
+                retry_for_s=RECOVERY_TIMEOUT_S,
                 repeatable=False,
             )
         except Refused as error:
@@ -74,7 +74,7 @@ class IngestWork(BatchWork):
             return
         truth = Counter(Counter(text.split()).items())
         functions = {"map": programs.count_words, "reduce": programs.add_up}
-        program = Program(functions, (), draws.choice((1, 4)), truth=truth)
+        program = SampleProgram(functions, (), draws.choice((1, 4)), truth=truth)
         await JobRunner(self, client).run(job, program, inputs=((tag_url(tag),),))
 
 
@@ -82,7 +82,7 @@ class PipelineWork(BatchWork):
     """Pipelines. Some leave temporary results, which another job reads before they are purged."""
 
     def __init__(
-        self, name: str, draw: Callable[[Stream], Program], params: Mapping[str, Value]
+        self, name: str, draw: Callable[[Stream], SampleProgram], params: Mapping[str, Value]
     ) -> None:
         super().__init__(name, params)
         self._draw = draw
@@ -114,7 +114,7 @@ class PageRankWork(BatchWork):
         for number in range(ROUNDS):
             ranks = programs.next_ranks(ranks)
             functions = {"map": reader, "reduce": programs.gather_rank}
-            program = Program(functions, texts, 2, truth=Counter(ranks))
+            program = SampleProgram(functions, texts, 2, truth=Counter(ranks))
             runner = JobRunner(self, client)
             finished = await runner.run(f"{job}-{number}", program, inputs=inputs)
             if finished is None:

@@ -19,13 +19,13 @@ from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.streams import Stream
-from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
+from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 from peerdisco_webui.rest.messages import Append, AttributeValue, BlobView, TagView
 
 DEFAULTS: Mapping[str, Value] = {"clients": 3, "pause_s": 0.8}
 TAG = "sim:blobs"
-PATIENCE_S = 20.0
-ATTEMPT_S = 5.0
+RETRY_FOR_S = 20.0
+ATTEMPT_TIMEOUT_S = 5.0
 """With one node; a node that is cut off from the others cannot respond, but others can."""
 
 SIZES = (0, 1, 700, 5_000, 65_536, 65_537, 150_000, 400_000)
@@ -82,7 +82,12 @@ class BlobsWork(Work):
         """Put a blob; its id when that was acknowledged."""
         try:
             view = await client.call(
-                "POST", f"{API}/blobs", BlobView, body=data, patience_s=PATIENCE_S, repeatable=True
+                "POST",
+                f"{API}/blobs",
+                BlobView,
+                body=data,
+                retry_for_s=RETRY_FOR_S,
+                repeatable=True,
             )
         except ClientError:
             return None
@@ -101,7 +106,7 @@ class BlobsWork(Work):
                 f"{API}/tags/{TAG}",
                 TagView,
                 value=body,
-                patience_s=PATIENCE_S,
+                retry_for_s=RETRY_FOR_S,
                 repeatable=True,
             )
         except ClientError:
@@ -112,7 +117,7 @@ class BlobsWork(Work):
     async def _set_replicas(self, client: Client, replicas: str) -> None:
         path, value = f"{API}/tags/{TAG}/attributes/{ATTRIBUTE}", AttributeValue(value=replicas)
         with suppress(ClientError):
-            await client.call("PUT", path, TagView, value=value, patience_s=PATIENCE_S)
+            await client.call("PUT", path, TagView, value=value, retry_for_s=RETRY_FOR_S)
 
     def _content(self, draws: Stream) -> bytes:
         if self.contents and draws.random() < SHARED_CHANCE:
@@ -129,18 +134,18 @@ class BlobsWork(Work):
             end = draws.randrange(start, len(data))
             headers = {"Range": f"bytes={start}-{end}"}
             data = data[start : end + 1]
-        await self._compare(client, blob, data, headers, PATIENCE_S)
+        await self._compare(client, blob, data, headers, RETRY_FOR_S)
 
     async def _compare(
-        self, client: Client, blob: str, data: bytes, headers: Mapping[str, str], patience_s: float
+        self, client: Client, blob: str, data: bytes, headers: Mapping[str, str], retry_for_s: float
     ) -> ClientError | None:
         try:
             response = await client.request(
                 "GET",
                 f"{API}/blobs/{blob}",
                 headers=headers,
-                timeout_s=ATTEMPT_S,
-                patience_s=patience_s,
+                timeout_s=ATTEMPT_TIMEOUT_S,
+                retry_for_s=retry_for_s,
             )
         except ClientError as error:
             return error
@@ -157,15 +162,15 @@ class BlobsWork(Work):
         for blob in draws.sample(blobs, min(len(blobs), READ_AT_REST_MAX)):
             # A node may respond 404 while the nodes with copies are down: repeat until the time
             # limit.
-            trouble: ClientError | None = None
-            end = self.now + RECOVERY_PATIENCE_S
+            error: ClientError | None = None
+            end = self.now + RECOVERY_TIMEOUT_S
             while self.now < end:
-                trouble = await self._compare(client, blob, self.contents[blob], {}, PATIENCE_S)
-                if trouble is None:
+                error = await self._compare(client, blob, self.contents[blob], {}, RETRY_FOR_S)
+                if error is None:
                     break
                 await asyncio.sleep(0.5)
-            if trouble is not None:
-                self.wrong("B1 blob unreadable", f"{blob[:15]}: {trouble}")
+            if error is not None:
+                self.wrong("B1 blob unreadable", f"{blob[:15]}: {error}")
         await self._read_tag(client)
 
     def _is_in_core(self, blob: str) -> bool:
@@ -176,12 +181,12 @@ class BlobsWork(Work):
     async def _read_tag(self, client: Client) -> None:
         try:
             view = await client.call(
-                "GET", f"{API}/tags/{TAG}", TagView, patience_s=RECOVERY_PATIENCE_S
+                "GET", f"{API}/tags/{TAG}", TagView, retry_for_s=RECOVERY_TIMEOUT_S
             )
         except Refused:
             view = TagView(name=TAG, version=0)
         except ClientError as error:
-            self.unanswered(f"reading {TAG}", error)
+            self.timed_out(f"reading {TAG}", error)
             return
         there = dict.fromkeys(urls[0] for urls in view.urls)
         lost = [url for url in self._named if url not in there]

@@ -24,7 +24,7 @@ from peerdisco.messages import WIRE
 from peerdisco_gossip import MemberState
 from peerdisco_sim.run.client import ClientError
 from peerdisco_sim.run.schedule import Value
-from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
+from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 from peerdisco_sim.world.world import World
 from peerdisco_webui.rest.messages import ClusterView
 
@@ -118,7 +118,7 @@ class UpgradeWork(Work):
 
     async def _ask(self) -> None:
         client = self.client()
-        end = self.now + RECOVERY_PATIENCE_S
+        end = self.now + RECOVERY_TIMEOUT_S
         for name in self.arena.core:
             while True:
                 try:
@@ -126,7 +126,7 @@ class UpgradeWork(Work):
                     break
                 except ClientError as error:
                     if self.now > end:
-                        self.unanswered(f"the status of {name}", error)
+                        self.timed_out(f"the status of {name}", error)
                         return
                 await asyncio.sleep(0.5)
             msgspec.json.decode(response.body, type=ClusterView)

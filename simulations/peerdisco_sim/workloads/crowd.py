@@ -17,16 +17,16 @@ from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.run.stored import lacks_claim
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads import programs
-from peerdisco_sim.workloads.jobs import Finished, JobRunner
-from peerdisco_sim.workloads.programs import Program
-from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
+from peerdisco_sim.workloads.jobs import FinishedJob, JobRunner
+from peerdisco_sim.workloads.programs import SampleProgram
+from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 from peerdisco_webui.rest.jobs import JobPage, JobState
 
 DEFAULTS: Mapping[str, Value] = {"users": 4, "jobs_max": 15, "pause_s": 1.5}
 KILL_CHANCE, PURGE_CHANCE, TWIN_CHANCE = 0.15, 0.1, 0.1
 KILL_S_MAX = 1.5
 LOOKED_AT_MAX = 8
-LOOK_PATIENCE_S = 10.0
+OBSERVER_TIMEOUT_S = 10.0
 LIST = f"{API}/jobs?prefix=small&limit=1000"
 
 
@@ -41,7 +41,7 @@ class CrowdWork(Work):
     async def work(self) -> None:
         """Let all users work, then check that all their jobs are listed."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._onlooker())
+            group.create_task(self._observer())
             for number in range(self.number("users")):
                 group.create_task(self._user(number))
         await self.recovered()
@@ -55,7 +55,7 @@ class CrowdWork(Work):
             if self.stopping:
                 return
 
-    async def _onlooker(self) -> None:
+    async def _observer(self) -> None:
         """Another client that sometimes reads the states of jobs and the list, through any node."""
         client, draws = self.client(), self.draws("onlooker")
         runner = JobRunner(self, client)
@@ -64,8 +64,8 @@ class CrowdWork(Work):
             if self._taken and not self.stopping:
                 job = draws.choice(list(self._taken)[-LOOKED_AT_MAX:])
                 with contextlib.suppress(ClientError):
-                    await runner.look(job, 0, patience_s=LOOK_PATIENCE_S)
-                    await client.request("GET", LIST, patience_s=LOOK_PATIENCE_S)
+                    await runner.look(job, 0, retry_for_s=OBSERVER_TIMEOUT_S)
+                    await client.request("GET", LIST, retry_for_s=OBSERVER_TIMEOUT_S)
 
     async def _one(self, client: Client, draws: Stream, job: str) -> None:
         dice = draws.random()
@@ -81,7 +81,9 @@ class CrowdWork(Work):
             if dice > 1.0 - TWIN_CHANCE and not self.stopping:
                 await self._purge_twin(runner, finished, program)
 
-    async def _purge_twin(self, runner: JobRunner, first: Finished, program: Program) -> None:
+    async def _purge_twin(
+        self, runner: JobRunner, first: FinishedJob, program: SampleProgram
+    ) -> None:
         """Run a job again, purge the second one, and read the results of the first."""
         job = first.view.name
         twin = await runner.run(f"{job}-twin", program)
@@ -104,7 +106,7 @@ class CrowdWork(Work):
         """Every job that was ready is in the list of jobs."""
         missing = dict(self._kept)
         client = self.client()
-        end = self.now + RECOVERY_PATIENCE_S
+        end = self.now + RECOVERY_TIMEOUT_S
         while missing and self.now < end:
             try:
                 page = await client.call("GET", LIST, JobPage)

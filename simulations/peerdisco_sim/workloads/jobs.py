@@ -20,20 +20,20 @@ from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import WIRE, Grouping, JobSpec, Stage
 from peerdisco_common.urls import JOB, blob_id, raw_url
 from peerdisco_sim.rules.histories import JobHistory
-from peerdisco_sim.rules.job_model import ACTIVE, UNKNOWN, Kill, Look, Purge, Submit
+from peerdisco_sim.rules.job_model import ACTIVE, UNKNOWN, GetStatus, Kill, Purge, Submit
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.workloads.excuses import destroys_data, hides_data, is_excused, says_changed
-from peerdisco_sim.workloads.programs import Program
+from peerdisco_sim.workloads.programs import SampleProgram
 from peerdisco_sim.workloads.work import API, Work
 from peerdisco_webui.rest.jobs import JobState, JobView, OutputView, Submitted
 
 OWNER = "simulation"
-SUBMIT_PATIENCE_S = 150.0
-WATCH_PATIENCE_S = 150.0
+SUBMIT_TIMEOUT_S = 150.0
+WATCH_TIMEOUT_S = 150.0
 WAIT_S = 5.0
 RUN_S_MAX = 400.0
-RESULT_PATIENCE_S = 120.0
+RESULT_TIMEOUT_S = 120.0
 """For a result that faults have put out of reach."""
 RESULT_PAUSE_S = 0.2
 READ_S = 3.0
@@ -52,7 +52,7 @@ class _Changed(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Finished:
+class FinishedJob:
     """How a job ended.
 
     Attributes:
@@ -75,8 +75,8 @@ class JobRunner:
         self._client = client
 
     async def run(
-        self, name: str, program: Program, *, inputs: tuple[tuple[str, ...], ...] = ()
-    ) -> Finished | None:
+        self, name: str, program: SampleProgram, *, inputs: tuple[tuple[str, ...], ...] = ()
+    ) -> FinishedJob | None:
         """Run a program to its end and check it; None when it has no right result."""
         began = self._work.now
         name = await self.submit(name, program, inputs=inputs)
@@ -96,7 +96,7 @@ class JobRunner:
         return finished
 
     async def submit(
-        self, name: str, program: Program, *, inputs: tuple[tuple[str, ...], ...] = ()
+        self, name: str, program: SampleProgram, *, inputs: tuple[tuple[str, ...], ...] = ()
     ) -> str:
         """Submit until it is acknowledged; its name, or empty when no node accepted it in time."""
         for number in range(NAMES_MAX):
@@ -105,13 +105,13 @@ class JobRunner:
             history = self.history(alias)
             asked = history.began(self._client.name, self._work.now, Submit())
             try:
-                answer = await self._client.call(
+                response = await self._client.call(
                     "POST",
                     f"{API}/jobs",
                     Submitted,
                     body=pack,
                     timeout_s=25.0,
-                    patience_s=SUBMIT_PATIENCE_S,
+                    retry_for_s=SUBMIT_TIMEOUT_S,
                     repeatable=True,
                 )
             except Refused as error:
@@ -120,11 +120,11 @@ class JobRunner:
                 self._work.wrong("J1 job refused", f"{alias}: {error}")
                 return ""
             except ClientError as error:
-                self._work.unanswered(f"submitting {alias}", error)
+                self._work.timed_out(f"submitting {alias}", error)
                 return ""
             history.ended(asked, self._work.now, None)
-            if answer.name != alias:
-                self._work.wrong("J1 wrong name", f"{answer.name} for {alias}")
+            if response.name != alias:
+                self._work.wrong("J1 wrong name", f"{response.name} for {alias}")
             self.taken.append(alias)
             return alias
         self._work.wrong("J5 job never taken", f"{name} was given up {NAMES_MAX} times")
@@ -137,29 +137,29 @@ class JobRunner:
         while view is None or not view.state.is_final:
             since = 0 if view is None else view.version
             try:
-                view = await self.look(name, since, patience_s=WATCH_PATIENCE_S)
+                view = await self.look(name, since, retry_for_s=WATCH_TIMEOUT_S)
             except Refused as error:
                 self._work.wrong("J5 job lost", f"{name}: {error}")
                 return None
             except ClientError as error:
-                self._work.unanswered(f"watching {name}", error)
+                self._work.timed_out(f"watching {name}", error)
                 return None
             if self._work.now > end:
                 self._work.wrong("J3 not ended", f"{name} after {RUN_S_MAX:.0f} s: {view.stages}")
                 return None
         return view
 
-    async def look(self, name: str, since: int, *, patience_s: float) -> JobView:
+    async def look(self, name: str, since: int, *, retry_for_s: float) -> JobView:
         """The job's status, when it is newer than that, or soon; noted for R7. Raises ClientError.
 
         The response may be delayed: it is the state at any time since the request.
         """
         history = self.history(name)
-        asked = history.began(self._client.name, self._work.now, Look())
+        asked = history.began(self._client.name, self._work.now, GetStatus())
         path = f"{API}/jobs/{name}?since={since}&wait_s={WAIT_S:.0f}"
         try:
             view = await self._client.call(
-                "GET", path, JobView, timeout_s=WAIT_S + 15.0, patience_s=patience_s
+                "GET", path, JobView, timeout_s=WAIT_S + 15.0, retry_for_s=retry_for_s
             )
         except ClientError as error:
             if isinstance(error, Refused) and error.status == 404:
@@ -185,17 +185,17 @@ class JobRunner:
         asked = [history.began(self._client.name, self._work.now, action) for action in actions]
         try:
             await self._client.request(
-                method, f"{API}{path}", timeout_s=40.0, patience_s=120.0, repeatable=True
+                method, f"{API}{path}", timeout_s=40.0, retry_for_s=120.0, repeatable=True
             )
         except ClientError as error:
-            self._work.unanswered(f"ending {name}", error)
+            self._work.timed_out(f"ending {name}", error)
             return False
         self._work.operations += 1
         for number in asked:
             history.ended(number, self._work.now, None)
         return True
 
-    async def _fetch_newest(self, view: JobView) -> Finished | None:
+    async def _fetch_newest(self, view: JobView) -> FinishedJob | None:
         """All results. If temporary ones change meanwhile, reading starts again with new URLs."""
         for _ in range(VERSIONS_MAX):
             try:
@@ -207,7 +207,7 @@ class JobRunner:
         self._work.wrong("J1 results keep changing", view.name)
         return None
 
-    async def fetch(self, view: JobView) -> Finished | None:
+    async def fetch(self, view: JobView) -> FinishedJob | None:
         """All results, read record by record; None when one could not be read."""
         records, urls = [], []
         for (url,) in view.results:
@@ -216,11 +216,11 @@ class JobRunner:
                 return None
             urls.append(url)
             records.append(tuple(read_records(BytesIO(body))))
-        return Finished(view, tuple(records), tuple(urls))
+        return FinishedJob(view, tuple(records), tuple(urls))
 
     async def _blob(self, job: str, url: str) -> bytes | None:
         """A result of a ready job. It is asked for again only if faults explain the failure."""
-        end = self._work.now + RESULT_PATIENCE_S
+        end = self._work.now + RESULT_TIMEOUT_S
         arena, is_kept = self._work.arena, url.startswith(JOB)
         while True:
             # A kept output has one copy, which any fault since it was made may have taken.
@@ -251,8 +251,8 @@ class JobRunner:
         path = f"{API}/blobs/{blob_id(url)}"
         if url.startswith(JOB):  # it may have moved
             found = f"{API}/outputs?url={quote(url, safe='')}"
-            path = (await self._client.call("GET", found, OutputView, patience_s=READ_S)).path
-        return (await self._client.request("GET", path, patience_s=READ_S)).body
+            path = (await self._client.call("GET", found, OutputView, retry_for_s=READ_S)).path
+        return (await self._client.request("GET", path, retry_for_s=READ_S)).body
 
     def _has_changed(self, message: str) -> bool:
         """Whether a message says that a job's outputs have changed, and its log confirms that."""
@@ -269,7 +269,7 @@ class JobRunner:
 
     # -- judging -----------------------------------------------------------------------------
 
-    def _judge(self, finished: Finished, program: Program) -> None:
+    def _judge(self, finished: FinishedJob, program: SampleProgram) -> None:
         found = Counter(record for result in finished.records for record in result)
         if found != program.truth:
             lost, extra = program.truth - found, found - program.truth
@@ -283,7 +283,7 @@ class JobRunner:
             if keys != sorted(keys):
                 self._work.wrong("J1 not sorted", finished.view.name)
 
-    async def _judge_side_results(self, view: JobView, program: Program) -> None:
+    async def _judge_side_results(self, view: JobView, program: SampleProgram) -> None:
         """The side results of tasks are there as well, once for each task."""
         found: dict[str, bytes] = {}
         for url in dict.fromkeys(url for _, url in view.side_results):
@@ -295,7 +295,7 @@ class JobRunner:
             detail = f"{view.name}: {found} for {program.side_results}"
             self._work.wrong("J1 wrong side results", detail)
 
-    def _judge_death(self, view: JobView, program: Program, began: float) -> None:
+    def _judge_death(self, view: JobView, program: SampleProgram, began: float) -> None:
         error = view.error
         if view.state is not JobState.DEAD:
             self._work.wrong("J3 not failed", f"{view.name} is {view.state}, its code is broken")
@@ -312,7 +312,7 @@ class JobRunner:
             self._work.wrong("J3 died innocently", detail)
 
 
-def _pack(name: str, program: Program, inputs: tuple[tuple[str, ...], ...]) -> bytes:
+def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]) -> bytes:
     stages = [*(program.stages or (Stage("map", Grouping.SPLIT),))]
     if program.has_reduce and not program.stages:
         stages.append(Stage("reduce", Grouping.GROUP_LABEL))

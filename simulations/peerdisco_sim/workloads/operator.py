@@ -20,7 +20,7 @@ from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 DEFAULTS: Mapping[str, Value] = {"pause_s": 4.0, "nodes_min": 5}
 """Of five nodes, one may be drained and another one down, and three have copies."""
 
-PATIENCE_S = 10.0
+RETRY_FOR_S = 10.0
 
 AMBIGUOUS = 400
 """Two nodes have that name: a machine has lost its disk, and is a new node since."""
@@ -61,7 +61,7 @@ class OperatorWork(Work):
         path = f"{API}/layout" if is_real else f"{API}/layout/plan"
         body = msgspec.json.encode(LayoutRequest(action=action, node=name))
         try:
-            await client.request("POST", path, body=body, patience_s=PATIENCE_S, repeatable=True)
+            await client.request("POST", path, body=body, retry_for_s=RETRY_FOR_S, repeatable=True)
         except ClientError as error:
             return isinstance(error, Refused) and error.status == AMBIGUOUS
         self.operations += 1

@@ -14,10 +14,10 @@ from peerdisco_sim.checkers.taps import before
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.workloads.batch import BatchWork
-from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S
+from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S
 
 PAUSE_S = 4.0
-PATIENCE_S = 10.0
+RETRY_FOR_S = 10.0
 GRACE_S = 1.0
 """So long after its pause a node may send a request that it has just prepared."""
 
@@ -45,31 +45,31 @@ class PausedWork(BatchWork):
         while not self.stopping:
             name = draws.choice(names)
             if name in self._since:
-                await self._resume(client, name, PATIENCE_S)
+                await self._resume(client, name, RETRY_FOR_S)
             elif len(self._since) < len(names) - 1:
                 await self._pause(client, name)
             await self.pause(draws, PAUSE_S)
         await self.recovered()
         for name in list(self._since):
-            if not await self._resume(client, name, RECOVERY_PATIENCE_S) and name in self.arena.up:
+            if not await self._resume(client, name, RECOVERY_TIMEOUT_S) and name in self.arena.up:
                 self.wrong("L1 node stays paused", name)
 
     async def _pause(self, client: Client, name: str) -> None:
         self._since[name] = self.now  # before the answer, which may get lost
-        if await self._ask(client, name, "pause", PATIENCE_S):
+        if await self._ask(client, name, "pause", RETRY_FOR_S):
             self._since[name] = self.now
 
-    async def _resume(self, client: Client, name: str, patience_s: float) -> bool:
+    async def _resume(self, client: Client, name: str, retry_for_s: float) -> bool:
         since = self._since.pop(name)
-        if await self._ask(client, name, "resume", patience_s):
+        if await self._ask(client, name, "resume", retry_for_s):
             return True
         self._since[name] = since
         return False
 
-    async def _ask(self, client: Client, name: str, action: str, patience_s: float) -> bool:
+    async def _ask(self, client: Client, name: str, action: str, retry_for_s: float) -> bool:
         path = f"{API}/nodes/{name}/{action}"
         try:
-            await client.request("POST", path, patience_s=patience_s, repeatable=True)
+            await client.request("POST", path, retry_for_s=retry_for_s, repeatable=True)
         except Refused:  # two nodes have that name: a machine has lost its disk
             return action == "resume"
         except ClientError:

@@ -31,7 +31,7 @@ Functions = Mapping[str, object]
 
 
 @dataclass(frozen=True, slots=True)
-class Program:
+class SampleProgram:
     """A job with its inputs and its answer.
 
     Attributes:
@@ -80,7 +80,7 @@ def add_up(pairs: Iterator[tuple[str, int]], params: object) -> Iterator[tuple[s
     yield from totals.items()
 
 
-def word_count(draws: Stream, inputs: int = 6) -> Program:
+def word_count(draws: Stream, inputs: int = 6) -> SampleProgram:
     """The usual example."""
     words = [f"w{number}" for number in range(draws.choice((3, 40, 300)))]
     texts = tuple(
@@ -89,7 +89,7 @@ def word_count(draws: Stream, inputs: int = 6) -> Program:
     )
     truth = Counter(word for text in texts for word in text.split())
     functions = {"map": count_words, "reduce": add_up}
-    return Program(functions, texts, draws.choice((1, 3, 8)), truth=Counter(truth.items()))
+    return SampleProgram(functions, texts, draws.choice((1, 3, 8)), truth=Counter(truth.items()))
 
 
 # -- sort -----------------------------------------------------------------------------------
@@ -109,7 +109,7 @@ def same(pairs: Iterator[tuple[str, str]], params: object) -> Iterator[tuple[str
     yield from pairs
 
 
-def sort(draws: Stream, inputs: int = 5) -> Program:
+def sort(draws: Stream, inputs: int = 5) -> SampleProgram:
     """Every record has a number of its own, so a lost or doubled one shows."""
     serial = 0
     texts = []
@@ -123,7 +123,7 @@ def sort(draws: Stream, inputs: int = 5) -> Program:
             lines.append(" ".join(pair))
         texts.append("\n".join(lines))
     functions = {"map": keyed, "reduce": same, "sort": True}
-    return Program(functions, tuple(texts), draws.choice((1, 4)), truth=truth, ordered=True)
+    return SampleProgram(functions, tuple(texts), draws.choice((1, 4)), truth=truth, ordered=True)
 
 
 # -- join -----------------------------------------------------------------------------------
@@ -152,7 +152,7 @@ def join(
                 yield key, (one, other)
 
 
-def inner_join(draws: Stream, inputs: int = 4) -> Program:
+def inner_join(draws: Stream, inputs: int = 4) -> SampleProgram:
     """Two tables, joined."""
     keys = draws.choice((5, 60))
     rows = [
@@ -168,7 +168,7 @@ def inner_join(draws: Stream, inputs: int = 4) -> Program:
         if other_side == "R" and other_key == key
     )
     functions = {"map": sides, "reduce": join}
-    return Program(functions, texts, truth=Counter(truth))
+    return SampleProgram(functions, texts, truth=Counter(truth))
 
 
 # -- PageRank -------------------------------------------------------------------------------
@@ -289,7 +289,7 @@ def write_totals(interface: Any, totals: Counter[str]) -> None:
         interface.output(0).add(*record)
 
 
-def pipeline(draws: Stream, inputs: int = 6) -> Program:
+def pipeline(draws: Stream, inputs: int = 6) -> SampleProgram:
     """Word counts in four stages, whose functions depend on a server."""
     counted = word_count(draws, inputs)
     cores = draws.choice((None, 2, 5))
@@ -316,7 +316,7 @@ def pipeline(draws: Stream, inputs: int = 6) -> Program:
             "priority": draws.choice((None, 1)),
         }
     )
-    return Program(
+    return SampleProgram(
         plan.functions,
         counted.texts,
         truth=Counter((word, 2 * number) for word, number in counted.truth),
@@ -336,17 +336,17 @@ def again(pair: tuple[str, int], params: object) -> Iterator[tuple[str, int]]:
     yield pair
 
 
-def reader(truth: Counter[Any]) -> Program:
+def reader(truth: Counter[Any]) -> SampleProgram:
     """A program that reads the results of another one, which are sums by key."""
-    return Program({"map": again, "reduce": add_up}, (), 2, truth=truth)
+    return SampleProgram({"map": again, "reduce": add_up}, (), 2, truth=truth)
 
 
-def foreign(draws: Stream) -> Program:
+def foreign(draws: Stream) -> SampleProgram:
     """Word counts by a worker in another language."""
     counted = word_count(draws)
     jobdict = {"prefix": "foreign", "owner": "", "worker": "job", "pipeline": [], "inputs": []}
     pack = build_disco(jobdict, {"job": b""}, {})
-    return Program({DISCO_PACK: pack}, counted.texts, truth=counted.truth, stages=STAGES)
+    return SampleProgram({DISCO_PACK: pack}, counted.texts, truth=counted.truth, stages=STAGES)
 
 
 # -- users' own mistakes --------------------------------------------------------------------
@@ -394,15 +394,15 @@ MISTAKES: tuple[tuple[Functions, str], ...] = (
 """Functions that fail, and a part of the message that their author must get."""
 
 
-def mistake(draws: Stream) -> Program:
+def mistake(draws: Stream) -> SampleProgram:
     """A job that must fail because of its own code, with that message."""
     functions, message = draws.choice(MISTAKES)
     texts = ["some words to read", "and some more", "words and words"]
     texts.insert(draws.randrange(4), "here is poison for you")
-    return Program(functions, tuple(texts), 2, fails=message or " ")
+    return SampleProgram(functions, tuple(texts), 2, fails=message or " ")
 
 
-PROGRAMS: Mapping[str, Callable[[Stream], Program]] = {
+PROGRAMS: Mapping[str, Callable[[Stream], SampleProgram]] = {
     "wordcount": word_count,
     "sort": sort,
     "join": inner_join,

@@ -17,7 +17,7 @@ from peerdisco.client.submitting.stages import Stage
 from peerdisco.functions import Task
 from peerdisco.messages import Grouping
 from peerdisco_sim.streams import Stream
-from peerdisco_sim.workloads.programs import Program
+from peerdisco_sim.workloads.programs import SampleProgram
 
 INPUTS = 6
 FLAKY = 9
@@ -61,7 +61,7 @@ def as_lines(stream: BinaryIO, label: int, url: str) -> _Lines:
     return _Lines(stream, label, url)
 
 
-def scattered(draws: Stream) -> Program:
+def scattered(draws: Stream) -> SampleProgram:
     """Two to four stages of any groupings. With few records, labels come and go."""
     each = draws.choice((1, 3, 40))
     numbers = range(INPUTS * each)
@@ -82,7 +82,7 @@ def scattered(draws: Stream) -> Program:
     ]
     plan = planned({"pipeline": pipeline, "params": 2 if count > 2 else 5, "retries": 20})
     truth: Counter[Any] = Counter((number, 1) for number in numbers)
-    return Program(
+    return SampleProgram(
         plan.functions,
         texts,
         truth=truth,

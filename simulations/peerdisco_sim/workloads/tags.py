@@ -16,18 +16,17 @@ from peerdisco_dht.tags.head import TAIL_MAX
 from peerdisco_sim.rules.histories import AppendHistory, TagHistory
 from peerdisco_sim.rules.linearizability import NEVER
 from peerdisco_sim.rules.list_append import Append, Read
-from peerdisco_sim.rules.tag_model import Append as Put
-from peerdisco_sim.rules.tag_model import Delete, Done, Get, Replace, Seen, Undelete
+from peerdisco_sim.rules.tag_model import AddEntry, Delete, Done, Get, Replace, Seen, Undelete
 from peerdisco_sim.run.client import Client, ClientError, Refused, Unavailable
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
-from peerdisco_sim.workloads.work import API, RECOVERY_PATIENCE_S, Work
+from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 from peerdisco_webui.rest.messages import Append as AppendBody
 from peerdisco_webui.rest.messages import Replace as ReplaceBody
 from peerdisco_webui.rest.messages import TagPage, TagView
 
 DEFAULTS: Mapping[str, Value] = {"clients": 4, "lists": 2, "mixed": 2, "pause_s": 0.3}
-PATIENCE_S = 8.0
+RETRY_FOR_S = 8.0
 SESSION_OPERATIONS = 40
 """After so many a client begins a new session, as a new run of a program does."""
 
@@ -55,7 +54,7 @@ class TagsWork(Work):
         self.arena.histories.update({**self._lists, **self._mixed})
         async with asyncio.TaskGroup() as group:
             for number in range(self.number("clients")):
-                group.create_task(_Program(self, number).run())
+                group.create_task(_TagClient(self, number).run())
         await self.recovered()
         await self._read_all()
 
@@ -72,12 +71,12 @@ class TagsWork(Work):
     async def _final(self, client: Client, name: str) -> tuple[str, ...] | None:
         try:
             view = await client.call(
-                "GET", f"{API}/tags/{name}", TagView, patience_s=RECOVERY_PATIENCE_S
+                "GET", f"{API}/tags/{name}", TagView, retry_for_s=RECOVERY_TIMEOUT_S
             )
         except Refused as error:
             self.wrong("B5 tag lost", f"{name} was appended to, and now: {error}")
         except ClientError as error:
-            self.unanswered(f"reading {name}", error)
+            self.timed_out(f"reading {name}", error)
         else:
             return values_of(view)
         return None
@@ -86,20 +85,20 @@ class TagsWork(Work):
         """Every list that was appended to is in the listing."""
         try:
             page = await client.call(
-                "GET", f"{API}/tags?prefix=sim:list", TagPage, patience_s=RECOVERY_PATIENCE_S
+                "GET", f"{API}/tags?prefix=sim:list", TagPage, retry_for_s=RECOVERY_TIMEOUT_S
             )
         except ClientError as error:
-            self.unanswered("listing tags", error)
+            self.timed_out("listing tags", error)
             return
         for name, history in self._lists.items():
             if history.final and name not in page.names and not page.missing:
                 self.wrong("B5 tag not listed", f"{name} is not in {page.names}")
-        strangers = [name for name in page.names if name not in self._lists]
-        if strangers:
-            self.wrong("B3 phantom tag", f"{strangers}")
+        phantoms = [name for name in page.names if name not in self._lists]
+        if phantoms:
+            self.wrong("B3 phantom tag", f"{phantoms}")
 
 
-class _Program:
+class _TagClient:
     """One client process."""
 
     def __init__(self, work: TagsWork, number: int) -> None:
@@ -163,7 +162,7 @@ class _Program:
         call = self._work.now
         try:
             view = await self._client.call(
-                "GET", f"{API}/tags/{name}", TagView, patience_s=PATIENCE_S
+                "GET", f"{API}/tags/{name}", TagView, retry_for_s=RETRY_FOR_S
             )
         except Refused:
             values: tuple[str, ...] = ()
@@ -196,7 +195,7 @@ class _Program:
         seen = Seen(None)
         try:
             view = await self._client.call(
-                "GET", f"{API}/tags/{name}", TagView, patience_s=PATIENCE_S
+                "GET", f"{API}/tags/{name}", TagView, retry_for_s=RETRY_FOR_S
             )
             seen = Seen(values_of(view), view.version)
         except Refused:
@@ -210,7 +209,7 @@ class _Program:
     async def _put(self, name: str, history: TagHistory, *, unique: bool) -> None:
         # A unique value is drawn from a few, so that it is often there already.
         value = f"u{self._draws.randrange(6)}" if unique else self._value()
-        number = history.began(self._name, self._work.now, Put(value, unique))
+        number = history.began(self._name, self._work.now, AddEntry(value, unique))
         session, sequence = self._operation_id()
         body = AppendBody(
             urls=entries_of((value,)), unique=unique, session=session, sequence=sequence
@@ -267,10 +266,10 @@ class _Program:
     async def _send(self, method: str, name: str, body: object, *, repeatable: bool) -> TagView:
         path = f"{API}/tags/{name}"
         if method == "DELETE":
-            await self._client.request(method, path, patience_s=PATIENCE_S, repeatable=repeatable)
+            await self._client.request(method, path, retry_for_s=RETRY_FOR_S, repeatable=repeatable)
             return TagView(name=name, version=0)
         return await self._client.call(
-            method, path, TagView, value=body, patience_s=PATIENCE_S, repeatable=repeatable
+            method, path, TagView, value=body, retry_for_s=RETRY_FOR_S, repeatable=repeatable
         )
 
     def _value(self) -> str:

@@ -14,11 +14,11 @@ from peerdisco_common.urls import blob_id, blob_url
 from peerdisco_sim.run.client import Client, ClientError
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
-from peerdisco_sim.workloads.blobs import PATIENCE_S, BlobsWork
+from peerdisco_sim.workloads.blobs import RETRY_FOR_S, BlobsWork
 from peerdisco_sim.workloads.work import API
 from peerdisco_webui.rest.messages import Replace, TagView
 
-SHORT_LIVES: Mapping[str, Value] = {
+SHORT_LEASES: Mapping[str, Value] = {
     "storage.lease_s": 12.0,
     "storage.trash_s": 3.0,
     "storage.collection_interval_s": 4.0,
@@ -27,7 +27,7 @@ SHORT_LIVES: Mapping[str, Value] = {
 """The knobs of such a run."""
 
 NEWEST = "sim:newest"
-HESITATION_S = 2.0
+NAMING_DELAY_S = 2.0
 KEPT, AGAIN = 0.3, 0.6
 """The chances that a new blob is kept at once, and that an older one is."""
 
@@ -37,7 +37,7 @@ class TurnoverWork(BlobsWork):
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__(params, name="turnover")
-        self._passing: list[str] = []
+        self._short_lived: list[str] = []
 
     def lasting(self) -> list[str]:
         """Blobs that the growing tag certainly names."""
@@ -47,15 +47,15 @@ class TurnoverWork(BlobsWork):
         blob = await self._upload(client, self._content(draws))
         if blob is None:
             return
-        await self.pause(draws, HESITATION_S)
+        await self.pause(draws, NAMING_DELAY_S)
         if draws.random() < KEPT:
             await self._name(client, blob)
             return
         body = Replace(urls=((blob_url(blob),),))
         with suppress(ClientError):
             await client.call(
-                "PUT", f"{API}/tags/{NEWEST}", TagView, value=body, patience_s=PATIENCE_S
+                "PUT", f"{API}/tags/{NEWEST}", TagView, value=body, retry_for_s=RETRY_FOR_S
             )
-        self._passing.append(blob)
+        self._short_lived.append(blob)
         if draws.random() < AGAIN:
-            await self._name(client, draws.choice(self._passing))
+            await self._name(client, draws.choice(self._short_lived))

@@ -13,7 +13,7 @@ from peerdisco_sim.streams import Stream
 
 T = TypeVar("T")
 API = "/api/v1"
-RECOVERY_PATIENCE_S = 120.0
+RECOVERY_TIMEOUT_S = 120.0
 """How long a request may take once the core is healed; then a missing response is a violation."""
 
 
@@ -107,6 +107,6 @@ class Work:
         """A response was wrong."""
         self.arena.fail(rule, f"{self.name}: {detail}", node)
 
-    def unanswered(self, what: str, error: ClientError) -> None:
+    def timed_out(self, what: str, error: ClientError) -> None:
         """The healed core did not respond in time."""
         self.wrong("L1 no answer from a healed core", f"{what}: {error}")

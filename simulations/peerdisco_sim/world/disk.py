@@ -37,10 +37,10 @@ _SYNC_S_MIN, _SYNC_S_MAX = 0.5e-3, 5e-3
 
 
 CAPACITY_BYTES = 32 << 30
-TROUBLE = (errno.EIO, errno.ENOSPC)
+DEVICE_ERRNOS = (errno.EIO, errno.ENOSPC)
 """The errors of a disk that is present."""
 
-TROUBLE_S = 10.0
+ERROR_GRACE_S = 10.0
 """For so long after a disk error, a node may log it or end because of it."""
 
 
@@ -220,7 +220,7 @@ class SimDisk:
     @property
     def has_just_failed(self) -> bool:
         """Whether an error on the machine may now be caused by its disk."""
-        return self.world.now - self.failed_at <= TROUBLE_S
+        return self.world.now - self.failed_at <= ERROR_GRACE_S
 
     def corrupt(self, path: str) -> None:
         """Flip one bit of a file, silently."""

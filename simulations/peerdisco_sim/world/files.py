@@ -134,7 +134,7 @@ class _Writer(_Raw):
         return len(content)
 
 
-def _like_the_system(*owners: object) -> None:
+def _hide_frames(*owners: object) -> None:
     """Let the frames of these look like the interpreter's own.
 
     On a real machine there is nothing between the product's call and the system's error, and the
@@ -146,4 +146,4 @@ def _like_the_system(*owners: object) -> None:
                 value.__code__ = value.__code__.replace(co_filename="<frozen simulated system>")
 
 
-_like_the_system(SimFiles, _Raw, _Reader, _Writer, FileSystem, filesystem)
+_hide_frames(SimFiles, _Raw, _Reader, _Writer, FileSystem, filesystem)

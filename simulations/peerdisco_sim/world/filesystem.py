@@ -154,10 +154,10 @@ class FileSystem:
     @property
     def free_bytes(self) -> int:
         """How much more can be written."""
-        return max(0, self.room_bytes - self.metadata_bytes)
+        return max(0, self.unused_bytes - self.metadata_bytes)
 
     @property
-    def room_bytes(self) -> int:
+    def unused_bytes(self) -> int:
         """How much more the metadata may take."""
         used = self._used_bytes + self.reserved_bytes + self.foreign_bytes
         return max(0, self.capacity_bytes - used)
@@ -187,12 +187,12 @@ class FileSystem:
 
     def write(self, inode: Inode, offset: int, data: bytes, *, is_metadata: bool = False) -> None:
         """Write what fits; raises OSError (ENOSPC) after that when it was not all."""
-        room = self.room_bytes if is_metadata else self.free_bytes
+        available = self.unused_bytes if is_metadata else self.free_bytes
         growth = max(0, offset + len(data) - len(inode.data))
-        missing = growth - room
+        missing = growth - available
         if missing > 0:
             data = data[: len(data) - missing]
-        self._used_bytes += min(growth, room)
+        self._used_bytes += min(growth, available)
         if data:
             inode.write(offset, data)
         if missing > 0:

@@ -53,23 +53,23 @@ class SimForeignTask(Task):
         self._give(inputs)
         conversation = Conversation(facts, inputs, print, take)
         frames, worker = FrameReader(), self._worker()
-        said = next(worker)
+        written = next(worker)
         while True:
-            frames.feed(said)
+            frames.feed(written)
             frame = frames.next()
             assert frame is not None
-            reply = conversation.answer(frame)
+            response = conversation.answer(frame)
             if conversation.done:
                 return segments
             while conversation.is_waiting:
                 yield from self._wait_for_more()
                 self._give(inputs)
-                reply = conversation.release()
-            frames.feed(reply)
-            answer = frames.next()
-            assert answer is not None
+                response = conversation.release()
+            frames.feed(response)
+            received = frames.next()
+            assert received is not None
             yield
-            said = worker.send(payload_of(answer))
+            written = worker.send(payload_of(received))
 
     def _give(self, inputs: Inputs) -> None:
         """Let the worker know of the inputs that have arrived."""

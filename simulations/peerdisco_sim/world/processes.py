@@ -165,7 +165,7 @@ class SimProcess:
         self._outbox: collections.deque[bytes] = collections.deque()
         self._responses: Generator[bytes, bytes | None, None] | None = None
         self._request_bytes = 0
-        self._is_asking = False
+        self._wants_input = False
         self._computing = False
         self._hanging = False
         self._leaked = 0.0
@@ -224,7 +224,7 @@ class SimProcess:
         """Compute the next response if there is one to compute and room for it."""
         if self._computing or self._status.done() or self._hanging:
             return
-        needs_frame = self._responses is None or self._is_asking
+        needs_frame = self._responses is None or self._wants_input
         if len(self._outbox) >= _OUTBOX_FRAMES_MAX or (needs_frame and not self._inbox):
             return
         self._computing = True
@@ -256,13 +256,15 @@ class SimProcess:
         """The next response of the worker's code; None when it has handled its request."""
         if self._service is None:
             self._service = self._factory(self._files)
-        answer = None
+        next_input = None
         if self._responses is None:
             self._responses = self._service.handle(self._next_frame())
-        elif self._is_asking:
-            answer = self._next_frame()
-        response = next(self._responses, None) if answer is None else self._responses.send(answer)
-        self._is_asking = response == _INPUTS_WANTED
+        elif self._wants_input:
+            next_input = self._next_frame()
+        response = (
+            next(self._responses, None) if next_input is None else self._responses.send(next_input)
+        )
+        self._wants_input = response == _INPUTS_WANTED
         return response
 
     def _next_frame(self) -> bytes:

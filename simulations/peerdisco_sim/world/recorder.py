@@ -62,7 +62,7 @@ class Recorder:
         self._subscribers.append(callback)
 
 
-class _ToRecord(logging.Handler):
+class _RecordingHandler(logging.Handler):
     """Notes each log record as an event of kind `log`."""
 
     def __init__(self, world: World, recorder: Recorder, level: int) -> None:
@@ -85,7 +85,7 @@ def recorded(world: World, recorder: Recorder, level: int) -> Iterator[None]:
     """Record what is logged at that level or above, instead of writing it anywhere."""
     root = logging.getLogger()
     before, handlers = root.level, root.handlers
-    root.handlers = [_ToRecord(world, recorder, level)]
+    root.handlers = [_RecordingHandler(world, recorder, level)]
     root.setLevel(level)
     try:
         yield

@@ -25,7 +25,7 @@ _PENDING_BATCHES_MAX = 100_000
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
+class WriteBatch:
     """The pairs of one call of `commit`, and its future."""
 
     writes: tuple[Write, ...]
@@ -46,7 +46,7 @@ class StoreFile:
         self._draws = node.world.stream(node.name, "store", name)
         self._values: dict[bytes, bytes] = {}
         self._keys: list[bytes] = []
-        self._doubtful: list[Batch] = []
+        self._undecided: list[WriteBatch] = []
         self._opened: SimStore | None = None
 
     def open(self) -> SimStore:
@@ -72,13 +72,13 @@ class StoreFile:
             keys.reverse()
         return [(key, self._values[key]) for key in keys[:limit]]
 
-    def begin(self, batches: Sequence[Batch]) -> None:
+    def begin(self, batches: Sequence[WriteBatch]) -> None:
         """The batches are on their way to the disk: from now on a crash decides about them."""
-        self._doubtful = list(batches)
+        self._undecided = list(batches)
 
     def finish(self) -> None:
         """They are durable."""
-        batches, self._doubtful = self._doubtful, []
+        batches, self._undecided = self._undecided, []
         for batch in batches:
             for key, value in batch.writes:
                 self._apply(key, value)
@@ -92,9 +92,9 @@ class StoreFile:
         """No further loss: committed data was synced."""
 
     def _decide(self) -> None:
-        if self._doubtful and self._draws.random() < 0.5:
+        if self._undecided and self._draws.random() < 0.5:
             self.finish()
-        self._doubtful = []
+        self._undecided = []
 
     def _apply(self, key: bytes, value: bytes | None) -> None:
         before = self._values.pop(key, None)
@@ -115,8 +115,8 @@ class SimStore:
 
     def __init__(self, file: StoreFile) -> None:
         self._file = file
-        self._pending: list[Batch] = []
-        self._in_flight: list[Batch] = []
+        self._pending: list[WriteBatch] = []
+        self._in_flight: list[WriteBatch] = []
         self._failure: OSError | None = None
         self._idle: asyncio.Future[None] | None = None
         """What `close` waits for."""
@@ -145,7 +145,7 @@ class SimStore:
         if len(self._pending) >= _PENDING_BATCHES_MAX:
             raise OSError(errno.EAGAIN, f"{_PENDING_BATCHES_MAX} batches already wait")
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._pending.append(Batch(tuple(writes), done))
+        self._pending.append(WriteBatch(tuple(writes), done))
         self._start()
         await done  # a cancelled caller stops waiting; the writes go on
 
@@ -177,7 +177,7 @@ class SimStore:
     def _finished(self, size: int) -> None:
         disk = self._file.disk
         number = disk.error("sync") or disk.error("write")
-        if size > disk.files.room_bytes:
+        if size > disk.files.unused_bytes:
             number = number or errno.ENOSPC
             disk.count_error()
         if number:

@@ -254,7 +254,7 @@ class World:
         self._halted = bool(self.failures) and not self.closing
         outer_loop = asyncio_events._get_running_loop()
         outer_hooks = sys.get_asyncgen_hooks()
-        with self._ambient.lent():
+        with self._ambient.installed():
             try:
                 self._drive(until)
             finally:
@@ -277,7 +277,7 @@ class World:
                     self._hold(loop, handle)
                     continue
                 if loop.held:
-                    handle = _change_places(loop, handle)
+                    handle = _oldest_first(loop, handle)
                 if loop.cost_s:
                     loop.busy_until = self.now + loop.cost_s
                 if loop is not self._entered:
@@ -360,7 +360,7 @@ class World:
         if self._collector_was_on is None:
             self._collector_was_on = gc.isenabled()
             gc.disable()
-            self._ambient.look_around()  # before freezing, which hides objects from it
+            self._ambient.scan_modules()  # before freezing, which hides objects from it
             gc.freeze()
 
     def close(self) -> None:
@@ -401,7 +401,7 @@ class World:
         self.close()
 
 
-def _change_places(loop: NodeLoop, handle: asyncio.Handle) -> asyncio.Handle:
+def _oldest_first(loop: NodeLoop, handle: asyncio.Handle) -> asyncio.Handle:
     """The first of those that wait, which goes before this one: no real loop turns them round."""
     loop.held.append(handle)
     while (first := loop.held.popleft())._cancelled:

@@ -39,7 +39,7 @@ class Range:
         return round(value) if isinstance(self.least, int) else round(value, 4)
 
 
-KNOBS: Mapping[str, Range] = {
+RANGES: Mapping[str, Range] = {
     "gossip.indirect_probes": Range(1, 5),
     "gossip.suspicion_mult": Range(3.0, 8.0),
     "gossip.gossip_fanout": Range(1, 6),
@@ -102,14 +102,14 @@ KNOBS: Mapping[str, Range] = {
 }
 """Nodes ask for each at boot, which a test verifies: other names would have no effect."""
 
-PROMISES = ("storage.lease_s",)
+GUARANTEES = ("storage.lease_s",)
 """These change the guarantees: a schedule may turn them together with workloads that expect it."""
 
-BY_NAME = ("coordination.job.retries",)
+EXPLICIT_ONLY = ("coordination.job.retries",)
 """Jobs may fail under these: no seed turns them, but a schedule may."""
 
 
-USUAL: Mapping[str, Value] = {
+SIMULATOR_DEFAULTS: Mapping[str, Value] = {
     "storage.repair_interval_s": 20.0,
     "coordination.garbage_interval_s": 20.0,
     "storage.scrub_period_s": 20.0,
@@ -118,22 +118,22 @@ USUAL: Mapping[str, Value] = {
 two weeks must run several times in one or two minutes."""
 
 
-def knobs_of(values: Mapping[str, Value]) -> SettingLookup:
+def lookup_of(values: Mapping[str, Value]) -> SettingLookup:
     """The knob that answers with these values, else the usual ones, else the defaults."""
-    values = {**USUAL, **values}
+    values = {**SIMULATOR_DEFAULTS, **values}
 
-    def knob(name: str, default: T) -> T:
+    def lookup(name: str, default: T) -> T:
         value = values.get(name, default)
         # Ends of ranges come through JSON: 4 for 4.0.
         return type(default)(value) if value is not default else default  # type: ignore[call-arg]  # a number, see peerdisco.overrides
 
-    return knob
+    return lookup
 
 
-def draw_knobs(draws: Stream, share: float) -> dict[str, Value]:
+def draw_settings(draws: Stream, share: float) -> dict[str, Value]:
     """Values for about that share of all knobs."""
     chosen: dict[str, Value] = {}
-    for name, allowed in KNOBS.items():
+    for name, allowed in RANGES.items():
         if draws.random() < share:
             chosen[name] = allowed.draw(draws)
     return chosen
