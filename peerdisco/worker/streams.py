@@ -26,7 +26,7 @@ from peerdisco.dataflow.texts.texts import HEAD_BYTES
 from peerdisco.functions.streams import task_input_stream, task_output_stream
 from peerdisco.job_options import BYTES
 from peerdisco.util import argument_count, call_reader
-from peerdisco.worker.loading import BadFunctions
+from peerdisco.worker.loading import BadFunctions, WorkerOptions
 from peerdisco.worker.messages import InputKind, LocalInput
 
 if TYPE_CHECKING:
