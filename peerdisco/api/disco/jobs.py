@@ -7,23 +7,24 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import NamedTuple
 
 import msgspec
 from aiohttp import web
 
 from peerdisco import jobpack
-from peerdisco.api.disco.cleaned import cleaned_jobs, is_cleaned, mark_cleaned
 from peerdisco.api.disco.event_logs import EventLogs, as_disco
 from peerdisco.api.disco.outputs import DiscoOutputs, results_of
-from peerdisco.api.disco.repeated import Repeated
 from peerdisco.api.disco.wire import read_value
 from peerdisco.api.failures import translated
 from peerdisco.api.jobs import STATES, JobsApi
 from peerdisco.api.outputs import OutputsApi
 from peerdisco.api.submissions import PREFIX_CHARACTERS_MAX, Submissions
 from peerdisco.coordination import JobRefused, JobStatus, JobUnreachable, NoSuchJob
+from peerdisco.coordination.archive import CLEANED_TAG
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.foreign import DISCO_PACK
@@ -55,6 +56,10 @@ DIGITS_MAX = 9
 """Of a setting."""
 INPUT_STAGE = "input"
 """The only stage of a job whose pack has none. It has no tasks."""
+KEPT_MAX = 100
+REPEATED_S = 1800.0
+"""So long a client tries; a pack that comes later was sent by somebody who wants another job."""
+TAGS_PAGE = 10_000
 
 
 class DiscoJobs:
@@ -154,7 +159,7 @@ class DiscoJobs:
         """[time, status, name] of each job, newest first; status 503 if some may be missing."""
         del request
         jobs = await self._views.all_jobs()
-        cleaned = await cleaned_jobs(self._storage)
+        cleaned = await _cleaned_jobs(self._storage)
         shown = [job for job in jobs if job.name not in cleaned]
         return json_response([[int(job.submitted_at), job.state.value, job.name] for job in shown])
 
@@ -261,7 +266,7 @@ class DiscoJobs:
             with suppress(NoSuchJob):
                 if _is_active(status):  # one that is ready would lose temporary results
                     await self._jobs.kill(status.name)
-                await mark_cleaned(self._storage, status.name)
+                await _mark_cleaned(self._storage, status.name)
         return json_response("")
 
     async def purge(self, request: web.Request) -> web.StreamResponse:
@@ -274,7 +279,7 @@ class DiscoJobs:
         """A job, unless there is none of that name or it was cleaned."""
         status = await self._outputs.find(name)
         has_ended = status is not None and not _is_active(status)
-        return None if has_ended and await is_cleaned(self._storage, name) else status
+        return None if has_ended and await _is_cleaned(self._storage, name) else status
 
     async def _named(self, request: web.Request) -> JobStatus:
         status = await self._find(request.query.get("name", ""))
@@ -314,6 +319,83 @@ class DiscoJobs:
                     if len(data) > jobpack.header_end(data):
                         break
         return jobpack.parse(data, python=None).spec
+
+
+class _Submission(NamedTuple):
+    job: JobSpec
+    request: web.Request | None
+    """None once it was answered with "unknown"."""
+    began: float
+
+
+class Repeated:
+    """Jobs that may have been accepted although their clients know no name.
+
+    After status 503 or a lost connection a client sends the same pack again, which then is the same
+    job. A pack that comes again after its sender got a name is a new one.
+    """
+
+    def __init__(self) -> None:
+        self._submissions: OrderedDict[bytes, _Submission] = OrderedDict()
+
+    def begin(self, digest: bytes, job: JobSpec, request: web.Request) -> None:
+        """A job for the pack with that digest is being submitted."""
+        self._submissions[digest] = _Submission(job, request, _now())
+        if len(self._submissions) > KEPT_MAX:
+            self._submissions.popitem(last=False)
+
+    def end(self, digest: bytes, request: web.Request, *, is_known: bool) -> None:
+        """The request is answered now: with the name or a refusal, or else with "unknown"."""
+        if is_known and not _is_gone(request):
+            self._submissions.pop(digest, None)
+        elif digest in self._submissions:
+            self._submissions[digest] = self._submissions[digest]._replace(request=None)
+
+    def take(self, digest: bytes) -> JobSpec | None:
+        """The job that a pack with that digest repeats."""
+        found = self._submissions.get(digest)
+        if found is None or (found.request is not None and not _is_gone(found.request)):
+            return None  # also if two clients send the same pack at once
+        del self._submissions[digest]
+        return found.job if _now() - found.began < REPEATED_S else None
+
+
+def _is_gone(request: web.Request) -> bool:
+    return request.transport is None or request.transport.is_closing()
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+async def _mark_cleaned(storage: Storage, job: str) -> None:
+    """Hide a job from Disco's clients; its results stay readable. Raises ApiError.
+
+    The mark is an empty tag, so that all nodes agree; a purge deletes it. While these tags cannot
+    be read, cleaned jobs are shown: that is better than failing for all other jobs.
+    """
+    with translated(f"the tag {CLEANED_TAG}{job}"):
+        await storage.tags.replace(CLEANED_TAG + job, ())
+
+
+async def _is_cleaned(storage: Storage, job: str) -> bool:
+    """Whether a job is hidden."""
+    with suppress(ApiError), translated():
+        await storage.tags.get(CLEANED_TAG + job)
+        return True
+    return False
+
+
+async def _cleaned_jobs(storage: Storage) -> set[str]:
+    """The names of all that are."""
+    found: set[str] = set()
+    after: str | None = ""
+    with suppress(ApiError), translated():
+        while after is not None:
+            page = await storage.tags.list(CLEANED_TAG, after=after, limit=TAGS_PAGE)
+            found.update(name.removeprefix(CLEANED_TAG) for name in page.names)
+            after = page.next or None
+    return found
 
 
 def _runnable(body: bytes) -> DiscoPack:

@@ -15,13 +15,15 @@ from contextlib import suppress
 from aiohttp import web
 
 from peerdisco.api.cluster import ClusterApi
-from peerdisco.api.disco.hosted import hosted_tags
 from peerdisco.api.disco.wire import read_value
+from peerdisco.api.failures import translated
 from peerdisco.api.jobs import JobsApi
 from peerdisco.api.nodes import NodesApi
 from peerdisco.api.storage import StorageApi
 from peerdisco.status.slots import SLOTS_MAX
-from peerdisco_dht import NodeState, Storage
+from peerdisco_common.urls import BLOB
+from peerdisco_dht import Denied, NodeState, NoSuchTag, Storage, key_of_name
+from peerdisco_dht.tags.tags import PREFIX
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -41,6 +43,7 @@ KIB = 1024
 TABLE_MAX = 10_000
 """Nodes in a table with ranges."""
 NAME_CHARACTERS_MAX = 400
+TAGS_PAGE = 1000
 
 _RANGE = re.compile(r"(?P<prefix>.*?)(?P<first>[0-9]{1,9}):(?P<last>[0-9]{1,9})")
 
@@ -198,7 +201,7 @@ class DiscoNodes:
         if self._reads_tags.locked():
             raise Refused(503, "Temporary server error. Try again.")
         async with self._reads_tags:
-            return json_response(await hosted_tags(self._files, ids[0]))
+            return json_response(await _hosted_tags(self._files, ids[0]))
 
     async def _change(self, request: web.Request, action: LayoutAction) -> web.StreamResponse:
         if (name := await self._known(request)) is not None:
@@ -225,6 +228,29 @@ class DiscoNodes:
                 for attempt in (await self._jobs.status(job)).attempts:
                     tasks[attempt.node].append(job)
         return tasks
+
+
+async def _hosted_tags(storage: Storage, node: str) -> list[str]:
+    """Their names, in order. Of tags with a read token only the tag itself is looked at."""
+    found: list[str] = []
+    after: str | None = ""
+    with translated("the tags"):
+        while after is not None:
+            page = await storage.tags.list(after=after, limit=TAGS_PAGE)
+            found += [name for name in page.names if await _is_hosted(storage, name, node)]
+            after = page.next or None
+    return found
+
+
+async def _is_hosted(storage: Storage, name: str, node: str) -> bool:
+    if node in storage.replica_set(key_of_name(PREFIX + name)):
+        return True
+    try:
+        entries = (await storage.tags.get(name)).urls
+    except (NoSuchTag, Denied):
+        return False
+    blobs = (url.removeprefix(BLOB) for urls in entries for url in urls if url.startswith(BLOB))
+    return any(node in storage.blobs.replica_set(blob) for blob in blobs)
 
 
 def _slots(member: MemberView) -> int:
