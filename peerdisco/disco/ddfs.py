@@ -19,6 +19,7 @@ from peerdisco.disco.settings import DiscoSettings, peer_of
 from peerdisco.disco.util import iterify
 from peerdisco.disco.worker.files import describing
 from peerdisco.worker.streams import chained
+from peerdisco_common.urls import DISCO, RAW
 from peerdisco_webui.rest.disco_urls import disco_tag_url
 
 Entries = list[list[str]]
@@ -141,7 +142,7 @@ class DDFS:
         urls = [input_url(url) if isinstance(url, str) else url for url in iterify(urls)]
         if reader is not None or input_stream:
             reader = partial(_read, (*describing(input_stream, reader), reader), params)
-        elif all(isinstance(url, str) and url.startswith("raw://") for url in urls):
+        elif all(isinstance(url, str) and url.startswith(RAW) for url in urls):
             reader = _text
         more["reader"] = reader
         stored, chunks = self._files.chunk(tag, urls, *arguments, **more)
@@ -173,7 +174,7 @@ def _urls(tag: Any) -> list[str]:
 
 def _outward(entry: Sequence[str]) -> list[str]:
     """An entry as Disco's programs read it."""
-    urls = sorted(entry, key=lambda url: not url.startswith("disco://"))
+    urls = sorted(entry, key=lambda url: not url.startswith(DISCO))
     return [url.removeprefix(TEXT) for url in urls]
 
 

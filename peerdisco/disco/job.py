@@ -28,6 +28,7 @@ from peerdisco.disco.worker.arguments import ELSEWHERE, WITHOUT_EFFECT, adapted,
 from peerdisco.disco.worker.classic import worker as classic
 from peerdisco.disco.worker.stages import as_pipeline, chosen, overridden
 from peerdisco.job_options import FUNCTION_OPTIONS, OPTIONS
+from peerdisco_common.urls import RESULTS_TAG, tag_url
 from peerdisco_webui.rest.jobs import JobState, JobView
 
 PARAMETERS = frozenset(OPTIONS)
@@ -193,7 +194,7 @@ class Job(client.Job):
     def _urls(self, job: JobView) -> list[Any]:
         if (inputs := listed(self.cluster, job)) is not None:
             return inputs
-        tag = f"disco:results:{self.name}"
+        tag = RESULTS_TAG + self.name
         try:
             self.cluster.attributes(tag)
         except NotFound:
@@ -201,7 +202,7 @@ class Job(client.Job):
             for replicas in urls:
                 vars(replicas)["job"] = self.name  # for `jobname`, since the URL does not tell
             return urls
-        return [f"tag://{tag}"]
+        return [tag_url(tag)]
 
     def stageresults(self, stage: str = "map") -> list[Any]:  # type: ignore[override]
         """The URLs of what a finished stage made, for another job.

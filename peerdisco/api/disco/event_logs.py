@@ -7,10 +7,10 @@ reader. A node therefore remembers what it has told, for the jobs that were aske
 from __future__ import annotations
 
 import json
-from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_webui.rest.disco_urls import calendar
 from peerdisco_webui.rest.jobs import EventView
 
@@ -39,7 +39,7 @@ class EventLogs:
     """What this node has told of the events of jobs."""
 
     def __init__(self) -> None:
-        self._logs: OrderedDict[Job, _Log] = OrderedDict()
+        self._logs: BoundedDict[Job, _Log] = BoundedDict(JOBS_MAX)
 
     def last(self, job: Job) -> int:
         """The number of the last event in the text of a job."""
@@ -52,7 +52,7 @@ class EventLogs:
             if event.number > log.last:
                 log.last = event.number
                 log.text += json.dumps(as_disco(event), separators=(",", ":")).encode() + b"\n"
-        while len(self._logs) > JOBS_MAX or self._size() > BYTES_MAX:
+        while self._size() > BYTES_MAX:
             self._logs.popitem(last=False)
         return log.text
 

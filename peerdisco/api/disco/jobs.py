@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -24,12 +23,13 @@ from peerdisco.api.jobs import STATES, JobsApi
 from peerdisco.api.outputs import OutputsApi
 from peerdisco.api.submissions import PREFIX_CHARACTERS_MAX, Submissions
 from peerdisco.coordination import JobRefused, JobStatus, JobUnreachable, NoSuchJob
-from peerdisco.coordination.archive import CLEANED_TAG
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.foreign.packs import BadDiscoPack, DiscoPack, parse_disco
 from peerdisco.messages import LOGGED, Grouping, JobSpec, RunOptions, Stage
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.urls import CLEANED_TAG
 from peerdisco_dht import Storage
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.conditions import bytes_response
@@ -336,13 +336,11 @@ class Repeated:
     """
 
     def __init__(self) -> None:
-        self._submissions: OrderedDict[bytes, _Submission] = OrderedDict()
+        self._submissions: BoundedDict[bytes, _Submission] = BoundedDict(KEPT_MAX)
 
     def begin(self, digest: bytes, job: JobSpec, request: web.Request) -> None:
         """A job for the pack with that digest is being submitted."""
         self._submissions[digest] = _Submission(job, request, _now())
-        if len(self._submissions) > KEPT_MAX:
-            self._submissions.popitem(last=False)
 
     def end(self, digest: bytes, request: web.Request, *, is_known: bool) -> None:
         """The request is answered now: with the name or a refusal, or else with "unknown"."""

@@ -21,7 +21,7 @@ from peerdisco.api.jobs import JobsApi
 from peerdisco.api.nodes import NodesApi
 from peerdisco.api.storage import StorageApi
 from peerdisco.status.slots import SLOTS_MAX
-from peerdisco_common.urls import BLOB
+from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht import Denied, NodeState, NoSuchTag, Storage, key_of_name
 from peerdisco_dht.tags.tags import PREFIX
 from peerdisco_webui.disco_errors import Refused
@@ -249,7 +249,7 @@ async def _is_hosted(storage: Storage, name: str, node: str) -> bool:
         entries = (await storage.tags.get(name)).urls
     except (NoSuchTag, Denied):
         return False
-    blobs = (url.removeprefix(BLOB) for urls in entries for url in urls if url.startswith(BLOB))
+    blobs = (blob_id(url) for urls in entries for url in urls if url.startswith(BLOB))
     return any(node in storage.blobs.replica_set(blob) for blob in blobs)
 
 

@@ -23,11 +23,9 @@ from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.failures import translated
 from peerdisco.api.outputs import MADE_AGAIN, OutputsApi
 from peerdisco.coordination import JobStatus, JobUnreachable, NoSuchJob
-from peerdisco.coordination.archive import RESULTS_TAG
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader, changed
 from peerdisco.coordination.state.kept_outputs import (
-    SCHEME,
     OutputAddress,
     output_address,
     output_url,
@@ -36,7 +34,7 @@ from peerdisco.coordination.state.kept_outputs import (
 from peerdisco.coordination.state.messages import ResultSource
 from peerdisco.execution.paths import SEGMENTS, job_directory, segment_url, split_segment_url
 from peerdisco.foreign.packs import PackInput
-from peerdisco_common.urls import BLOB
+from peerdisco_common.urls import BLOB, DIR, DISCO, JOB, RESULTS_TAG, blob_id, tag_url
 from peerdisco_dht import Storage
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.routes import Route
@@ -55,10 +53,10 @@ _KEPT = re.compile(
 """In the path of an output that has a digest, instead of an attempt."""
 _RANGE_START = re.compile(r"bytes=([0-9]{1,18})-")
 _DIRECTORY = re.compile(
-    r"dir://[^/]+/disco/[^/]+/[0-9a-f]{2}/(?P<job>[^/]+)/\.disco/(?P<index>[^/]+)"
+    rf"{DIR}[^/]+/disco/[^/]+/[0-9a-f]{{2}}/(?P<job>[^/]+)/\.disco/(?P<index>[^/]+)"
 )
 _RESULT = re.compile(
-    r"disco://[^/]+/disco/[^/]+/[0-9a-f]{2}/(?P<job>[^/]+)/result/(?P<number>[0-9]+)"
+    rf"{DISCO}[^/]+/disco/[^/]+/[0-9a-f]{{2}}/(?P<job>[^/]+)/result/(?P<number>[0-9]+)"
 )
 
 
@@ -78,7 +76,7 @@ class Made(NamedTuple):
     @property
     def version(self) -> int:
         """Its digest as a number; 0 without one."""
-        digest = output_address(self.url).digest if self.url.startswith(SCHEME) else ""
+        digest = output_address(self.url).digest if self.url.startswith(JOB) else ""
         return int(digest or "0", 16)
 
 
@@ -123,7 +121,7 @@ class DiscoOutputs:
         """What a task left on a node, or a result."""
         part = request.match_info
         if part["attempt"] == RESULT:
-            blob = (await self._result(part["job"], part["label"])).removeprefix(BLOB)
+            blob = blob_id(await self._result(part["job"], part["label"]))
             # No redirect to the blob: few of Disco's clients follow one.
             return await self._blobs.send(request, blob, lenient=True)
         if (kept := _KEPT.fullmatch(part["attempt"])) is not None:
@@ -177,7 +175,7 @@ class DiscoOutputs:
             # Files that a task wrote under one label have the same URL.
             labels = {one.url: one.source.label for one in made}
             return [PackInput(label, (url,)) for url, label in labels.items()]
-        if url.startswith("dir://"):
+        if url.startswith(DIR):
             raise Refused(400, f"invalid_job_inputs: {url} is not an output of a job here")
         return [given]
 
@@ -211,7 +209,7 @@ class DiscoOutputs:
     async def _measured(self, made: Made) -> ResultSource:
         if made.source.size >= 0:
             return made.source
-        blob = made.url.removeprefix(BLOB)
+        blob = blob_id(made.url)
         with translated(f"the blob {blob}"):
             size = await self._storage.blobs.size(blob)
         return msgspec.structs.replace(made.source, size=size)
@@ -254,7 +252,7 @@ def results_of(request: web.Request, status: JobStatus) -> list[str | list[str]]
     if not status.results:
         return []
     if status.saved:
-        return [f"tag://{RESULTS_TAG}{status.name}"]
+        return [tag_url(RESULTS_TAG + status.name)]
     made = _made(status, without_port(request.host))
     return [*_listed(request, status.name, status.stages[-1].name, made)]
 
@@ -262,7 +260,7 @@ def results_of(request: web.Request, status: JobStatus) -> list[str | list[str]]
 def _listed(request: web.Request, job: str, stage: str, made: Sequence[Made]) -> list[list[str]]:
     """A directory for each task, and the URL of each output that has one."""
     host = without_port(request.host)
-    folder = f"dir://{host}/disco/{host}/{_home(job)}/.disco/{stage}"
+    folder = f"{DIR}{host}/disco/{host}/{_home(job)}/.disco/{stage}"
     urls = (
         one.place if one.source.by_url else f"{folder}-{one.source.task}-{one.version}.results"
         for one in made
@@ -272,17 +270,17 @@ def _listed(request: web.Request, job: str, stage: str, made: Sequence[Made]) ->
 
 def _made(status: JobStatus, host: str) -> list[Made]:
     """The results of a job; of those of Python functions each stored one counts as a task's."""
-    if status.results and status.results[0][0].startswith(SCHEME):
+    if status.results and status.results[0][0].startswith(JOB):
         return [Made(ResultSource(output_address(url).task), url, "") for url, *_ in status.results]
     sources = status.sources or [ResultSource(number) for number in range(len(status.results))]
-    home = f"disco://{host}/disco/{host}/{_home(status.name)}"
+    home = f"{DISCO}{host}/disco/{host}/{_home(status.name)}"
     return [
         Made(
             source,
             url,
             f"{home}/{RESULT}/{number}"
             if source.by_url
-            else disco_blob_url(host, url.removeprefix(BLOB), url.removeprefix(BLOB) + NO_NAME),
+            else disco_blob_url(host, blob_id(url), blob_id(url) + NO_NAME),
         )
         for number, (source, (url, *_)) in enumerate(zip(sources, status.results, strict=True))
     ]
@@ -298,7 +296,7 @@ def _place(host: str, url: str, segment: str) -> str:
     node, path = split_segment_url(segment)
     job, stage, task, label, digest, file = output_address(url)
     name = f"{stage}-{task}-{digest}-{file}/{label}" if digest else path.split("/", 2)[2]
-    return f"disco://{host}/disco/{node}/{_home(job)}/{name}"
+    return f"{DISCO}{host}/disco/{node}/{_home(job)}/{name}"
 
 
 def _home(job: str) -> str:

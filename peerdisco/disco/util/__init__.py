@@ -36,6 +36,7 @@ from peerdisco.disco.util.urls import (
     urltoken,
 )
 from peerdisco.util import argcount, chainify, flatten, ilen, isiterable, iskv, key, kvgroup
+from peerdisco_common.urls import DIR, JOB, RESULTS_TAG, tag_url
 
 EXTERNAL_PROGRAM = "op"
 """The name of an external program among its files."""
@@ -155,7 +156,7 @@ def read_index(dir: str) -> Iterator[tuple[int, str, int]]:  # noqa: A002 - Disc
 
 def parse_dir(dir: str, label: int | None = None) -> list[str]:  # noqa: A002 - Disco's name
     """The files that a `dir://` URL names, of one label or all; any other URL is a file itself."""
-    if not dir.startswith("dir://"):
+    if not dir.startswith(DIR):
         return [dir]
     return [url for number, url, _ in sorted(read_index(dir)) if label in (None, number)]
 
@@ -164,7 +165,7 @@ def ispartitioned(input: Any) -> bool:  # noqa: A002 - Disco's name
     """Whether an input is a directory of partitions, or all of several are."""
     if isiterable(input):
         return bool(input) and all(map(ispartitioned, input))
-    return str(input).startswith("dir://")
+    return str(input).startswith(DIR)
 
 
 def proxy_url(url: str, **_: Any) -> str:
@@ -177,9 +178,9 @@ def jobname(url: Any) -> str:
     if job := getattr(url, "job", ""):
         return str(job)
     named: str = next(iter(iterify(url)))
-    if named.startswith("tag://disco:results:"):
-        return named.removeprefix("tag://disco:results:")
-    if named.startswith("job://"):
+    if named.startswith(tag_url(RESULTS_TAG)):
+        return named.removeprefix(tag_url(RESULTS_TAG))
+    if named.startswith(JOB):
         return named.split("/")[3]
     raise DiscoError(f"{named} does not name its job: keep the name that Job.run sets")
 
