@@ -4,10 +4,13 @@
 
 runs a program whose imports say `disco`. The modules have Disco's names and are thin adapters over
 `peerdisco.client` and `peerdisco.functions`; `docs/from-disco.md` lists what differs. `imports.py`
-makes the old names work, `nodes.py` on the nodes, too.
+makes `import disco` work, and `nodes.py` prepares task processes.
+
+Imports run one way, from `core` and `job` over `worker/`, `task` and `util/` down to `opening`,
+`oob`, `settings` and `error`. The one exception, `Job.disco`, is forced by Disco's interface.
 """
 
 JOBPACK_VERSION1 = 1
-"""Of jobs with a map and a reduce."""
+"""The pack version of jobs with a map and a reduce."""
 JOBPACK_VERSION2 = 2
-"""Of pipelines."""
+"""The pack version of pipelines."""

@@ -15,7 +15,7 @@ USAGE = "usage: python -m peerdisco.disco (PROGRAM.py | -m MODULE) [ARGUMENT]...
 
 
 def main(arguments: list[str]) -> None:
-    """Run the program as if Python itself had been asked to."""
+    """Run the program as the `python` command would."""
     is_module = arguments[:1] == ["-m"]
     sys.argv = arguments[is_module:]
     if not sys.argv or (not is_module and sys.argv[0].startswith("-")):

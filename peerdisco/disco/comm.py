@@ -1,4 +1,4 @@
-"""Reads what URLs name, and asks nodes by Disco's REST, which each of them answers."""
+"""Downloads URLs, and calls Disco's REST API, which every node serves."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ open_remote = open_url
 
 
 def download(url: str) -> bytes:
-    """The content of what a URL names."""
+    """The content of a URL."""
     with open_url(url) as file:
         return file.read()
 
 
-def ask(cluster: Cluster, what: str, **query: object) -> Any:
-    """What Disco's master answered about jobs and nodes. Raises CommError."""
+def get_control(cluster: Cluster, what: str, **query: object) -> Any:
+    """GET a path below `/disco/ctrl/`, and return its JSON. Raises CommError."""
     return cluster.session.call("GET", f"/disco/ctrl/{what}", object, query=query)
 
 
-def tell(cluster: Cluster, what: str, value: object) -> Any:
-    """Change something, as Disco's master did. Raises CommError."""
+def post_control(cluster: Cluster, what: str, value: object) -> Any:
+    """POST JSON to a path below `/disco/ctrl/`. Raises CommError."""
     return cluster.session.call("POST", f"/disco/ctrl/{what}", object, value=value)
 
 
-__all__ = ["ask", "download", "open_remote", "open_url", "tell"]
+__all__ = ["download", "open_remote", "open_url"]

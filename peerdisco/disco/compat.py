@@ -1,4 +1,4 @@
-"""What Disco's programs used to run under two versions of Python, for the one that is left."""
+"""Disco's helpers for running under both Python 2 and 3, implemented for Python 3."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class _AnyFile(type):
 
 
 class file(io.FileIO, metaclass=_AnyFile):  # type: ignore[metaclass]  # noqa: N801 - its type is `type`
-    """A file; all open files count as one."""
+    """Python 2's `file`; every open file is an instance of it."""
 
 
 def str_to_bytes(text: str | bytes) -> bytes:
@@ -43,12 +43,12 @@ def bytes_of_int(number: int) -> bytes:
 
 
 def int_of_byte(byte: int) -> int:
-    """What an index into bytes gives is a number already."""
+    """The argument itself: indexing bytes already gives a number."""
     return byte
 
 
 def force_utf8(text: str) -> str:
-    """Text is text."""
+    """The argument itself."""
     return text
 
 

@@ -13,7 +13,7 @@ from peerdisco import __version__, client
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.resolve import connect
 from peerdisco.disco import util
-from peerdisco.disco.comm import ask, tell
+from peerdisco.disco.comm import get_control, post_control
 from peerdisco.disco.ddfs import DDFS
 from peerdisco.disco.error import CommError, DataError, DiscoError
 from peerdisco.disco.job import Continue, Job, JobChain, JobError, JobPack, SimpleJob
@@ -30,16 +30,18 @@ from peerdisco_common.urls import RAW
 Jobs = Job | str | Iterable[Any]
 
 PAUSE_MS = 100.0
-"""Between two looks at several jobs."""
+"""Polling interval when waiting for several jobs."""
 
 
 class Disco:
     """A cluster, in which any node serves as the master.
 
+    Methods that take a `jobname` call the method of the same name of that `Job`.
+
     Args:
         master: The URL of a node; the default cluster when left out.
-        settings: Those of the environment when left out.
-        proxy: Without effect, since any node serves everything.
+        settings: Default: those of the environment.
+        proxy: Ignored, since any node serves every request.
     """
 
     def __init__(
@@ -51,13 +53,13 @@ class Disco:
 
     @property
     def cluster(self) -> Cluster:
-        """The client that everything goes through."""
+        """The underlying client."""
         self.peer = connect(self.peer)
         return self.peer
 
     @property
     def master(self) -> str:
-        """What another client needs to reach the cluster."""
+        """The address by which another client reaches the cluster."""
         return master_of(self.peer)
 
     @property
@@ -70,7 +72,7 @@ class Disco:
         return self._job(name).run(**jobargs)
 
     def submit(self, jobpack: bytes) -> str:
-        """Submit a job pack of Disco's, or what `jobpack` returned; the name of the job."""
+        """Submit a Disco job pack, or one that `jobpack` returned, and return the job's name."""
         if name := referred_job(jobpack):
             if jobpack != self.jobpack(name).dumps():
                 raise DiscoError(
@@ -79,34 +81,34 @@ class Disco:
                 )
             return self.cluster.rerun(name)
         session = self.cluster.session
-        status, told = session.call("POST", "/disco/job/new", tuple[str, str], body=jobpack)
+        status, text = session.call("POST", "/disco/job/new", tuple[str, str], body=jobpack)
         if status != "ok":
-            raise DiscoError(f"Failed to submit jobpack: {told}")
-        return told
+            raise DiscoError(f"Failed to submit jobpack: {text}")
+        return text
 
     def request(self, url: str, data: bytes | None = None, offset: int = 0) -> bytes:
-        """What a node answers under a path of Disco's REST; `data` is sent to it."""
+        """The response to a request to Disco's REST API: a GET, or a POST of `data`."""
         session = self.cluster.session
         if data is not None:
             return bytes(session.call("POST", url, msgspec.Raw, body=data))
-        with session.stream("GET", url, headers={"Range": f"bytes={offset}-"}) as answer:
-            return answer.read()
+        with session.stream("GET", url, headers={"Range": f"bytes={offset}-"}) as response:
+            return response.read()
 
     def joblist(self) -> list[list[Any]]:
         """[time of submission, status, name] of each job, newest first. Raises CommError."""
-        return ask(self.cluster, "joblist")  # type: ignore[no-any-return]  # as is all JSON
+        return get_control(self.cluster, "joblist")  # type: ignore[no-any-return]  # as is all JSON
 
     def nodeinfo(self) -> dict[str, dict[str, Any]]:
-        """What each node is and does, by its name."""
-        return ask(self.cluster, "nodeinfo")  # type: ignore[no-any-return]
+        """The state and the tasks of each node, by its name."""
+        return get_control(self.cluster, "nodeinfo")  # type: ignore[no-any-return]
 
     def get_config(self) -> list[list[str]]:
         """The nodes and how many tasks each runs at once."""
-        return ask(self.cluster, "load_config_table")  # type: ignore[no-any-return]
+        return get_control(self.cluster, "load_config_table")  # type: ignore[no-any-return]
 
     def set_config(self, config: Any) -> None:
         """Set the slots of nodes, and take them out or back in. Raises CommError for new nodes."""
-        tell(self.cluster, "save_config_table", config)
+        post_control(self.cluster, "save_config_table", config)
 
     config = property(get_config, set_config)
 
@@ -119,14 +121,14 @@ class Disco:
         self.cluster.resume_node(node)
 
     def master_version(self) -> str:
-        """The version of Disco whose interface the nodes have."""
+        """The version of Disco whose interface the nodes implement."""
         return self.cluster.session.call("GET", "/disco/version", str)
 
     def results(self, jobspec: Jobs, timeout: float = 2000) -> Any:
-        """(status, URLs) of a job, or of several: those that have ended, and the others.
+        """(status, URLs) of one job; for several jobs, two lists: the ended and the active ones.
 
-        Waits until one has ended, at most so many milliseconds. Of several, each is a pair of its
-        name and (status, URLs); the list of the others may be passed again.
+        Waits at most `timeout` milliseconds for a job to end. Each list has pairs of a name and
+        (status, URLs); the list of active jobs can be passed in again.
         """
         if isinstance(jobspec, str | Job):
             return self._job(jobspec).results(timeout)
@@ -140,15 +142,12 @@ class Disco:
             timeout -= PAUSE_MS
 
     def wait(self, jobname: str | Job, *arguments: Any, **more: Any) -> list[Any]:
-        """See Job.wait."""
         return self._job(jobname).wait(*arguments, **more)
 
     def check_results(self, jobname: str | Job, *arguments: Any, **more: Any) -> list[Any]:
-        """See Job.check_results."""
         return self._job(jobname).check_results(*arguments, **more)
 
     def events(self, jobname: str | Job, offset: int = 0) -> Iterator[Any]:
-        """See Job.events."""
         return self._job(jobname).events(offset)
 
     def rawevents(self, jobname: str | Job, offset: int = 0) -> str:
@@ -157,43 +156,34 @@ class Disco:
         return "".join(f"{json.dumps(event, separators=(',', ':'))}\n" for event in events)
 
     def jobinfo(self, jobname: str | Job) -> dict[str, Any]:
-        """See Job.jobinfo."""
         return self._job(jobname).jobinfo()
 
     def jobpack(self, jobname: str | Job) -> JobPack:
-        """See Job.jobpack."""
         return self._job(jobname).jobpack()
 
     def stageresults(self, jobname: str | Job, stage: str = "map") -> list[Any]:
-        """See Job.stageresults."""
         return self._job(jobname).stageresults(stage)
 
     def oob_get(self, jobname: str | Job, key: str) -> bytes | None:
-        """See Job.oob_get."""
         return self._job(jobname).oob_get(key)
 
     def oob_list(self, jobname: str | Job) -> list[str]:
-        """See Job.oob_list."""
         return self._job(jobname).oob_list()
 
     def profile_stats(self, jobname: str | Job, mode: str = "", stream: Any = None) -> Any:
-        """See Job.profile_stats."""
         return self._job(jobname).profile_stats(mode, stream)
 
     def kill(self, jobname: str | Job) -> None:
-        """See Job.kill."""
         self._job(jobname).kill()
 
     def clean(self, jobname: str | Job) -> None:
-        """See Job.clean."""
         self._job(jobname).clean()
 
     def purge(self, jobname: str | Job) -> None:
-        """See Job.purge."""
         self._job(jobname).purge()
 
     def result_iterator(self, *arguments: Any, **more: Any) -> Iterator[Any]:
-        """See the function of that name."""
+        """Call the function `result_iterator` with this cluster."""
         return result_iterator(*arguments, **{**more, "ddfs": self.cluster})
 
     def _job(self, job: str | Job) -> Job:
@@ -220,7 +210,7 @@ def result_iterator(
         reader: The last input stream; None for lines.
         input_stream: Turn each file into records, one after the other.
         notifier: Called with the URLs of each result before it is opened.
-        params: Handed to streams that take four arguments.
+        params: Passed to streams that take four arguments.
         ddfs: The cluster, if it is not the default one.
         trusted: See `peerdisco.result_iterator`.
     """

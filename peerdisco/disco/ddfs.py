@@ -1,4 +1,4 @@
-"""`DDFS` with Disco's answers: the URL of a blob that has a name begins with that one."""
+"""`DDFS` with Disco's return values: a named blob's first URL is the one with its name."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ Entries = list[list[str]]
 
 BAD_REQUEST, NOT_FOUND = 400, 404
 TEXT = "text:"
-"""Goes before entries that are no URLs; tags have none but URLs."""
+"""Prefix that turns other text into a URL, since tags hold only URLs."""
 URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
 
 
 class DDFS:
     """The file system of a cluster.
 
-    What is not here is that of `peerdisco.DDFS`, whose methods have the same names and arguments.
+    Other methods are those of `peerdisco.DDFS`, which have Disco's names and arguments.
 
     Args:
         master: The URL of any node, a `Disco`, or None for the default cluster.
-        proxy: Without effect, since any node serves everything.
-        settings: Those of the environment when left out.
+        proxy: Ignored, since any node serves every request.
+        settings: Default: those of the environment.
     """
 
     safe_name = client.DDFS.safe_name
@@ -67,7 +67,7 @@ class DDFS:
         return list(map(_outward, self._files.urls(tag, token)))
 
     def blobs(self, tag: Any, ignore_missing: bool = True, token: str | None = None) -> Entries:
-        """The entries of a tag and of all that it names."""
+        """The entries of a tag and of all tags that it links to."""
         return list(map(_outward, self._files.blobs(tag, ignore_missing, token)))
 
     def walk(self, tag: Any, ignore_missing: bool = True, token: str | None = None) -> Any:
@@ -85,7 +85,7 @@ class DDFS:
         return list(self._files.list(prefix))
 
     def exists(self, tag: Any) -> bool:
-        """Whether there is such a tag; what cannot be a tag's name is none."""
+        """Whether the tag exists; False for an invalid name."""
         try:
             return self._files.exists(tag)
         except client.Refused as refusal:
@@ -118,7 +118,7 @@ class DDFS:
                     yield file
 
     def push(self, tag: Any, files: Iterable[Any], *arguments: Any, **more: Any) -> Any:
-        """Store files; of two with one name, an `update` stores the first.
+        """Store files. With `update`, only the first of several files with one name is stored.
 
         Returns the URLs of the tag as it is now, and those of each file.
         """
@@ -149,11 +149,11 @@ class DDFS:
         return _urls(stored), list(map(_outward, chunks))
 
     def tag(self, tag: Any, urls: Iterable[Any], *arguments: Any, **more: Any) -> Any:
-        """Put entries in front of a tag."""
+        """Prepend entries to a tag."""
         return _urls(self._files.tag(tag, _inward(urls), *arguments, **more))
 
     def put(self, tag: Any, urls: Iterable[Any], *arguments: Any, **more: Any) -> Any:
-        """Exchange all entries of a tag."""
+        """Replace all entries of a tag."""
         return _urls(self._files.put(tag, _inward(urls), *arguments, **more))
 
 
@@ -168,7 +168,7 @@ def relativizetags(tags: Any, parent: Any) -> list[str]:
 
 
 def _urls(tag: Any) -> list[str]:
-    """Where any node has a tag, until its next change."""
+    """The URLs of a tag's current version, valid until its next change."""
     return [disco_tag_url("localhost", tag)]
 
 
@@ -185,7 +185,7 @@ def _inward(urls: Iterable[Any]) -> list[list[str]]:
 
 
 def _binary(source: Any) -> Any:
-    """A file to push; what is open as text is stored as UTF-8."""
+    """A source for `push`, with a text file converted to UTF-8 bytes."""
     file, *name = source if isinstance(source, tuple) else (source,)
     if isinstance(file, io.TextIOBase):
         file = io.BytesIO(file.read().encode())
@@ -197,7 +197,7 @@ def _name(source: Any) -> Any:
 
 
 def _text(file: Any, size: int, url: str) -> list[str]:
-    """What a `raw://` URL says is one record, and no line."""
+    """Read the text of a `raw://` URL as one record, not as a line."""
     del size, url
     return [file.read().decode()]
 

@@ -1,4 +1,4 @@
-"""Disco's exceptions. What clients of peerdisco raise is a DiscoError, too."""
+"""Disco's exceptions. Every error of peerdisco's client is a DiscoError, too."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ DiscoError = PeerdiscoError
 
 
 RETRIED = (DataError, OSError, MemoryError)
-"""A task that raises one of these is tried again. Any other exception ends its job."""
+"""A task that raises one of these is retried. Any other exception ends its job."""
 
 
 class JobError(client.JobError):
@@ -30,12 +30,12 @@ class JobError(client.JobError):
         self.job = job
 
     def __str__(self) -> str:
-        """As any failed job is described."""
+        """The same text as that of peerdisco's JobError."""
         return str(client.JobError(self._name, self.message, self.error))
 
 
-def refused(name: str, instead: str) -> Callable[..., NoReturn]:
-    """A function of Disco's that can do nothing here, and says what to use instead."""
+def unsupported(name: str, instead: str) -> Callable[..., NoReturn]:
+    """A stub for an unsupported function of Disco, whose error says what to use instead."""
 
     def refuse(*_: object, **__: object) -> NoReturn:
         raise DiscoError(f"{name} is not supported: {instead}")

@@ -1,4 +1,4 @@
-"""Prints what happens to a job, and what its functions print, while a program waits for it."""
+"""Prints a job's events, including what its functions print, while a program waits for it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 class EventMonitor:
     """Shows each event of a job once.
 
-    Arguments:
+    Args:
         format: False or empty for nothing, `json` for a line of JSON for each event on standard
             output; anything else for lines on standard error.
     """
@@ -29,7 +29,7 @@ class EventMonitor:
         self._lines = Lines()
 
     def refresh(self) -> None:
-        """Print what is new."""
+        """Print the events since the last call."""
         if not self.is_enabled:
             return
         for offset, event in self._job.events(self._offset):

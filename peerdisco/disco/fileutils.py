@@ -1,4 +1,4 @@
-"""Files in Disco's format, and the archive of those that travel with a job."""
+"""Files in Disco's format, and the archive of the files that are sent with a job."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CHUNK_SIZE = 64 * MB
 class DiscoOutputStream_v1:  # noqa: N801 - Disco's name
     """Writes records in Disco's format; a subclass may have an `add` that calls `append`.
 
-    Other arguments than the stream and `min_hunk_size` have no effect.
+    Arguments other than the stream and `min_hunk_size` are ignored.
     """
 
     def __init__(self, stream: BinaryIO, min_hunk_size: int = HUNK_SIZE, **_: Any) -> None:
@@ -42,7 +42,7 @@ class DiscoOutputStream_v1:  # noqa: N801 - Disco's name
         self._writer.write(record)
 
     def close(self) -> None:
-        """Write what is left; the stream stays open."""
+        """Flush the buffered records; the stream stays open."""
         self._writer.close()
 
 
@@ -57,19 +57,19 @@ class _Lines(PlainStream):
 
 
 class DiscoOutput(DiscoOutputStream_v1):
-    """The same for a file of that name."""
+    """Writes records in Disco's format to a new local file."""
 
     def __init__(self, url: str) -> None:
         super().__init__(Path(url).open("wb"))  # noqa: SIM115 - `close` closes it
 
     def close(self) -> None:
-        """Write what is left, and close the file."""
+        """Flush the buffered records, and close the file."""
         super().close()
         self.stream.close()
 
 
 class Chunker:
-    """Cuts records into files of at least `chunk_size` bytes."""
+    """Splits records into files of at least `chunk_size` bytes."""
 
     def __init__(self, chunk_size: int = CHUNK_SIZE, **_: Any) -> None:
         self.chunk_size = chunk_size
@@ -113,7 +113,7 @@ class DiscoZipFile(ZipFile):
         self.write(inspect.getsourcefile(module) or "", arcname)
 
     def writesource(self, obj: object) -> None:
-        """Without effect: a program's functions and classes travel by themselves."""
+        """Does nothing: a program's functions and classes are pickled with the job."""
 
     def dumps(self) -> bytes:
         """The archive, once it is closed."""

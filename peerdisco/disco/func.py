@@ -1,4 +1,4 @@
-"""The functions of `worker.classic.func` by their shorter name."""
+"""An alias of `worker.classic.func`."""
 
 from __future__ import annotations
 

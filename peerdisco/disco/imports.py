@@ -12,11 +12,11 @@ from types import ModuleType
 
 DISCO = "disco"
 SCHEMES = f"{DISCO}.schemes"
-"""Disco had a module below it for each kind of URL; here one reads them all."""
+"""Disco had a submodule for each URL scheme; here this one module serves them all."""
 
 
-class OldNames(MetaPathFinder, Loader):
-    """Finds the modules of this package where programs look for Disco's."""
+class DiscoFinder(MetaPathFinder, Loader):
+    """Resolves Disco's module names to the modules of this package."""
 
     def __init__(self) -> None:
         self._specs: dict[str, ModuleSpec | None] = {}
@@ -24,29 +24,28 @@ class OldNames(MetaPathFinder, Loader):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """See MetaPathFinder."""
         del path, target
-        is_ours = fullname.partition(".")[0] == DISCO and find_spec(_name_here(fullname))
+        is_ours = fullname.partition(".")[0] == DISCO and find_spec(_real_name(fullname))
         return ModuleSpec(fullname, self) if is_ours else None
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
-        """The module itself, not a second one."""
-        module = import_module(_name_here(spec.name))
+        """Return the existing module instead of a copy."""
+        module = import_module(_real_name(spec.name))
         self._specs[module.__name__] = module.__spec__
         return module
 
     def exec_module(self, module: ModuleType) -> None:
-        """It has been executed; the import system has only put another name on it."""
+        """Restore the `__spec__` that the import system replaced; the module has already run."""
         module.__spec__ = self._specs.pop(module.__name__)
 
 
 def install() -> None:
-    """From now on this process finds Disco's modules."""
-    if not any(isinstance(finder, OldNames) for finder in sys.meta_path):
-        sys.meta_path.insert(0, OldNames())
+    """Make `import disco` work in this process."""
+    if not any(isinstance(finder, DiscoFinder) for finder in sys.meta_path):
+        sys.meta_path.insert(0, DiscoFinder())
 
 
-def _name_here(name: str) -> str:
+def _real_name(name: str) -> str:
     if name.startswith(f"{SCHEMES}.scheme_"):
         name = SCHEMES
     return f"peerdisco.{name}"

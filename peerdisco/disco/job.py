@@ -1,4 +1,4 @@
-"""`Job` with Disco's constructor, arguments and answers, and chains of jobs."""
+"""`Job` with Disco's constructor, arguments and return values, and chains of jobs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from peerdisco.client.errors import NotFound, TimedOut
 from peerdisco.client.jobs.future import VERSION_NEVER
 from peerdisco.client.warnings import warn
 from peerdisco.disco import JOBPACK_VERSION1, JOBPACK_VERSION2, oob, worker
-from peerdisco.disco.comm import ask
+from peerdisco.disco.comm import get_control
 from peerdisco.disco.error import CommError, JobError
 from peerdisco.disco.eventmonitor import EventMonitor
 from peerdisco.disco.fileutils import unzipped
@@ -26,25 +26,25 @@ from peerdisco.disco.util import iterify
 from peerdisco.disco.worker import simple
 from peerdisco.disco.worker.arguments import ELSEWHERE, WITHOUT_EFFECT, adapted, up_to_stage
 from peerdisco.disco.worker.classic import worker as classic
-from peerdisco.disco.worker.stages import as_pipeline, chosen, overridden
+from peerdisco.disco.worker.stages import as_pipeline, overridden, own_items
 from peerdisco.job_options import FUNCTION_OPTIONS, OPTIONS
 from peerdisco_common.urls import RESULTS_TAG, tag_url
 from peerdisco_webui.rest.jobs import JobState, JobView
 
 PARAMETERS = frozenset(OPTIONS)
-"""Of `run` that have an effect."""
-TOLD = ("input", "owner", "scheduler", "save_results")
-"""What the worker's `jobdict` says of the job, beside its name."""
+"""The arguments of `run` that have an effect."""
+FROM_JOBDICT = ("input", "owner", "scheduler", "save_results")
+"""The arguments of `run` that are taken from the worker's `jobdict`."""
 UNKNOWN = "unknown job"
-ODD = re.compile(r"[^A-Za-z0-9_\-]")
-"""What names of jobs had in Disco, and cannot have here."""
+INVALID_IN_NAME = re.compile(r"[^A-Za-z0-9_\-]")
+"""Characters that Disco allowed in the names of jobs, and peerdisco does not."""
 POLL_S = 2.0
-"""Between two looks at the events of a job."""
-TIME = "%Y/%m/%d %H:%M:%S"
+"""Interval for polling the events of a job."""
+TIME_FORMAT = "%Y/%m/%d %H:%M:%S"
 
 
 class Continue(Exception):
-    """The job still runs: look again."""
+    """The job is still running: poll again."""
 
 
 class Job(client.Job):
@@ -53,18 +53,18 @@ class Job(client.Job):
     Args:
         name: Of an existing job, or the prefix of a new one; the class's name when left out.
         master: The URL of any node, or a `Disco`.
-        worker: Has parameters that neither the job nor `run` has.
-        settings: Those of the environment when left out.
+        worker: Supplies the parameters that neither the job nor `run` sets.
+        settings: Default: those of the environment.
     """
 
     Worker: type[worker.Worker] = classic.Worker
     _extra: Mapping[str, Any] = MappingProxyType({})
-    """Arguments of `run` that are no native ones."""
+    """The arguments of `run` that `peerdisco.Job.run` does not have."""
     _jobargs: Mapping[str, Any] = MappingProxyType({})
     """All arguments of `run`."""
 
     def __init_subclass__(cls, **more: Any) -> None:
-        """Functions of the job may stand in the class as they are, without `self`."""
+        """Make the job's functions static methods if they are defined without `self`."""
         super().__init_subclass__(**more)
         for name in FUNCTION_OPTIONS:
             function = vars(cls).get(name)
@@ -91,21 +91,21 @@ class Job(client.Job):
         return import_module("peerdisco.disco.core").Disco(self.cluster, self.settings)
 
     def run(self, **jobargs: Any) -> Self:
-        """Submit the job; what Disco did not know either is ignored with a warning."""
+        """Submit the job. Arguments that Disco did not have either are ignored with a warning."""
         worker = self.worker
         if "nr_reduces" in jobargs:  # as the oldest programs call it
             jobargs.setdefault("partitions", jobargs.pop("nr_reduces"))
-        if not overridden(worker):  # else it may know them
+        if not overridden(worker):  # a custom worker may use them
             known = PARAMETERS | ELSEWHERE | WITHOUT_EFFECT | {"name"} | worker.keys()
             for name in sorted(jobargs.keys() - known):
                 warn(f"Job.run has no argument {name!r}, so it is ignored")
         described = worker.jobdict(self, **jobargs)
-        self.name = ODD.sub("_", described["prefix"].partition("@")[0])
+        self.name = INVALID_IN_NAME.sub("_", described["prefix"].partition("@")[0])
         self._jobargs = jobargs
         given = {
-            **{name: one for name, one in chosen(worker).items() if not hasattr(self, name)},
+            **{name: one for name, one in own_items(worker).items() if not hasattr(self, name)},
             **jobargs,
-            **{name: described[name] for name in TOLD},
+            **{name: described[name] for name in FROM_JOBDICT},
             "required_files": unzipped(worker.jobhome(self, **jobargs)),
         }
         self._extra = {name: value for name, value in given.items() if name not in PARAMETERS}
@@ -134,10 +134,10 @@ class Job(client.Job):
         clean: bool = False,
         show: Any = None,
     ) -> list[Any]:
-        """Wait until the job has ended; the URLs of its results.
+        """Wait until the job has ended, and return the URLs of its results.
 
-        With `show` or DISCO_EVENTS, its events are printed meanwhile, and so what its functions
-        print. Raises JobError, also when the time is over.
+        With `show` or DISCO_EVENTS, print its events meanwhile, which include what its functions
+        print. Raises JobError, also on timeout.
         """
         monitor = EventMonitor(self, self.settings["DISCO_EVENTS"] if show is None else show)
         deadline = time.monotonic() + timeout if timeout else float("inf")
@@ -162,7 +162,7 @@ class Job(client.Job):
             return self.results()[1]
 
     def results(self, timeout: float = 2000) -> tuple[str, list[Any]]:  # type: ignore[override]
-        """The status and the URLs of the results, after the end or so many milliseconds."""
+        """The status and the result URLs, after waiting up to `timeout` ms for the job to end."""
         try:
             job = self.cluster.job(self.name, since=VERSION_NEVER, wait_s=timeout / 1000)
         except NotFound:
@@ -177,7 +177,7 @@ class Job(client.Job):
         """The URLs of the results, if the job ends within `poll_interval` milliseconds.
 
         Raises JobError for a job that died or has run for `timeout` seconds since `start_time`,
-        and Continue for one that still runs, or while no node answers.
+        and Continue for one that still runs, or while no node responds.
         """
         try:
             status, urls = self.results(poll_interval)
@@ -200,15 +200,17 @@ class Job(client.Job):
         except NotFound:
             urls = client.results.ResultUrls(job.results, self.cluster)
             for replicas in urls:
-                vars(replicas)["job"] = self.name  # for `jobname`, since the URL does not tell
+                vars(replicas)["job"] = (
+                    self.name
+                )  # for `jobname`, since the URL does not name the job
             return urls
         return [tag_url(tag)]
 
     def stageresults(self, stage: str = "map") -> list[Any]:  # type: ignore[override]
-        """The URLs of what a finished stage made, for another job.
+        """The URLs of a finished stage's outputs, as inputs for another job.
 
-        A job that is ready has let go of all but its results. So the earlier stages run again, as
-        a job of their own; only the program that has submitted this one can do that.
+        A job that is ready has deleted all outputs but its results. So the earlier stages run
+        again, as a separate job; only the program that submitted this job can do that.
         """
         job = self.status()
         names = [one.name for one in job.stages]
@@ -216,7 +218,9 @@ class Job(client.Job):
             return super().stageresults(stage)
         if stage == names[-1]:
             return self._urls(job)
-        first = Job(f"{self.name.partition('@')[0]}_{ODD.sub('_', stage)}", self.cluster)
+        first = Job(
+            f"{self.name.partition('@')[0]}_{INVALID_IN_NAME.sub('_', stage)}", self.cluster
+        )
         return first.submit(up_to_stage(self._arguments, names.index(stage))).wait()
 
     def submit(self, arguments: dict[str, Any]) -> Self:
@@ -226,18 +230,21 @@ class Job(client.Job):
     def events(self, offset: int = 0) -> Iterator[tuple[int, tuple[Any, str, str]]]:
         """The history from an offset on, as (next offset, (time, node, text))."""
         for following, (at, node, text) in super().events(offset):
-            yield following, (time.strftime(TIME, time.localtime(at)), node or "master", text)
+            yield (
+                following,
+                (time.strftime(TIME_FORMAT, time.localtime(at)), node or "master", text),
+            )
 
     def jobinfo(self) -> dict[str, Any]:
         """What the cluster knows of the job."""
-        return ask(self.cluster, "jobinfo", name=self.name)  # type: ignore[no-any-return]
+        return get_control(self.cluster, "jobinfo", name=self.name)  # type: ignore[no-any-return]
 
     def jobpack(self) -> JobPack:
-        """What describes the job. Its functions stay in the cluster, and the pack names them."""
+        """The job's pack. It refers to the job's functions, which stay in the cluster."""
         return reference_pack(self.cluster, self.name)
 
     def oob_list(self) -> list[str]:
-        """The keys of what tasks have `put`, and of what programs kept with `save_oob`."""
+        """The keys of what tasks have `put`, and of what programs saved with `save_oob`."""
         return oob.keys(self)
 
     def oob_get(self, key: str) -> bytes | None:  # type: ignore[override]
@@ -245,13 +252,13 @@ class Job(client.Job):
         return oob.load(self, key)
 
     def profile_stats(self, mode: str = "", stream: Any = None) -> Any:
-        """What the functions spent their time on; `stream` is where it is printed to."""
+        """The profile of the job's functions, which prints to `stream`."""
         try:
             stats = super().profile_stats(mode)
         except NotFound:
             raise JobError(self, "No profile data") from None
         if stream is not None:
-            stats.stream = stream  # type: ignore[attr-defined]  # typeshed forgets it
+            stats.stream = stream  # type: ignore[attr-defined]  # missing in typeshed
         return stats
 
     def kill(self) -> None:
@@ -274,7 +281,7 @@ class Job(client.Job):
             pass
 
     def __getstate__(self) -> dict[str, Any]:
-        """A job travels when its methods are the job's functions; its surroundings stay here."""
+        """A job is pickled when its methods are its functions; client-side state is left out."""
         state = {**super().__getstate__(), "worker": None, "settings": None}
         return {name: one for name, one in state.items() if name not in ("_extra", "_jobargs")}
 
@@ -286,10 +293,10 @@ class SimpleJob(Job):
 
 
 class JobChain(dict[Job, Any]):
-    """Jobs with what they read: URLs, other jobs of the chain, or a mix of both."""
+    """Maps jobs to their inputs: URLs, other jobs of the chain, or a mix of both."""
 
     def wait(self, poll_interval: float = 1) -> Self:
-        """Run each job as soon as what it reads is there, and wait for all. Raises JobError."""
+        """Run each job as soon as its inputs are ready, and wait for all. Raises JobError."""
         while sum(self.walk()) < len(self):
             running = next((job for job in self if job.results(0)[0] == "active"), None)
             if running is not None:
@@ -297,7 +304,7 @@ class JobChain(dict[Job, Any]):
         return self
 
     def walk(self) -> Iterator[int]:
-        """Start what can start; yields 1 for each job that is ready."""
+        """Start the jobs whose inputs are ready; yields 1 for each job that is ready."""
         for job in self:
             status, _ = job.results(0)
             if status == UNKNOWN:
@@ -311,7 +318,7 @@ class JobChain(dict[Job, Any]):
                 yield 1
 
     def inputs(self, job: Job) -> Iterator[Iterable[Any] | None]:
-        """What a job reads, each part as a list; None for a job that is not ready."""
+        """Each input of a job as a list; None for one that is a job and not ready yet."""
         for part in iterify(self[job]):
             if not isinstance(part, client.Job):
                 yield [part]
@@ -322,7 +329,7 @@ class JobChain(dict[Job, Any]):
             yield results if status == "ready" else None
 
     def purge(self) -> None:
-        """Purge all."""
+        """Purge all jobs."""
         for job in self:
             job.purge()
 

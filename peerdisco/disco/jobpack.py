@@ -1,4 +1,4 @@
-"""`JobPack`: what described a job to Disco's master, in a file."""
+"""`JobPack`: the file in which a job was submitted to Disco's master."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from typing import Any, BinaryIO, Self
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.disco import JOBPACK_VERSION2
-from peerdisco.disco.comm import ask
+from peerdisco.disco.comm import get_control
 from peerdisco.disco.error import DiscoError
 
 HEADER = struct.Struct("!HHIIII")
 HEADER_BYTES = 128
 MAGIC = 0xD5C0
 REFERENCE = b"peerdisco job "
-"""Begins the `jobdata` of a pack that stands for a job in the cluster; its name follows."""
+"""Prefix of the `jobdata` of a pack that refers to a job in the cluster; the name follows."""
 
 
 class JobPack:
@@ -25,10 +25,10 @@ class JobPack:
 
     Attributes:
         version: 1 for a map and a reduce, 2 for a pipeline.
-        jobdict: What the master had to know.
+        jobdict: The description of the job for the master.
         jobenvs: Environment variables of the worker.
         jobhome: A zip archive with the worker.
-        jobdata: What the worker alone understands.
+        jobdata: Opaque data for the worker.
     """
 
     HEADER_SIZE = HEADER_BYTES
@@ -47,7 +47,7 @@ class JobPack:
 
     @classmethod
     def header(cls, offsets: Iterable[int], magic: int = MAGIC, version: int = 1) -> bytes:
-        """What a pack begins with: where each of its four parts begins."""
+        """The header of a pack, with the offsets of its four parts."""
         return HEADER.pack(magic, version, *offsets).ljust(HEADER_BYTES, b"\0")
 
     def contents(self, offset: int = HEADER_BYTES) -> Iterator[tuple[int, bytes]]:
@@ -82,7 +82,7 @@ def reference_pack(cluster: Cluster, name: str) -> JobPack:
     """The pack that describes a job in the cluster and refers to its functions there."""
     from peerdisco.jobpack import parse  # it loads cloudpickle
 
-    job = ask(cluster, "jobinfo", name=name)
+    job = get_control(cluster, "jobinfo", name=name)
     spec = parse(cluster.job_pack(name)).spec
     stages = [[stage.name, stage.grouping.value, stage.concurrent] for stage in spec.stages]
     prefix = name.partition("@")[0]
@@ -97,10 +97,10 @@ def reference_pack(cluster: Cluster, name: str) -> JobPack:
 
 
 def referred_job(data: bytes) -> str:
-    """The job that a pack stands for; empty for any other pack."""
+    """The name of the job that a pack refers to; empty for any other pack."""
     try:
         jobdata = data[_header(data)[1][-1] :]
-    except DiscoError:  # the nodes say what is wrong with it
+    except DiscoError:  # the node will report what is wrong with it
         return ""
     return jobdata.removeprefix(REFERENCE).decode() if jobdata.startswith(REFERENCE) else ""
 

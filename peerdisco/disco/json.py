@@ -1,4 +1,4 @@
-"""JSON, which Disco brought along for older versions of Python."""
+"""JSON, which Disco bundled for older versions of Python."""
 
 from json import dumps, loads
 

@@ -1,7 +1,7 @@
-"""What the functions of a Disco job find on the nodes without importing it.
+"""The names that the functions of a Disco job can use on the nodes without importing them.
 
-Disco put its own names and modules before every function: `Task`, `put`, `re`, and whatever module
-a function named. So they are among the builtins of the processes that run the job's tasks.
+Disco injected its own names and modules into every function's globals: `Task`, `put`, `re`, and any
+module that a function referred to. Here they are added to the builtins of the job's task processes.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from peerdisco.disco.worker.classic import func
 from peerdisco.program_modules import codes
 
 MODULES = ("functools", "itertools", "os", "random", "re", "string", "sys", "time")
-"""Those that the functions of most programs named."""
+"""Modules that are always injected, because most programs used them."""
 PATH = "PYTHONPATH"
 NAMES = {
     **{name: getattr(module, name) for module in (ready, func) for name in module.__all__},
@@ -37,15 +37,14 @@ NAMES = {
     "data_err": data_err,
     "util": util,
 }
-"""What they find beside modules."""
+"""The injected names that are not modules of the standard library."""
 
 
-class Surroundings:
-    """Travels with a job's functions, and prepares the process where it arrives.
+class ProcessSetup:
+    """Is pickled with a job's functions, and prepares the process that unpickles it.
 
-    Arguments:
-        modules: Names of further modules.
-        environment: Variables of the environment.
+    Args:
+        modules: Names of modules to inject in addition to `MODULES`.
     """
 
     def __init__(self, modules: Iterable[str], environment: Mapping[str, str] = {}) -> None:
@@ -53,12 +52,12 @@ class Surroundings:
         self._environment = dict(environment)
 
     def __reduce__(self) -> tuple[Callable[..., None], tuple[Any, ...]]:
-        """Nothing arrives; to unpickle it is to prepare."""
+        """Unpickling calls `prepare`, and yields None."""
         return prepare, (self._modules, self._environment)
 
 
 def prepare(modules: tuple[str, ...], environment: Mapping[str, str] = {}) -> None:
-    """Let functions that were written for Disco find what they name."""
+    """Set up this process for Disco's functions: imports, environment and injected names."""
     install()
     os.environ.update({name: one for name, one in environment.items() if name != PATH})
     paths = environment.get(PATH, "").split(":")
@@ -67,17 +66,17 @@ def prepare(modules: tuple[str, ...], environment: Mapping[str, str] = {}) -> No
     for name in (*MODULES, *modules):
         try:
             names[name.rpartition(".")[2]] = import_module(name)
-        except ImportError:  # the function that needs it will say so
+        except ImportError:  # a function that needs it fails with a NameError
             continue
     vars(builtins).update(names)
 
 
 def named_modules(functions: Iterable[Any]) -> Iterator[str]:
-    """The modules that functions name although they have not been imported where these stand."""
+    """The modules that functions refer to although their own module has not imported them."""
     for name in dict.fromkeys(name for one in functions for name in _unknown_names(one)):
         try:
             import_module(name)
-        except Exception:  # noqa: S112 - it is no module, but one of our names or a mistake
+        except Exception:  # noqa: S112 - not a module, but an injected name or a typo
             continue
         yield name
 

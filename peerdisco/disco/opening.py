@@ -25,13 +25,13 @@ def open_input(url: str) -> IO[bytes]:
 
 
 def refusal(url: object) -> str:
-    """Why a URL cannot be read, and what to do instead; empty for all others."""
+    """Why a URL's scheme is not supported, and what to do instead; empty if it is supported."""
     scheme = str(url).partition("://")[0]
     return f"{scheme}:// is not supported: {REPLACED[scheme]}" if scheme in REPLACED else ""
 
 
 def input_url(name: str) -> str:
-    """Where an input of the running task is, whose reader got just its name; else the name."""
+    """The URL of the running task's input with this name; any other name is returned as it is."""
     names, urls = (getattr(Task, one, ()) for one in ("inputs", "urls"))
     found: str = dict(zip(names, urls, strict=True)).get(name, name)
     return found

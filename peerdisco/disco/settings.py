@@ -42,7 +42,7 @@ DEFAULTS = {
     "DDFS_READ_TOKEN": None,
     "DDFS_WRITE_TOKEN": None,
 }
-"""Of Disco's settings; in braces, others. Its directories are names only: nodes use their own."""
+"""Defaults of Disco's settings; `{NAME}` is another setting. Nodes do not use the directories."""
 
 
 class DiscoSettings(dict[str, Any]):
@@ -64,21 +64,21 @@ class DiscoSettings(dict[str, Any]):
 
 
 def master(peer: Any = None) -> str:
-    """What another client needs to reach the same cluster: any of its nodes serves as a master."""
+    """The address by which another client reaches the same cluster; any node serves as master."""
     if text := peer if isinstance(peer, str) else configured_peer():
         return text
     return f"http://{format_address(connect(peer).session.addresses[0])}"
 
 
 def peer_of(master: Any, settings: DiscoSettings | None = None) -> Peer:
-    """What peerdisco's clients take for a master: its URL, or a client of it."""
+    """Convert Disco's `master`, a URL or a `Disco`, to the `peer` of peerdisco's clients."""
     if settings is not None:
         master = master or settings.get("DISCO_MASTER")
     return cast("Peer", getattr(master, "peer", master) or None)
 
 
 def _own_name() -> str:
-    """This machine's name, if it leads here."""
+    """This machine's name if it resolves, else the loopback address."""
     try:
         socket.gethostbyname(socket.gethostname())
     except OSError:

@@ -1,7 +1,7 @@
 """A job with neither a map nor a reduce, whose results are its inputs.
 
 Every job here has a stage, so this one gets a task that lists the inputs without reading them.
-Any client can then tell its results by its name.
+Any client can then find the results from the job's name.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def listing(cluster: Cluster, arguments: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def listed(cluster: Cluster, job: JobView) -> ResultUrls | None:
-    """The inputs that a job which is ready has listed; None for any other job."""
+    """The inputs that such a job has listed, once it is ready; None for any other job."""
     if [stage.name for stage in job.stages] != [STAGE]:
         return None
     records = result_iterator(ResultUrls(job.results, cluster))

@@ -1,4 +1,4 @@
-"""`Task`: what the functions of a job may ask about the task that runs them."""
+"""`Task`: information about the running task, for the functions of a job."""
 
 from __future__ import annotations
 
@@ -24,35 +24,35 @@ REPLACED = {
     "output_path": WRITING,
     "outputs": WRITING,
 }
-"""What only Disco's tasks had, and what to use instead."""
+"""Attributes that only Disco's tasks had, and what to use instead."""
 
 
 def put(key: str, value: str | bytes) -> None:
-    """Keep a side result, which `Job.oob_get(key)` returns as bytes."""
+    """Store a side result, which `Job.oob_get(key)` returns as bytes."""
     put_bytes(key, value.encode() if isinstance(value, str) else value)
 
 
 class DiscoTask:
-    """The running task by Disco's names; the others are those of `peerdisco.functions.Task`."""
+    """The running task, with Disco's attributes added to those of `peerdisco.functions.Task`."""
 
     get = staticmethod(get)
     put = staticmethod(put)
 
     @property
     def master(self) -> str:
-        """What a client in this task needs to reach the cluster."""
+        """The address by which a client in this task reaches the cluster."""
         return master()
 
     @property
     def disco_port(self) -> int:
-        """The port of the nodes, by the settings."""
+        """The nodes' port, according to the settings."""
         return int(DiscoSettings()["DISCO_PORT"])
 
     put_port = disco_port
 
     @property
     def jobpack(self) -> JobPack:
-        """What describes the job; the cluster is asked each time."""
+        """The job's pack, fetched from the cluster on each access."""
         return reference_pack(connect(self.master), self.jobname)
 
     @property
@@ -63,12 +63,12 @@ class DiscoTask:
 
     @property
     def group_host(self) -> str:
-        """The node that the task works on."""
+        """The node that runs the task."""
         return str(self.host)
 
     @property
     def group(self) -> str:
-        """The label and the node that the task works on."""
+        """The task's label and node, as `LABEL-NODE`."""
         return f"{RunningTask.group_label}-{RunningTask.host}"
 
     @property
@@ -84,14 +84,14 @@ class DiscoTask:
     jobpath = taskpath
 
     def makedirs(self) -> None:
-        """Without effect: the working directory exists."""
+        """Does nothing: the working directory exists."""
 
     def output_filename(self, label: int) -> str:
-        """A name for what the task makes with that label."""
+        """A file name for the task's output with this label."""
         return f"{self.stage}-{self.group}-{label}"
 
     def path(self, name: str) -> str:
-        """Where a file of that name stands in the working directory."""
+        """The path of a file in the working directory."""
         return os.path.join(self.taskpath, name)
 
     def __getattr__(self, name: str) -> Any:
@@ -100,7 +100,7 @@ class DiscoTask:
         return getattr(RunningTask, name)
 
     def __reduce__(self) -> str:
-        """Only its name travels."""
+        """Pickle by reference to the module's singleton."""
         return "Task"
 
 
@@ -108,5 +108,5 @@ Task = DiscoTask()
 
 
 def this_master() -> str:
-    """What a client in this task needs to reach the cluster."""
+    """The address by which a client in this task reaches the cluster."""
     return Task.master

@@ -31,11 +31,11 @@ from peerdisco.disco.worker.pipeline.worker import Worker
 
 
 class FailedReply(Exception):
-    """Raised by `serve` to answer with an error."""
+    """Raised by `serve` to respond with an error."""
 
 
 class TestCase(unittest.TestCase):
-    """A test of jobs. `serve(path)` returns what the test's server answers."""
+    """A test of jobs. `serve(path)` returns the body of the test server's response."""
 
     settings = DiscoSettings()
     job: Any
@@ -94,10 +94,10 @@ class TestCase(unittest.TestCase):
             self.assertEqual(result, answer)  # noqa: PT009 - unittest runs these
 
     def assertCommErrorCode(self, code: int, function: Callable[[], Any]) -> None:  # noqa: N802
-        """The function fails with this status of HTTP."""
-        with self.assertRaises(CommError) as raised:  # noqa: PT027 - likewise
+        """The function fails with this HTTP status."""
+        with self.assertRaises(CommError) as raised:  # noqa: PT027 - unittest runs these
             function()
-        self.assertEqual(code, raised.exception.code)  # noqa: PT009 - likewise
+        self.assertEqual(code, raised.exception.code)  # noqa: PT009 - unittest runs these
 
     # Older names, which Python has dropped.
     assertEquals = unittest.TestCase.assertEqual  # noqa: N815
@@ -110,7 +110,7 @@ class TestJob(Job):
 
     @property
     def profile(self) -> bool:
-        """Whether to measure it."""
+        """Whether to profile the job."""
         return bool(self.settings["DISCO_TEST_PROFILE"])
 
 
@@ -128,13 +128,13 @@ class TestRunner(unittest.TextTestRunner):
         self._settings = settings
 
     def run(self, *names: str) -> Any:  # type: ignore[override]  # Disco's way
-        """Run them."""
+        """Run the tests with these names."""
         TestCase.settings = self._settings
         return super().run(unittest.defaultTestLoader.loadTestsFromNames(names))
 
 
 class TestServer(ThreadingHTTPServer):
-    """Answers each path with what a function returns for it."""
+    """Responds to each path with what a function returns for it."""
 
     allow_reuse_address = True
     daemon_threads = True
@@ -146,11 +146,11 @@ class TestServer(ThreadingHTTPServer):
 
     @classmethod
     def create(cls, address: tuple[str, int], serve: Callable[[str], Any]) -> Self:
-        """A server that listens already."""
+        """Create a server that is bound to an address."""
         return cls(address, partial(_Handler, serve))
 
     def start(self) -> None:
-        """Answer from now on."""
+        """Serve requests in a background thread."""
         self._thread = Thread(target=self.serve_forever)
         self._thread.start()
 
@@ -171,7 +171,6 @@ class _Handler(BaseHTTPRequestHandler):
         super().__init__(*arguments)
 
     def do_GET(self) -> None:
-        """Answer a request."""
         try:
             content = self._serve(self.path.strip("/"))
         except FailedReply as failure:
@@ -184,7 +183,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(data)
 
     def log_message(self, *_: Any) -> None:
-        """Tests have other output."""
+        """Keep the request log out of the test output."""
 
 
 __all__ = [

@@ -2,8 +2,8 @@
 
     <NAME> SP <LENGTH> SP <PAYLOAD> LF
 
-The payload is JSON, and LENGTH its bytes. Workers of others read a reply with little patience: it
-is written at once, and its JSON is ASCII without white space.
+The payload is JSON, and LENGTH its size in bytes. Third-party workers parse responses naively, so
+each is written in one piece, and its JSON is ASCII without white space.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Frame(NamedTuple):
     """One message.
 
     Attributes:
-        number: It was the worker's so manyeth, from 1.
+        number: Its position among the worker's frames, from 1.
         name: Such as `INPUT`.
         payload: JSON, still encoded.
     """
@@ -38,22 +38,18 @@ class Frame(NamedTuple):
 
 
 class BadFrame(ValueError):
-    """What a worker wrote is no frame. Nothing after it can be understood."""
+    """A worker wrote something that is not a frame. Nothing after it can be parsed."""
 
 
 def encode_frame(name: str, payload: object = "") -> bytes:
-    """A whole frame."""
-    # Blanks are left in strings only, such as paths; some workers split a reply at each.
+    """Encode one frame."""
+    # Only strings, such as paths, still contain spaces; some workers split a response at each.
     data = json.dumps(payload, separators=(",", ":")).replace(" ", r"\u0020").encode()
     return b"%s %d %s\n" % (name.encode(), len(data), data)
 
 
 class FrameReader:
-    """Makes frames of bytes as they come.
-
-    Attributes:
-        count: Frames so far.
-    """
+    """Parses frames incrementally from a stream of bytes."""
 
     def __init__(self) -> None:
         self._data = bytearray()
@@ -61,12 +57,12 @@ class FrameReader:
         self.count = 0
 
     @property
-    def is_within(self) -> bool:
-        """Whether a frame has begun that has not ended."""
+    def has_partial_frame(self) -> bool:
+        """Whether a frame has been received only in part."""
         return bool(self._data) or self._head is not None
 
     def feed(self, data: bytes) -> None:
-        """Take bytes."""
+        """Buffer received bytes."""
         self._data += data
 
     def next(self) -> Frame | None:
@@ -89,7 +85,7 @@ class FrameReader:
         return Frame(self.count, name, payload)
 
     def rest(self) -> bytes:
-        """What has come and is no frame."""
+        """The buffered bytes that have not been parsed."""
         return bytes(self._data)
 
     def _read_head(self) -> tuple[str, int] | None:
@@ -116,7 +112,7 @@ class FrameReader:
 
 
 def text_of(frame: Frame) -> Any:
-    """Like `payload_of`, of words for people: any encoding, and control characters unescaped."""
+    """Like `payload_of`, for human-readable text: allows any encoding and control characters."""
     try:
         value = json.loads(frame.payload.decode(errors="surrogateescape"), strict=False)
     except (ValueError, RecursionError) as error:
@@ -125,7 +121,7 @@ def text_of(frame: Frame) -> Any:
         return value
     try:
         return value.encode(errors="surrogateescape").decode(errors="backslashreplace")
-    except UnicodeEncodeError:  # half a character, escaped
+    except UnicodeEncodeError:  # an escaped lone surrogate
         return value.encode(errors="backslashreplace").decode()
 
 

@@ -3,7 +3,7 @@
     0   d5c0, version (2 bytes), offsets of job dict, environment, home and data (4 bytes each)
     128 the job dict and the environment as JSON, a zip of the worker's directory, anything else
 
-Numbers are big endian. Errors have Disco's words, which its clients show.
+Numbers are big endian. Error messages are Disco's, since its clients show them.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ MAGIC = 0xD5C0
 VERSIONS = (1, 2)
 DICT_OFFSET = 128
 ITEMS_MAX = 20 * INPUTS_MAX
-"""Lists and commas of a job dict; each takes far more memory than its byte."""
+"""Maximum number of lists and commas in a job dict; each byte of them decodes to an object."""
 CORES_UNLIMITED = 1 << 31
 """What Disco's clients send for no limit."""
 _ZIP64_END_BYTES = 76
-"""What a large zip has between its directory and the usual record of its end."""
+"""Size of the Zip64 records between a zip's directory and its usual end record."""
 _HEADER = struct.Struct(">HHIIII")
 
 
 class BadDiscoPack(ValueError):
-    """Not a job pack that can run."""
+    """The data is not a job pack that can run."""
 
 
 class PackInput(NamedTuple):
@@ -44,18 +44,13 @@ class PackInput(NamedTuple):
 
 
 class DiscoPack(NamedTuple):
-    """A job pack.
+    """A parsed job pack.
 
     Attributes:
-        prefix: Of the job's name.
-        owner: For people.
-        worker: The program, in the home.
-        stages: The pipeline.
-        inputs: In their order.
-        save_results: Whether the results get a tag.
-        environment: Variables for the worker.
-        home: The zip.
-        max_cores: How many tasks may run at a time; 0 for no limit.
+        prefix: Begins the job's name.
+        worker: The path of the program in `home`.
+        home: A zip archive of the worker's directory.
+        max_cores: Maximum number of tasks at a time; 0 for no limit.
     """
 
     prefix: str
@@ -72,7 +67,7 @@ class DiscoPack(NamedTuple):
 def build_disco(
     jobdict: Mapping[str, object], files: Mapping[str, bytes], environment: Mapping[str, str]
 ) -> bytes:
-    """A pack of version 2; `files` by their names in the worker's directory."""
+    """Build a pack of version 2; the keys of `files` are paths in the worker's directory."""
     home = BytesIO()
     with ZipFile(home, "w", ZIP_DEFLATED) as archive:
         for name, content in files.items():
@@ -85,7 +80,7 @@ def build_disco(
 
 
 def is_disco_pack(data: bytes) -> bool:
-    """Whether it claims to be one."""
+    """Whether the data begins with the magic number of Disco's packs."""
     return data[:2] == MAGIC.to_bytes(2, "big")
 
 
@@ -100,7 +95,7 @@ def parse_disco(data: bytes) -> DiscoPack:
         raise BadDiscoPack("invalid header")
     if version not in VERSIONS:
         raise BadDiscoPack(f"unsupported version '{version}'")
-    job = _Dict(_json(data[start:environment], "jobdict", dict[str, Any]))
+    job = _JobDict(_json(data[start:environment], "jobdict", dict[str, Any]))
     prefix = job.text("prefix")
     if not prefix or "/" in prefix or "." in prefix:
         raise BadDiscoPack("invalid prefix")
@@ -130,9 +125,9 @@ def parse_disco(data: bytes) -> DiscoPack:
 
 
 def _zip_entries(home: bytes) -> int:
-    """How many entries a zip has at most; `ZipFile` would make an object of each to tell.
+    """An upper bound on a zip's entries, without `ZipFile`, which creates an object for each.
 
-    They are counted in its directory, since readers do not heed the number that a zip states.
+    They are counted in its directory, since readers ignore the number that a zip declares.
     """
     end = home.rfind(b"PK\5\6")
     size = home[end + 12 : end + 16]
@@ -152,7 +147,7 @@ def _variables(data: bytes) -> dict[str, str]:
     return variables
 
 
-def _max_cores(job: _Dict) -> int:
+def _max_cores(job: _JobDict) -> int:
     """The only key of `scheduler` that had an effect in Disco."""
     match job.get("scheduler", default={}):
         case {"max_cores": int(limit)} if 0 < limit < CORES_UNLIMITED:
@@ -160,7 +155,7 @@ def _max_cores(job: _Dict) -> int:
     return 0
 
 
-class _Dict:
+class _JobDict:
     def __init__(self, values: Mapping[str, Any]) -> None:
         self._values = values
 
@@ -185,11 +180,11 @@ def _json(data: bytes, what: str, kind: Any) -> Any:
         raise BadDiscoPack(f"invalid payload: {what}: {error}") from None
 
 
-Described = tuple[tuple[Stage, ...], tuple[PackInput, ...]]
+_StagesAndInputs = tuple[tuple[Stage, ...], tuple[PackInput, ...]]
 
 
-def _first_version(job: _Dict) -> Described:
-    """A map and a reduce, with the stages that shuffle what they write."""
+def _first_version(job: _JobDict) -> _StagesAndInputs:
+    """The stages and inputs of version 1: a map and a reduce, each with its shuffle stage."""
     try:
         reduces = int(job.get("nr_reduces"))
     except (TypeError, ValueError):
@@ -206,7 +201,7 @@ def _first_version(job: _Dict) -> Described:
     return tuple(stages), tuple(PackInput(0, _urls(one)) for one in _list(job, "input"))
 
 
-def _second_version(job: _Dict) -> Described:
+def _second_version(job: _JobDict) -> _StagesAndInputs:
     stages: dict[str, Stage] = {}
     pipeline = job.get("pipeline")
     entries = pipeline if isinstance(pipeline, list) else [pipeline]
@@ -237,7 +232,7 @@ def _second_version(job: _Dict) -> Described:
     return tuple(stages.values()), tuple(inputs)
 
 
-def _list(job: _Dict, key: str) -> list[Any]:
+def _list(job: _JobDict, key: str) -> list[Any]:
     value = job.get(key)
     if not isinstance(value, list):
         raise BadDiscoPack("invalid_job_inputs")

@@ -1,7 +1,8 @@
-"""The node's side of a conversation with a worker: frames in, replies out. Pure.
+"""The node's side of a conversation with a worker: frames in, responses out. Pure.
 
-Each request has one reply, in order; what ends the conversation has none. An INPUT that has nothing
-to report is answered when there is something: `Inputs` may still grow while the worker runs.
+Each request has one response, in order, except those that end the conversation. The response to an
+INPUT with nothing to report is withheld until there is something: `Inputs` may grow while the
+worker runs.
 """
 
 from __future__ import annotations
@@ -16,15 +17,18 @@ from peerdisco.limits import OverLimit, check_label, check_outputs
 
 VERSION = "1.1"
 SHOWN_CHARACTERS = 200
-TEXTS = ("MSG", "ERROR", "FATAL")
-"""Messages whose payload is a string for people."""
-MESSAGES_PROMPT_MAX = 5
-"""In a second; the reply to each further MSG is delayed."""
+TEXT_MESSAGES = ("MSG", "ERROR", "FATAL")
+"""Messages whose payload is human-readable text."""
+MESSAGES_UNDELAYED_MAX = 5
+"""Per second; the response to each further MSG is delayed."""
 MESSAGES_FATAL = 10
 DELAY_S = 0.2
 MESSAGES_PER_INPUT = 3
-"""Not counted, for each input after the first. Disco lists a directory where we list its files, so
-a worker that tells of each input says more here."""
+"""Messages exempt from the rate limit, for each input after the first.
+
+Disco lists a directory as one input where we list its files, so a worker that logs each input sends
+more messages here.
+"""
 
 
 class WorkerError(Exception):
@@ -32,7 +36,7 @@ class WorkerError(Exception):
 
 
 class WorkerFatal(Exception):
-    """The worker says, or shows, that no attempt can succeed."""
+    """The worker reported a permanent failure, or violated the protocol."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +62,7 @@ class Inputs:
 
 @dataclass(frozen=True, slots=True)
 class ForeignOutput:
-    """What a worker says that it has written; `frame` is the number of the frame that says so."""
+    """An output as a worker reports it; `frame` is the number of the OUTPUT frame."""
 
     label: int
     location: str
@@ -66,53 +70,51 @@ class ForeignOutput:
     frame: int
 
     def invalid(self, reason: object) -> WorkerError:
-        """The error of a worker whose output is not what it said."""
+        """The error for an output that differs from what the worker reported."""
         return WorkerError(f"invalid_output in frame {self.frame} of the worker (OUTPUT): {reason}")
 
 
 class Conversation:
-    """Answers one worker.
+    """Responds to the frames of one worker.
 
     Args:
-        task: The payload of the reply to TASK.
-        inputs: Those of the task.
-        told: Called with messages of the worker for users.
-        wrote: Gets each output. What it raises as ValueError is the worker's error.
+        task: The payload of the response to TASK.
+        report: Called with each message of the worker for users.
+        add_output: Called with each output. A ValueError from it becomes a WorkerError.
 
     Attributes:
-        pid: The worker's process, once it has introduced itself.
-        done: Whether the worker has finished its task.
+        pid: The worker's process id; 0 until it has sent WORKER.
     """
 
     def __init__(
         self,
         task: Mapping[str, object],
         inputs: Inputs,
-        told: Callable[[str], object],
-        wrote: Callable[[ForeignOutput], object],
+        report: Callable[[str], object],
+        add_output: Callable[[ForeignOutput], object],
     ) -> None:
         self._task = task
         self._inputs = inputs
-        self._told = told
-        self._wrote = wrote
+        self._report = report
+        self._add_output = add_output
         self._failed: dict[tuple[int, int], int] = {}
         """When each replica failed last, by the number of the frame."""
         self._waiting: set[int] | None = None
-        """The ids that a withheld reply shall leave out."""
+        """The input ids that the withheld response must exclude."""
         self._outputs = 0
         self._uncounted = 0
         self._message_times: deque[float] = deque()
-        """Of the last second."""
+        """Arrival times of the MSG frames of the last second."""
         self.pid = 0
         self.done = False
 
     @property
     def is_waiting(self) -> bool:
-        """Whether a reply is withheld."""
+        """Whether a response is withheld."""
         return self._waiting is not None
 
-    def answer(self, frame: Frame) -> bytes:
-        """The reply to a frame; empty when there is none, or none yet.
+    def respond(self, frame: Frame) -> bytes:
+        """The response to a frame; empty when there is none, or none yet.
 
         Raises WorkerError and WorkerFatal.
         """
@@ -132,15 +134,15 @@ class Conversation:
         if handler is None:
             raise _fatal(frame, f"Unknown message type '{frame.name}'; use {', '.join(handlers)}")
         try:
-            payload = text_of(frame) if frame.name in TEXTS else payload_of(frame)
+            payload = text_of(frame) if frame.name in TEXT_MESSAGES else payload_of(frame)
         except ValueError as error:
             raise _fatal(frame, str(error)) from None
-        if frame.name in TEXTS and not isinstance(payload, str):
+        if frame.name in TEXT_MESSAGES and not isinstance(payload, str):
             raise _invalid(frame, '"a string"')
         return handler(frame, payload)
 
     def delay_s(self, frame: Frame, now: float) -> float:
-        """How long the reply to a frame that came now must wait. Raises WorkerFatal for a flood."""
+        """The delay of the response to a frame that arrives now. Raises WorkerFatal for a flood."""
         if frame.name != "MSG":
             return 0.0
         if self._uncounted < MESSAGES_PER_INPUT * (len(self._inputs.known) - 1):
@@ -154,13 +156,13 @@ class Conversation:
             raise WorkerFatal(
                 f"Worker is behaving badly: Sent {len(times)} events in a second, ignoring "
                 f"replies. The last is frame {frame.number}; send MSG at most "
-                f"{MESSAGES_PROMPT_MAX} times a second"
+                f"{MESSAGES_UNDELAYED_MAX} times a second"
             )
-        return DELAY_S if len(times) > MESSAGES_PROMPT_MAX else 0.0
+        return DELAY_S if len(times) > MESSAGES_UNDELAYED_MAX else 0.0
 
     def release(self) -> bytes:
-        """The reply that was withheld, if there is something to report now."""
-        return b"" if self._waiting is None else self._report(self._waiting)
+        """The withheld response, if there is something to report now."""
+        return b"" if self._waiting is None else self._respond_with_inputs(self._waiting)
 
     def _on_worker(self, frame: Frame, payload: Any) -> bytes:
         given = payload if isinstance(payload, dict) else {}
@@ -180,31 +182,31 @@ class Conversation:
     def _on_input(self, frame: Frame, payload: Any) -> bytes:
         match payload:
             case "":
-                return self._report(set())
+                return self._respond_with_inputs(set())
             case ["exclude", [*ids]] if all(map(_is_natural, ids)):
-                return self._report(set(ids))
+                return self._respond_with_inputs(set(ids))
             case ["include", [*ids]] if all(map(_is_natural, ids)):
-                return self._listed(ids)
+                return self._input_frame(ids)
         raise _invalid(frame, '"", ["include",[0]] or ["exclude",[0]]')
 
-    def _report(self, excluded: set[int]) -> bytes:
+    def _respond_with_inputs(self, excluded: set[int]) -> bytes:
         ids = [id_ for id_ in range(len(self._inputs.known)) if id_ not in excluded]
         if not ids and not self._inputs.complete:
             self._waiting = excluded
             return b""
         self._waiting = None
-        return self._listed(ids)
+        return self._input_frame(ids)
 
-    def _listed(self, ids: list[int]) -> bytes:
+    def _input_frame(self, ids: list[int]) -> bytes:
         flag = "done" if self._inputs.complete else "more"
-        return encode_frame("INPUT", [flag, [self._described(id_) for id_ in ids]])
+        return encode_frame("INPUT", [flag, [self._input_entry(id_) for id_ in ids]])
 
-    def _described(self, id_: int) -> list[object]:
+    def _input_entry(self, id_: int) -> list[object]:
         label = self._inputs.known[id_].label if id_ < len(self._inputs.known) else 0
         return [id_, "ok", label, self._replicas(id_)]
 
     def _replicas(self, id_: int) -> list[tuple[int, str]]:
-        """Those first that have not failed, or not lately."""
+        """The replicas of an input: those that never failed first, then the oldest failures."""
         known = self._inputs.known
         replicas = enumerate(known[id_].urls if id_ < len(known) else ())
         return sorted(replicas, key=lambda one: self._failed.get((id_, one[0]), 0))
@@ -219,7 +221,7 @@ class Conversation:
 
     def _on_message(self, frame: Frame, payload: Any) -> bytes:
         del frame
-        self._told(payload)
+        self._report(payload)
         return _OK
 
     def _on_output(self, frame: Frame, payload: Any) -> bytes:
@@ -233,7 +235,7 @@ class Conversation:
                     raise _fatal(frame, str(error)) from None
                 output = ForeignOutput(label, location, size, frame.number)
                 try:
-                    self._wrote(output)
+                    self._add_output(output)
                 except ValueError as error:
                     raise output.invalid(error) from None
                 return _OK

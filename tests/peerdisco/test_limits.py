@@ -163,6 +163,6 @@ def test_a_worker_in_another_language_has_the_same_limits(monkeypatch, labels, r
     conversation = Conversation({}, Inputs(), print, id)
     *good, bad = (Frame(1, "OUTPUT", b'[%d,"file",1]' % label) for label in labels)
     for frame in good:
-        conversation.answer(frame)
+        conversation.respond(frame)
     with pytest.raises(WorkerFatal, match=reason):
-        conversation.answer(bad)
+        conversation.respond(bad)

@@ -1,1 +1,1 @@
-"""Disco's own REST, under `/ddfs/`, for programs that were written for Disco."""
+"""Disco's REST API, under `/disco/` and `/ddfs/`, for programs that were written for Disco."""

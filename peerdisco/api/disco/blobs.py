@@ -1,7 +1,7 @@
-"""Disco's REST of blobs: where to put one, putting it, reading it.
+"""Disco's REST API for blobs: where to upload one, the upload, and the download.
 
-The node that is given the bytes makes all the replicas, so one URL is answered where Disco answered
-one for each. Its programs name a node that failed them in `exclude` and ask again.
+The node that receives the bytes creates all replicas, so `new_blob` returns one URL where Disco
+returned one per replica. When a node fails, Disco's clients ask again with it in `exclude`.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ _STAMPED = re.compile(r"[A-Za-z0-9_\-@:]{1,511}\$[0-9a-f\-]{1,64}")
 _READ = re.compile(r"[A-Za-z0-9_\-@:$]{1,600}")
 
 
-def checked(name: str) -> str:
-    """A name that a tag or a blob may have."""
+def checked_name(name: str) -> str:
+    """Return the name of a tag or a blob if it is valid. Raises Refused."""
     if _NAME.fullmatch(name) is None:
         raise Refused(403, "Invalid tag")
     return name
@@ -47,10 +47,8 @@ class DiscoBlobs:
     """Handlers of blobs below `/ddfs/`.
 
     Args:
-        blobs: Those of `/api/v1`.
-        members: The members of the cluster.
         wall_time: Seconds since the epoch, for the names of new blobs.
-        who: Determines the caller of a request.
+        who: Identifies the caller of a request.
     """
 
     def __init__(
@@ -66,7 +64,6 @@ class DiscoBlobs:
         self._who = who
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         return (
             Route("GET", "/ddfs/new_blob/{name}", self.new, Access.READ),
             Route("PUT", "/ddfs/{name}", self.put, Access.WRITE),
@@ -74,8 +71,8 @@ class DiscoBlobs:
         )
 
     async def new(self, request: web.Request) -> web.StreamResponse:
-        """Where to put a blob of that name."""
-        name = checked(request.match_info["name"])
+        """The URL to which a blob of that name should be uploaded."""
+        name = checked_name(request.match_info["name"])
         if len(name) > LONG_NAME:
             name = hashlib.md5(name.encode(), usedforsecurity=False).hexdigest()
         replicas = query_int(request, "replicas", 0, most=COUNT_MAX)
@@ -87,7 +84,7 @@ class DiscoBlobs:
         return json_response([f"{place}${stamp(self._wall_time())}{suffix}"])
 
     async def put(self, request: web.Request) -> web.StreamResponse:
-        """Store the body; its URL."""
+        """Store the body, and respond with the blob's URL."""
         name = request.match_info["name"]
         if _STAMPED.fullmatch(name) is None:
             raise Refused(403, "Invalid blob name")
@@ -111,7 +108,7 @@ class DiscoBlobs:
 def _receiver(request: web.Request, living: list[MemberView]) -> str:
     """`host:port` of the node that should receive a blob: this one, else the emptiest.
 
-    A node is named by its host, as Disco's programs know it, or by its friendly name.
+    The query may name a node by its host, as Disco's programs do, or by its display name.
     """
     excluded, included = (_listed(request, key) for key in ("exclude", "include"))
     places = []

@@ -1,7 +1,7 @@
-"""The events of jobs as texts that only grow: Disco's clients follow them by byte offsets.
+"""The events of jobs as append-only texts, which Disco's clients follow by byte offsets.
 
-A job keeps only its latest events, so a text made anew for each request would shift under its
-reader. A node therefore remembers what it has told, for the jobs that were asked for last.
+A job keeps only its latest events, so offsets would shift if the text were rebuilt for each
+request. A node therefore caches the text that it has served, for the most recently requested jobs.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ MASTER = "master"
 """The sender in events about the job itself."""
 JOBS_MAX = 100
 BYTES_MAX = 32 << 20
-"""Of all texts. Beyond either limit those are forgotten that were not asked for longest."""
+"""Total size of all texts. Beyond either limit, the least recently used are evicted."""
 
 Job = tuple[str, float]
 """A name and the time of submission: after a purge the name may be another job's."""
@@ -36,7 +36,7 @@ class _Log:
 
 
 class EventLogs:
-    """What this node has told of the events of jobs."""
+    """The event texts that this node has served."""
 
     def __init__(self) -> None:
         self._logs: BoundedDict[Job, _Log] = BoundedDict(JOBS_MAX)
@@ -46,7 +46,7 @@ class EventLogs:
         return self._logs.get(job, _Log()).last
 
     def extended(self, job: Job, events: Iterable[EventView]) -> bytearray:
-        """The text of a job, with a line of JSON more for each event that is new."""
+        """Append a line of JSON for each new event, and return the job's whole text."""
         log = self._logs[job] = self._logs.pop(job, _Log())
         for event in events:
             if event.number > log.last:

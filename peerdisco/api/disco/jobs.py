@@ -1,6 +1,6 @@
-"""Disco's REST of jobs, under `/disco/`: every node is the "master" of its callers.
+"""Disco's REST API for jobs, under `/disco/`: every node acts as the master for its callers.
 
-Next: `outputs.py`, about the URLs of what jobs leave.
+Next: `outputs.py`, about the URLs of the outputs of jobs.
 """
 
 from __future__ import annotations
@@ -42,37 +42,28 @@ from peerdisco_webui.rest.file_names import safe_name
 from peerdisco_webui.rest.jobs import JobState
 
 NEVER = 1 << 53
-"""A version that no job reaches: asks for its end."""
+"""A version that no job reaches: waiting for it waits for the job's end."""
 WAIT_S_MAX = 30.0
-"""A long poll ends after this time at the latest; clients ask again."""
+"""Maximum duration of a long poll; clients then ask again."""
 WAITED_MAX = 100
-"""Jobs whose end one request waits for; that of others is seen when time is over."""
-ASKED_MAX = 10_000
-"""Jobs whose results one request asks for."""
+"""Maximum number of jobs that one request waits for; others are checked when it times out."""
+REQUESTED_MAX = 10_000
+"""Maximum number of jobs in one request for results."""
 EVENTS_MAX = 1000
 UNKNOWN = "unknown job"
 ACCEPT, FAILURES = "accept_new_jobs", "max_failure_rate"
 DIGITS_MAX = 9
-"""Of a setting."""
+"""Maximum length of a setting's value."""
 INPUT_STAGE = "input"
 """The only stage of a job whose pack has none. It has no tasks."""
-KEPT_MAX = 100
-REPEATED_S = 1800.0
-"""So long a client tries; a pack that comes later was sent by somebody who wants another job."""
+UNCONFIRMED_MAX = 100
+RETRY_WINDOW_S = 1800.0
+"""How long a client retries. The same pack after this time starts a new job."""
 TAGS_PAGE = 10_000
 
 
 class DiscoJobs:
-    """Handlers of jobs below `/disco/`.
-
-    Args:
-        jobs: The jobs of the cluster.
-        views: Their REST of `/api/v1`.
-        outputs: What finished stages keep.
-        storage: Holds packs and results.
-        submissions: Makes job packs of Disco's.
-        segments: Finds and sends these.
-    """
+    """Handlers of jobs below `/disco/`."""
 
     def __init__(
         self,
@@ -89,12 +80,11 @@ class DiscoJobs:
         self._storage = storage
         self._submissions = submissions
         self._settings: dict[str, int] = {}
-        """Of submissions at this node, until it ends."""
-        self._repeated = Repeated()
+        """Apply to jobs submitted at this node, until it restarts."""
+        self._unconfirmed = _UnconfirmedJobs()
         self._logs = EventLogs()
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         control = "/disco/ctrl"
         return (
             *(
@@ -117,12 +107,12 @@ class DiscoJobs:
         )
 
     async def submit(self, request: web.Request) -> web.StreamResponse:
-        """Start the job of a pack; its name. What is wrong with it comes with status 200, too."""
+        """Start a pack's job and respond with its name. As in Disco, errors have status 200."""
         if not self._settings.get(ACCEPT, 1):
             raise Refused(403, "This node does not accept new jobs")
         body = await read_body(request, jobpack.PACK_BYTES_MAX)
         digest = await aside(len(body), _digest, body)
-        if (job := self._repeated.take(digest)) is not None:
+        if (job := self._unconfirmed.take(digest)) is not None:
             with suppress(JobRefused):  # it was given up meanwhile, and will never be accepted
                 return await self._start(request, digest, job, body)
         try:
@@ -141,18 +131,18 @@ class DiscoJobs:
     async def _start(
         self, request: web.Request, digest: bytes, job: JobSpec, body: bytes
     ) -> web.StreamResponse:
-        """Submit a job; its name. Raises JobRefused, and Refused when the outcome is unknown."""
-        self._repeated.begin(digest, job, request)
+        """Submit a job. Raises JobRefused, or Refused when the outcome is unknown."""
+        self._unconfirmed.begin(digest, job, request)
         try:
             made = await aside(len(body), jobpack.build, job, {DISCO_PACK: body})
             await self._jobs.submit(made)
         except JobUnreachable as error:
-            self._repeated.end(digest, request, is_known=False)
+            self._unconfirmed.end(digest, request, is_known=False)
             raise Refused(503, str(error)) from None
         except (JobRefused, jobpack.BadPack):
-            self._repeated.end(digest, request, is_known=True)
+            self._unconfirmed.end(digest, request, is_known=True)
             raise
-        self._repeated.end(digest, request, is_known=True)
+        self._unconfirmed.end(digest, request, is_known=True)
         return json_response(["ok", job.name])
 
     async def jobs(self, request: web.Request) -> web.StreamResponse:
@@ -164,7 +154,7 @@ class DiscoJobs:
         return json_response([[int(job.submitted_at), job.state.value, job.name] for job in shown])
 
     async def show(self, request: web.Request) -> web.StreamResponse:
-        """A job in numbers."""
+        """The state, task counts, inputs and results of a job."""
         status = await self._named(request)
         view = await self._views.status(status.name)
         inputs: list[str] = []
@@ -205,8 +195,8 @@ class DiscoJobs:
         """All events as lines, or the rest from a byte on."""
         status = await self._named(request)
         job = status.name, status.submitted
-        news = await self._views.events(status.name, after=self._logs.last(job), limit=NEVER)
-        text = self._logs.extended(job, news)
+        events = await self._views.events(status.name, after=self._logs.last(job), limit=NEVER)
+        text = self._logs.extended(job, events)
         return bytes_response(request, text, "text/plain")
 
     async def events(self, request: web.Request) -> web.StreamResponse:
@@ -219,33 +209,33 @@ class DiscoJobs:
         return web.Response(body=msgspec.json.encode(found[:count]), content_type="text/plain")
 
     async def stage_results(self, request: web.Request) -> web.StreamResponse:
-        """What a finished stage left."""
+        """The URLs of a finished stage's outputs."""
         status, stage = await self._named(request), request.query.get("stage", "")
         return json_response(await self._outputs.of_stage(request, status, stage))
 
     async def results(self, request: web.Request) -> web.StreamResponse:
-        """[name, [status, results]] of some jobs, once an active one ends or time is over."""
+        """[name, [status, results]] of some jobs, once an active one ends or on timeout."""
         timeout_ms, names = await read_value(request, tuple[float, tuple[str, ...]])
-        if len(names) > ASKED_MAX:
-            raise Refused(400, f"one request can ask for at most {ASKED_MAX} jobs")
+        if len(names) > REQUESTED_MAX:
+            raise Refused(400, f"one request can ask for at most {REQUESTED_MAX} jobs")
         found = {name: await self._find(name) for name in dict.fromkeys(names)}
         active = [name for name, status in found.items() if _is_active(status)]
         if timeout_ms > 0 and active:
             await self._until_one_ends(active[:WAITED_MAX], min(timeout_ms / 1000, WAIT_S_MAX))
             found |= {name: await self._find(name) for name in active}
-        told = {
-            name: [_word(status), await self._results(request, status) if status else []]
+        results = {
+            name: [_state_name(status), await self._results(request, status) if status else []]
             for name, status in found.items()
         }
-        return json_response([[name, told[name]] for name in names])
+        return json_response([[name, results[name]] for name in names])
 
     async def settings(self, request: web.Request) -> web.StreamResponse:
-        """Those that were set."""
+        """The settings that were saved at this node."""
         del request
         return json_response(self._settings)
 
     async def save_settings(self, request: web.Request) -> web.StreamResponse:
-        """Set some; their values are numbers in strings."""
+        """Save settings; their values are numbers in strings."""
         given = await read_value(request, dict[str, str])
         for name, value in given.items():
             is_number = value.isdecimal() and len(value) <= DIGITS_MAX
@@ -290,7 +280,7 @@ class DiscoJobs:
     async def _results(self, request: web.Request, status: JobStatus) -> list[str | list[str]]:
         """The results of a job; of one without stages they are its inputs."""
         names = [stage.name for stage in status.stages]
-        if names == [INPUT_STAGE] and _word(status) == JobState.READY.value:
+        if names == [INPUT_STAGE] and _state_name(status) == JobState.READY.value:
             data = _disco_pack(await self._views.pack(status.name))
             if data and not (pack := await aside(len(data), parse_disco, data)).stages:
                 return [list(one.urls) for one in pack.inputs]
@@ -308,7 +298,7 @@ class DiscoJobs:
                 task.cancel()
 
     async def _spec(self, status: JobStatus) -> JobSpec:
-        """A job from the beginning of its pack."""
+        """Read a job's specification from the header of its pack."""
         blob, data = status.pack, b""
         if blob.startswith(LOGGED):
             return jobpack.parse(await self._views.pack(status.name), python=None).spec
@@ -324,38 +314,39 @@ class DiscoJobs:
 class _Submission(NamedTuple):
     job: JobSpec
     request: web.Request | None
-    """None once it was answered with "unknown"."""
+    """None once the request has ended without the client learning the outcome."""
     began: float
 
 
-class Repeated:
-    """Jobs that may have been accepted although their clients know no name.
+class _UnconfirmedJobs:
+    """Jobs that may have been accepted although their clients never received the name.
 
-    After status 503 or a lost connection a client sends the same pack again, which then is the same
-    job. A pack that comes again after its sender got a name is a new one.
+    Disco's clients learn a job's name only from the response. After status 503 or a lost connection
+    they send the same pack again, which must be the same job. If its sender has received a name,
+    the same pack starts a new job.
     """
 
     def __init__(self) -> None:
-        self._submissions: BoundedDict[bytes, _Submission] = BoundedDict(KEPT_MAX)
+        self._submissions: BoundedDict[bytes, _Submission] = BoundedDict(UNCONFIRMED_MAX)
 
     def begin(self, digest: bytes, job: JobSpec, request: web.Request) -> None:
-        """A job for the pack with that digest is being submitted."""
+        """Record that a job is being submitted for the pack with this digest."""
         self._submissions[digest] = _Submission(job, request, _now())
 
     def end(self, digest: bytes, request: web.Request, *, is_known: bool) -> None:
-        """The request is answered now: with the name or a refusal, or else with "unknown"."""
+        """Record the response; `is_known` if it is a name or a definite refusal."""
         if is_known and not _is_gone(request):
             self._submissions.pop(digest, None)
         elif digest in self._submissions:
             self._submissions[digest] = self._submissions[digest]._replace(request=None)
 
     def take(self, digest: bytes) -> JobSpec | None:
-        """The job that a pack with that digest repeats."""
+        """Remove and return the job that a pack with this digest retries, if any."""
         found = self._submissions.get(digest)
         if found is None or (found.request is not None and not _is_gone(found.request)):
             return None  # also if two clients send the same pack at once
         del self._submissions[digest]
-        return found.job if _now() - found.began < REPEATED_S else None
+        return found.job if _now() - found.began < RETRY_WINDOW_S else None
 
 
 def _is_gone(request: web.Request) -> bool:
@@ -385,7 +376,7 @@ async def _is_cleaned(storage: Storage, job: str) -> bool:
 
 
 async def _cleaned_jobs(storage: Storage) -> set[str]:
-    """The names of all that are."""
+    """The names of all hidden jobs."""
     found: set[str] = set()
     after: str | None = ""
     with suppress(ApiError), translated():
@@ -397,9 +388,9 @@ async def _cleaned_jobs(storage: Storage) -> set[str]:
 
 
 def _runnable(body: bytes) -> DiscoPack:
-    """A pack as a job here can be: Disco takes almost any prefix, and a pipeline of no stages."""
+    """Parse a pack and adapt it: Disco accepts almost any prefix, and an empty pipeline."""
     pack = parse_disco(body)
-    jobpack.check_no_tokens(one.urls for one in pack.inputs)  # also those that the job will lack
+    jobpack.check_no_tokens(one.urls for one in pack.inputs)  # also inputs that are dropped below
     pack = pack._replace(prefix=safe_name(pack.prefix)[:PREFIX_CHARACTERS_MAX])
     if pack.stages:
         return pack
@@ -407,7 +398,7 @@ def _runnable(body: bytes) -> DiscoPack:
 
 
 def _disco_pack(data: bytes) -> bytes:
-    """Disco's pack within one of ours; empty if there is none."""
+    """The Disco pack embedded in one of our packs; empty if there is none."""
     return jobpack.payload(data, jobpack.parse(data, python=None)).disco_pack
 
 
@@ -415,9 +406,9 @@ def _digest(body: bytes) -> bytes:
     return hashlib.sha256(body).digest()
 
 
-def _word(status: JobStatus | None) -> str:
+def _state_name(status: JobStatus | None) -> str:
     return UNKNOWN if status is None else STATES[status.status].value
 
 
 def _is_active(status: JobStatus | None) -> bool:
-    return _word(status) == JobState.ACTIVE.value
+    return _state_name(status) == JobState.ACTIVE.value

@@ -1,7 +1,7 @@
-"""Disco's REST of nodes, mostly under `/disco/ctrl/`.
+"""Disco's REST API for nodes, mostly under `/disco/ctrl/`.
 
-Nodes join by themselves. So a new table of nodes can only set their slots, take some out, which
-then get no tasks and give their data away, and put them back in.
+Nodes join by themselves. So saving a table of nodes can only set their slots, take nodes out (they
+get no tasks, and their data moves away), and put them back in.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 
 DISCO_VERSION = "0.5.4"
 JOBS_MAX = 50
-"""Active jobs whose tasks are looked up for `nodeinfo`."""
+"""Maximum number of active jobs whose tasks `nodeinfo` lists."""
 DRAINING = "draining"
 OUT = "taken out of the table of nodes"
 NO_SLOTS = "has no slots in the table of nodes"
-"""Such a node is paused, since jobs know how to wait for those."""
+"""A node without slots is paused instead, since jobs already wait for paused nodes."""
 KIB = 1024
 TABLE_MAX = 10_000
-"""Nodes in a table with ranges."""
+"""Maximum number of nodes in a table after its ranges are expanded."""
 NAME_CHARACTERS_MAX = 400
 TAGS_PAGE = 1000
 
@@ -69,7 +69,6 @@ class DiscoNodes:
         self._reads_tags = asyncio.Lock()
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         control = "/disco/ctrl"
         return (
             Route("GET", "/disco/version", self.version, Access.READ),
@@ -86,7 +85,7 @@ class DiscoNodes:
         )
 
     async def version(self, request: web.Request) -> web.StreamResponse:
-        """The version of Disco whose REST this is, which is what its clients compare."""
+        """The version of Disco that this API follows; its clients compare it with their own."""
         del request
         return json_response(DISCO_VERSION)
 
@@ -127,7 +126,7 @@ class DiscoNodes:
         for name, member in members.items():
             if self._is_out(member) == (name in given):
                 await self._move(member, LayoutAction.ADD if name in given else LayoutAction.DRAIN)
-        for member in self._members():  # anew: those that were put back are resumed
+        for member in self._members():  # read again: nodes that were put back are resumed
             if member.name in given and member.id == members[member.name].id:
                 await self._set_slots(member, int(given[member.name]))
         return json_response("table saved!")
@@ -192,7 +191,7 @@ class DiscoNodes:
     async def hosted_tags(self, request: web.Request) -> web.StreamResponse:
         """Names of the tags that have a replica, or one of their data, on a node.
 
-        All tags are read for it, so one request at a time is answered; clients try again.
+        This reads all tags, so only one request is served at a time; clients retry.
         """
         name = await read_value(request, str)
         ids = [member.id for member in self._members() if member.name == name]
@@ -209,7 +208,7 @@ class DiscoNodes:
         return json_response("")
 
     async def _known(self, request: web.Request) -> str | None:
-        """The node in a body; unknown ones are ignored."""
+        """The node that the body names, or None if it is unknown."""
         name = await read_value(request, str)
         return name if any(member.name == name for member in self._members()) else None
 
@@ -224,14 +223,17 @@ class DiscoNodes:
         """The jobs of the tasks that run on each node, by its name."""
         tasks: dict[str, list[str]] = defaultdict(list)
         for job in (await self._jobs.active())[:JOBS_MAX]:
-            with suppress(ApiError):  # it may be gone by now, or out of reach
+            with suppress(ApiError):  # it may be purged by now, or unreachable
                 for attempt in (await self._jobs.status(job)).attempts:
                     tasks[attempt.node].append(job)
         return tasks
 
 
 async def _hosted_tags(storage: Storage, node: str) -> list[str]:
-    """Their names, in order. Of tags with a read token only the tag itself is looked at."""
+    """The sorted names of the tags that have a replica on a node, or a blob with one.
+
+    The blobs of tags with a read token are not checked.
+    """
     found: list[str] = []
     after: str | None = ""
     with translated("the tags"):
@@ -263,10 +265,10 @@ def _is_blacklisted(member: MemberView) -> bool:
 
 def _info(member: MemberView, tasks: Sequence[str]) -> dict[str, object]:
     used = member.total_bytes - member.free_bytes if member.total_bytes > 0 else 0
-    succeeded, passing, failed = member.ended
+    succeeded, transient, failed = member.ended
     info: dict[str, object] = {
         "job_ok": succeeded,
-        "data_error": passing,
+        "data_error": transient,
         "error": failed,
         "max_workers": _slots(member),
         "connected": member.state is MemberState.ALIVE,
@@ -278,7 +280,7 @@ def _info(member: MemberView, tasks: Sequence[str]) -> dict[str, object]:
 
 
 def _expanded(table: Table) -> list[tuple[str, str]]:
-    """A table in which `node01:30` stands for thirty nodes."""
+    """Expand the ranges in a table: `node01:30` stands for thirty nodes."""
     lines: list[tuple[str, str]] = []
     for name, slots in table:
         if len(name) > NAME_CHARACTERS_MAX:

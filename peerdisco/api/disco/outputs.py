@@ -1,11 +1,11 @@
-"""Outputs of jobs by the URLs that Disco's clients get for them.
+"""The outputs of jobs, under the URLs that Disco's clients expect.
 
-What a task writes is a directory: `dir://HOST/disco/HOST/HH/JOB/.disco/STAGE-N-0.results` names an
-index whose lines are `label url size`. What a worker names by a URL has one of its own. All of this
-exists only as answers, which any node gives.
+A task's outputs form a directory: `dir://HOST/disco/HOST/HH/JOB/.disco/STAGE-N-0.results` names an
+index with lines of `label url size`. An output that a worker reports as a URL gets a URL of its
+own. None of this is stored: any node computes it on request.
 
-While outputs stay on their nodes, the 0, which is a time in Disco, is their digest as a number. So
-these URLs name one version, like those with `job://`.
+For outputs that are kept on their nodes, the 0 (a timestamp in Disco) is their digest as a number.
+So these URLs name one version of an output, as `job://` URLs do.
 """
 
 from __future__ import annotations
@@ -44,13 +44,13 @@ from peerdisco_webui.rest.disco_urls import NO_NAME, disco_blob_url, without_por
 
 DIGITS_MAX = 9
 RESULT = "result"
-"""In the path of a result that has a URL of its own, instead of an attempt."""
+"""Replaces the attempt in the path of a result that has a URL of its own."""
 
 _INDEX = re.compile(r"(?P<stage>.+)-(?P<number>[0-9]{1,9})-(?P<version>[0-9]{1,30})\.results")
 _KEPT = re.compile(
     r"(?P<stage>[0-9]{1,9})-(?P<task>[0-9]{1,9})-(?P<digest>\w+)-(?P<file>[0-9]{1,9})"
 )
-"""In the path of an output that has a digest, instead of an attempt."""
+"""Replaces the attempt in the path of an output that has a digest."""
 _RANGE_START = re.compile(r"bytes=([0-9]{1,18})-")
 _DIRECTORY = re.compile(
     rf"{DIR}[^/]+/disco/[^/]+/[0-9a-f]{{2}}/(?P<job>[^/]+)/\.disco/(?P<index>[^/]+)"
@@ -60,18 +60,17 @@ _RESULT = re.compile(
 )
 
 
-class Made(NamedTuple):
+class StageOutput(NamedTuple):
     """An output of a finished stage.
 
     Attributes:
-        source: Which task made it, and how.
-        url: For nodes.
-        place: The URL for clients.
+        url: Its URL for nodes.
+        client_url: Its URL for Disco's clients.
     """
 
     source: ResultSource
     url: str
-    place: str
+    client_url: str
 
     @property
     def version(self) -> int:
@@ -81,14 +80,7 @@ class Made(NamedTuple):
 
 
 class DiscoOutputs:
-    """Handlers of outputs below `/disco/`.
-
-    Args:
-        jobs: The jobs of the cluster.
-        outputs: What finished stages keep.
-        storage: Holds the results.
-        segments: Finds and sends what they keep.
-    """
+    """Handlers of outputs below `/disco/`."""
 
     def __init__(
         self,
@@ -104,7 +96,6 @@ class DiscoOutputs:
         self._segments = segments
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         return (
             Route("GET", "/disco/{host}/{hash}/{job}/.disco/{index}", self.index, Access.READ),
             Route("GET", "/disco/{node}/{hash}/{job}/{attempt}/{label}", self.output, Access.READ),
@@ -113,12 +104,14 @@ class DiscoOutputs:
     async def index(self, request: web.Request) -> web.StreamResponse:
         """The index of a directory of results."""
         job, name = request.match_info["job"], request.match_info["index"]
-        made = await self._directory(job, name, without_port(request.host))
-        text = "".join(f"{one.source.label} {one.place} {one.source.size}\n" for one in made)
+        outputs = await self._directory(job, name, without_port(request.host))
+        text = "".join(
+            f"{one.source.label} {one.client_url} {one.source.size}\n" for one in outputs
+        )
         return web.Response(text=text, content_type="text/plain")
 
     async def output(self, request: web.Request) -> web.StreamResponse:
-        """What a task left on a node, or a result."""
+        """The content of a kept output or of a result."""
         part = request.match_info
         if part["attempt"] == RESULT:
             blob = blob_id(await self._result(part["job"], part["label"]))
@@ -138,12 +131,12 @@ class DiscoOutputs:
             raise Refused(404, "File not found") from None
         address = OutputAddress(part["job"], *numbers, kept["digest"], int(kept["file"]))
         start = _RANGE_START.match(request.headers.get(hdrs.RANGE, ""))
-        place = await self._segments.locate(
+        segment = await self._segments.locate(
             output_url(part["node"], address), int(start[1]) if start else 0
         )
-        if place is None:
+        if segment is None:
             raise errors.Unavailable(MADE_AGAIN)
-        return place
+        return segment
 
     async def find(self, name: str) -> JobStatus | None:
         """A job, if there is one of that name."""
@@ -159,21 +152,21 @@ class DiscoOutputs:
     async def of_stage(
         self, request: web.Request, status: JobStatus, stage: str
     ) -> list[str | list[str]]:
-        """The URLs of what a finished stage left. Raises Refused."""
+        """The URLs of a finished stage's outputs. Raises Refused."""
         if status.stages and stage == status.stages[-1].name and status.results:
             return results_of(request, status)
-        made = await self._kept(status, stage, without_port(request.host))
-        return [*_listed(request, status.name, stage, made)]
+        outputs = await self._kept(status, stage, without_port(request.host))
+        return [*_client_urls(request, status.name, stage, outputs)]
 
     async def inputs(self, given: PackInput) -> list[PackInput]:
-        """An input, or what is behind the URL of a job's output."""
+        """Resolve an input that names outputs of a job; any other is returned unchanged."""
         url = given.urls[0]
         if (found := _RESULT.fullmatch(url)) is not None:
             return [PackInput(given.label, (await self._result(found["job"], found["number"]),))]
         if (found := _DIRECTORY.fullmatch(url)) is not None:
-            made = await self._directory(found["job"], found["index"])
+            outputs = await self._directory(found["job"], found["index"])
             # Files that a task wrote under one label have the same URL.
-            labels = {one.url: one.source.label for one in made}
+            labels = {one.url: one.source.label for one in outputs}
             return [PackInput(label, (url,)) for url, label in labels.items()]
         if url.startswith(DIR):
             raise Refused(400, f"invalid_job_inputs: {url} is not an output of a job here")
@@ -187,37 +180,39 @@ class DiscoOutputs:
             raise Refused(404, "File not found")
         return results[int(number)][0]
 
-    async def _directory(self, job: str, index: str, host: str = "") -> list[Made]:
-        """What a task wrote. Raises Refused."""
+    async def _directory(self, job: str, index: str, host: str = "") -> list[StageOutput]:
+        """The outputs of one task. Raises Refused."""
         status, name = await self.find(job), _INDEX.fullmatch(index)
         if status is None or name is None:
             raise Refused(404, "File not found")
         version = int(name["version"])
         if name["stage"] == status.stages[-1].name and _is_stored(status):
-            made, version = _made(status, host), 0
+            outputs, version = _results(status, host), 0
         else:
-            made = await self._kept(status, name["stage"], host, was_whole=bool(version))
+            outputs = await self._kept(status, name["stage"], host, was_complete=bool(version))
         # A URL without a version is from before the job started again on a newer release.
-        has_versions = version or any(one.version for one in made)
-        made = [one for one in made if one.source.task == int(name["number"])]
-        if has_versions and {one.version for one in made} != {version}:
+        has_versions = version or any(one.version for one in outputs)
+        outputs = [one for one in outputs if one.source.task == int(name["number"])]
+        if has_versions and {one.version for one in outputs} != {version}:
             raise Refused(404, changed(job))
         return [
-            one._replace(source=await self._measured(one)) for one in made if not one.source.by_url
+            one._replace(source=await self._with_size(one))
+            for one in outputs
+            if not one.source.by_url
         ]
 
-    async def _measured(self, made: Made) -> ResultSource:
-        if made.source.size >= 0:
-            return made.source
-        blob = blob_id(made.url)
+    async def _with_size(self, output: StageOutput) -> ResultSource:
+        if output.source.size >= 0:
+            return output.source
+        blob = blob_id(output.url)
         with translated(f"the blob {blob}"):
             size = await self._storage.blobs.size(blob)
-        return msgspec.structs.replace(made.source, size=size)
+        return msgspec.structs.replace(output.source, size=size)
 
     async def _kept(
-        self, status: JobStatus, stage: str, host: str, *, was_whole: bool = False
-    ) -> list[Made]:
-        """What a finished stage keeps on the nodes. Raises Refused."""
+        self, status: JobStatus, stage: str, host: str, *, was_complete: bool = False
+    ) -> list[StageOutput]:
+        """The outputs that a finished stage keeps on the nodes. Raises Refused."""
         job, number = status.name, _number_of(status, stage)
         try:
             found = await self._outputs.outputs(job, number)
@@ -227,13 +222,13 @@ class DiscoOutputs:
             raise Refused(503, str(error)) from None
         if not found.complete:
             raise Refused(
-                503 if was_whole and not found.ended_by else 404, "Stage results not ready"
+                503 if was_complete and not found.ended_by else 404, "Stage results not ready"
             )
         return [
-            Made(
+            StageOutput(
                 ResultSource(one.task, output.label, output.size, output.by_url),
                 url,
-                _place(host, url, output.url),
+                _client_url(host, url, output.url),
             )
             for one, url in zip(found.outputs, output_urls(job, number, found.outputs), strict=True)
             for output in (one.output,)
@@ -253,29 +248,34 @@ def results_of(request: web.Request, status: JobStatus) -> list[str | list[str]]
         return []
     if status.saved:
         return [tag_url(RESULTS_TAG + status.name)]
-    made = _made(status, without_port(request.host))
-    return [*_listed(request, status.name, status.stages[-1].name, made)]
+    outputs = _results(status, without_port(request.host))
+    return [*_client_urls(request, status.name, status.stages[-1].name, outputs)]
 
 
-def _listed(request: web.Request, job: str, stage: str, made: Sequence[Made]) -> list[list[str]]:
+def _client_urls(
+    request: web.Request, job: str, stage: str, outputs: Sequence[StageOutput]
+) -> list[list[str]]:
     """A directory for each task, and the URL of each output that has one."""
     host = without_port(request.host)
-    folder = f"{DIR}{host}/disco/{host}/{_home(job)}/.disco/{stage}"
+    folder = f"{DIR}{host}/disco/{host}/{_job_directory(job)}/.disco/{stage}"
     urls = (
-        one.place if one.source.by_url else f"{folder}-{one.source.task}-{one.version}.results"
-        for one in made
+        one.client_url if one.source.by_url else f"{folder}-{one.source.task}-{one.version}.results"
+        for one in outputs
     )
     return [[url] for url in dict.fromkeys(urls)]
 
 
-def _made(status: JobStatus, host: str) -> list[Made]:
-    """The results of a job; of those of Python functions each stored one counts as a task's."""
+def _results(status: JobStatus, host: str) -> list[StageOutput]:
+    """The results of a job. For a Python job, each stored result counts as one task's output."""
     if status.results and status.results[0][0].startswith(JOB):
-        return [Made(ResultSource(output_address(url).task), url, "") for url, *_ in status.results]
+        return [
+            StageOutput(ResultSource(output_address(url).task), url, "")
+            for url, *_ in status.results
+        ]
     sources = status.sources or [ResultSource(number) for number in range(len(status.results))]
-    home = f"{DISCO}{host}/disco/{host}/{_home(status.name)}"
+    home = f"{DISCO}{host}/disco/{host}/{_job_directory(status.name)}"
     return [
-        Made(
+        StageOutput(
             source,
             url,
             f"{home}/{RESULT}/{number}"
@@ -291,15 +291,15 @@ def _is_stored(status: JobStatus) -> bool:
     return bool(status.results) and status.results[0][0].startswith(BLOB)
 
 
-def _place(host: str, url: str, segment: str) -> str:
+def _client_url(host: str, url: str, segment: str) -> str:
     """The URL for clients of an output that is kept as a segment."""
     node, path = split_segment_url(segment)
     job, stage, task, label, digest, file = output_address(url)
     name = f"{stage}-{task}-{digest}-{file}/{label}" if digest else path.split("/", 2)[2]
-    return f"{DISCO}{host}/disco/{node}/{_home(job)}/{name}"
+    return f"{DISCO}{host}/disco/{node}/{_job_directory(job)}/{name}"
 
 
-def _home(job: str) -> str:
+def _job_directory(job: str) -> str:
     """The directory that Disco gives a job on each node."""
     digest = hashlib.md5(job.encode(), usedforsecurity=False).hexdigest()
     return f"{digest[:2]}/{job}"

@@ -1,11 +1,11 @@
-"""Disco's own REST of DDFS, under `/ddfs/`, for programs that were written for Disco.
+"""Disco's REST API for DDFS, under `/ddfs/`, for programs that were written for Disco.
 
 Tags have Disco's format, and errors are plain text with Disco's codes. This is a stateless adapter
 over `/api/v1`. Differences, because there is no master and blobs are named by their content:
 
-- URLs of blobs bear that name (`disco_urls.py`). Any node serves them, so their host is the
-  node that answers.
-- `new_blob` answers one URL (`blobs.py`).
+- URLs of blobs contain the hash (`disco_urls.py`). Any node serves them, so their host is the
+  node that responds.
+- `new_blob` returns one URL (`blobs.py`).
 - Only the latest incarnation of a tag can be read, with the read token of the tag.
 - `gc_start` takes a GET from programs only: a link on a web page must not change anything.
 """
@@ -21,7 +21,7 @@ from typing import TypeVar
 import msgspec
 from aiohttp import hdrs, web
 
-from peerdisco.api.disco.blobs import checked
+from peerdisco.api.disco.blobs import checked_name
 from peerdisco.api.storage import StorageApi
 from peerdisco.api.tags import ATTRIBUTE_BYTES_MAX, ATTRIBUTE_NAME_MAX, TagsApi, inward
 from peerdisco_webui.disco_errors import Refused, existing_tag
@@ -51,13 +51,11 @@ RESERVED = "ddfs:"
 
 
 class DiscoTags:
-    """Handlers of tags and of the garbage collection below `/ddfs/`.
+    """Handlers of tags and of garbage collection below `/ddfs/`.
 
     Args:
-        tags: Those of `/api/v1`.
-        storage: Its REST, too.
-        verify: What a token of the cluster allows. A Basic authorization that is none of those
-            holds a tag's token.
+        verify: Returns the access that a cluster token grants. Basic credentials that are not a
+            cluster token are taken as a tag's token.
     """
 
     def __init__(self, tags: TagsApi, storage: StorageApi, verify: Callable[[str], Access]) -> None:
@@ -66,7 +64,6 @@ class DiscoTags:
         self._verify = verify
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         tag, attribute = "/ddfs/tag/{name}", "/ddfs/tag/{name}/{attribute}"
         return (
             *(
@@ -102,7 +99,7 @@ class DiscoTags:
         parts = [request.match_info.get(key, "") for key in PREFIX_PARTS]
         prefix = ":".join(":".join(part.split("/")) for part in parts if part).strip(":")
         if prefix:
-            checked(prefix)
+            checked_name(prefix)
         names: list[str] = []
         after = ""
         while True:
@@ -114,29 +111,32 @@ class DiscoTags:
                 return json_response(names)
 
     async def get(self, request: web.Request) -> web.StreamResponse:
-        """The tag."""
-        return _shown(request, await self._tag(request, _name_of(request)))
+        return _tag_response(request, await self._tag(request, _name_of(request)))
 
     async def incarnation(self, request: web.Request) -> web.StreamResponse:
-        """The tag by the URL that a write answered with, until the next write."""
+        """The tag by the URL that a write returned, which is valid until the next write."""
         wanted = request.match_info["id"]
-        tag = await self._tag(request, checked(wanted.partition("$")[0]))
-        # A caller that may write but not read got no time.
+        tag = await self._tag(request, checked_name(wanted.partition("$")[0]))
+        # A caller that may write but not read was not given the modification time.
         if wanted not in (tag_id(tag), tag_id(msgspec.structs.replace(tag, modified=0.0))):
             raise Refused(404, "Tag not found.")
-        return _shown(request, tag)
+        return _tag_response(request, tag)
 
     async def append(self, request: web.Request) -> web.StreamResponse:
-        """Put URLs in front; `update` leaves out what is there, `delayed` is ignored."""
+        """Prepend URLs; `update` skips those that the tag has, and `delayed` is ignored."""
         name, urls = _name_of(request), await _urls(request)
         change = Append(urls=urls, unique=request.query.get("update", "") != "")
-        return _written(request, await self._tags.append(name, change, caller=self.who(request)))
+        return _write_response(
+            request, await self._tags.append(name, change, caller=self.who(request))
+        )
 
     async def put(self, request: web.Request) -> web.StreamResponse:
-        """Exchange all URLs."""
+        """Replace all URLs."""
         name, urls = _name_of(request), await _urls(request)
         change = Replace(urls=urls)
-        return _written(request, await self._tags.replace(name, change, caller=self.who(request)))
+        return _write_response(
+            request, await self._tags.replace(name, change, caller=self.who(request))
+        )
 
     async def delete(self, request: web.Request) -> web.StreamResponse:
         """Delete the tag, if it exists."""
@@ -165,7 +165,7 @@ class DiscoTags:
         who = self.who(request)
         if attribute == URLS:
             change = Replace(urls=await _urls(request))
-            return _written(request, await self._tags.replace(name, change, caller=who))
+            return _write_response(request, await self._tags.replace(name, change, caller=who))
         value = await _body(request, str)
         if attribute in TOKENS:
             with existing_tag():
@@ -178,7 +178,7 @@ class DiscoTags:
                 tag = await self._tags.set_attribute(name, attribute, value, caller=who)
         except TooLarge:
             raise Refused(403, "Too many attributes") from None
-        return _written(request, tag)
+        return _write_response(request, tag)
 
     async def delete_attribute(self, request: web.Request) -> web.StreamResponse:
         """Delete an attribute or a token, if it exists."""
@@ -203,7 +203,7 @@ class DiscoTags:
     async def gc_stats(self, request: web.Request) -> web.StreamResponse:
         """What the newest collection kept and deleted: [files, bytes].
 
-        When a dry run began is not known.
+        A dry run has no timestamp.
         """
         del request
         view = await self._storage.collection()
@@ -232,7 +232,7 @@ class DiscoTags:
         return json_response("GC has started")
 
     async def safe_gc_blacklist(self, request: web.Request) -> web.StreamResponse:
-        """Nodes that are leaving and hold nothing any more that is needed."""
+        """Nodes that are leaving and no longer hold any needed data."""
         del request
         layout = await self._storage.layout()
         leaving = [node for node in layout.nodes if node.state != "up"]
@@ -261,14 +261,14 @@ async def _body(request: web.Request, kind: type[T]) -> T:
         try:
             return msgspec.json.decode(body, type=kind)
         except msgspec.ValidationError:
-            msgspec.json.decode(body, type=msgspec.Raw)  # it may be no JSON further on
+            msgspec.json.decode(body, type=msgspec.Raw)  # the rest may not be JSON at all
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         raise Refused(403, "Invalid request body.") from None
     raise Refused(403, "Invalid attribute key or value" if kind is str else "Invalid url object")
 
 
 def _name_of(request: web.Request) -> str:
-    return checked(request.match_info["name"])
+    return checked_name(request.match_info["name"])
 
 
 def _attribute_of(request: web.Request) -> str:
@@ -288,7 +288,7 @@ async def _urls(request: web.Request) -> tuple[tuple[str, ...], ...]:
         raise Refused(403, "Invalid url object") from None
 
 
-def _shown(request: web.Request, tag: TagView) -> web.Response:
+def _tag_response(request: web.Request, tag: TagView) -> web.Response:
     return json_response({**as_disco(tag), "urls": _outward(request, tag)})
 
 
@@ -297,6 +297,6 @@ def _outward(request: web.Request, tag: TagView) -> list[list[str]]:
     return [entry_outward(without_port(request.host), entry) for entry in tag.urls]
 
 
-def _written(request: web.Request, tag: TagView) -> web.Response:
-    """Where the new incarnation of the tag is."""
+def _write_response(request: web.Request, tag: TagView) -> web.Response:
+    """Respond with the URL of the tag's new incarnation."""
     return json_response([disco_tag_url(without_port(request.host), tag)])

@@ -1,4 +1,4 @@
-"""Bodies of Disco's requests."""
+"""What all of Disco's routes share: proxied paths and JSON bodies."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ T = TypeVar("T")
 
 
 def proxied(route: Route) -> Route:
-    """The same for programs with `DISCO_PROXY` set, which name a node and the method first."""
+    """The route for programs with `DISCO_PROXY` set, which prefix a node and the method."""
     return replace(route, path=f"/proxy/{{proxied}}/{route.method}{route.path}")
 
 
 async def read_value(request: web.Request, kind: type[T]) -> T:
-    """The JSON of a body below `/disco/`. Raises Refused."""
+    """Decode the JSON body of a request below `/disco/`. Raises Refused."""
     try:
         return msgspec.json.decode(await read_items(request), type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

@@ -1,4 +1,4 @@
-"""Opens what a URL names, whatever its scheme: `disco.schemes.scheme_http` is this module, too."""
+"""Opens URLs of any scheme: `disco.schemes.scheme_http` and its siblings are this module, too."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from peerdisco.disco.worker.task_io import task_input_stream as input_stream
 
 
 def open(url: str, task: Any = None) -> IO[bytes]:  # noqa: A001 - Disco's name
-    """A binary file over what a URL names. Raises ValueError for a scheme that is not read."""
+    """Open a URL as a binary file. Raises ValueError for a scheme that is not supported."""
     del task
     return open_input(url)
 
 
 def open_chain(url: str, task: Any = None) -> Any:
-    """The records in what a URL names."""
+    """The records in the file at a URL."""
     return chain_reader(open(url, task), None, url)  # type: ignore[arg-type]  # any binary file
 
 

@@ -48,7 +48,7 @@ def identity(value: Any) -> Any:
 
 
 def iterify(value: Any) -> Iterable[Any]:
-    """The value if it is a collection, else a collection of just it."""
+    """The value if it is a collection, else a tuple that holds only the value."""
     return value if isiterable(value) else (value,)
 
 
@@ -78,7 +78,7 @@ def shuffled(value: Any) -> list[Any]:
 
 
 def reify(dotted_name: str, globals: dict[str, Any] | None = None) -> Any:  # noqa: A002 - Disco's
-    """What a name such as `package.module.function` stands for, or a Python literal."""
+    """The object with a dotted name such as `package.module.function`, or a Python literal."""
     module, _, name = dotted_name.rpartition(".")
     if module and all(part.isidentifier() for part in dotted_name.split(".")):
         return getattr(import_module(module), name)
@@ -94,13 +94,13 @@ def globalize(function: Any, names: dict[str, Any]) -> None:
 
 
 def hexhash(string: str | bytes) -> str:
-    """Two digits for a name."""
+    """A hash of two hexadecimal digits."""
     data = string if isinstance(string, bytes) else string.encode()
     return hashlib.md5(data, usedforsecurity=False).hexdigest()[:2]
 
 
 def format_size(num: float) -> str:
-    """A number of bytes for people."""
+    """A number of bytes in human-readable form."""
     for unit in (" bytes", "KB", "MB", "GB"):
         if num < 1024:
             return f"{num:3.1f}{unit}"
@@ -114,17 +114,17 @@ def msg(message: object) -> None:
 
 
 def err(message: str) -> None:
-    """End the job."""
+    """Fail the job."""
     raise DiscoError(message)
 
 
 def data_err(message: str, url: str) -> None:
-    """Have the task tried again."""
+    """Fail this attempt, so that the task is retried."""
     raise DataError(message, url)
 
 
 def external(files: Iterable[str]) -> dict[str, bytes]:
-    """A program as `map` or `reduce`: the first file, which may need the others."""
+    """Package a program as `map` or `reduce`: the first file, and the others that it needs."""
     program, *others = map(Path, files)
     return {
         EXTERNAL_PROGRAM: program.read_bytes(),
@@ -143,7 +143,7 @@ def inputexpand(input: Any, **_: Any) -> list[Any]:  # noqa: A002 - Disco's name
 
 
 def deref(inputs: Iterable[Any], resolve: bool = False) -> Iterator[list[str]]:
-    """The URLs of the replicas of each input, with `resolve` as HTTP has them."""
+    """The URLs of the replicas of each input; with `resolve`, as HTTP URLs."""
     cluster = connect()
     for replicas in indexes.unfolded(cluster, inputlist(inputs)):
         yield indexes.resolved(cluster, replicas) if resolve else replicas
@@ -186,12 +186,12 @@ def jobname(url: Any) -> str:
 
 
 def save_oob(host: Any, name: str, key: str, value: str | bytes, ddfs_token: Any = None) -> None:
-    """Keep a value among the side results of a job, until the job is purged."""
+    """Save a value among the side results of a job, until the job is purged."""
     oob.save(peer_of(host), name, key, str_to_bytes(value), ddfs_token)
 
 
 def load_oob(host: Any, name: str, key: str) -> bytes | None:
-    """A side result of a job, which may be another one than the present; None without one."""
+    """A side result of any job, or None if the key is unknown."""
     return oob.load(Job(name, peer_of(host)), key)
 
 

@@ -1,6 +1,7 @@
-"""Sorts on disk: elements of any kind, and files of records in the format of Disco's `sort`.
+"""External sorting: of arbitrary elements, and of files in the record format of Disco's `sort`.
 
-Such a record is a key, a byte 255, the pickled value without bytes 0 and 255, and a byte 0.
+Such a record is a key, the byte 255, the pickled value with bytes 0 and 255 escaped, and the byte
+0.
 """
 
 from __future__ import annotations
@@ -33,11 +34,11 @@ def dsorted(
     tempdir: str = ".",
     by: Callable[[Any], Any] | None = None,
 ) -> Iterator[Any]:
-    """The elements in order, sorted on disk: so many are in memory at a time."""
+    """The elements in order, sorted on disk with at most `buffer_size` of them in memory."""
     elements = iter(iterable)
     runs = []
     while some := sorted(islice(elements, int(buffer_size)), key=by):
-        file = TemporaryFile(dir=tempdir)  # noqa: SIM115 - it is read when this has returned
+        file = TemporaryFile(dir=tempdir)  # noqa: SIM115 - it is read after this function returns
         for element in some:
             file.write(_pickled(element))
         file.seek(0)
@@ -77,14 +78,14 @@ def sort_reader(
 
 
 def encode(data: bytes) -> bytes:
-    """Bytes without those that end a key or a record."""
+    """Escape the bytes that end a key or a record."""
     for plain, escaped in ESCAPED.items():
         data = data.replace(plain, escaped)
     return data
 
 
 def decode(data: bytes) -> bytes:
-    """What `encode` was given."""
+    """The inverse of `encode`."""
     return re.sub(b"\x01[abc]", lambda found: PLAIN[found[0]], data)
 
 
@@ -108,7 +109,7 @@ def _directory(filename: str) -> str:
 def _pickled(element: Any) -> bytes:
     try:
         return pickle.dumps(element, -1)
-    except (pickle.PicklingError, AttributeError):  # its class is another program's
+    except (pickle.PicklingError, AttributeError):  # its class cannot be imported here
         return bytes(cloudpickle.dumps(element))
 
 

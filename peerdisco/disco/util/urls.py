@@ -1,4 +1,4 @@
-"""Parts of URLs, as Disco took them apart."""
+"""Splits and joins URLs as Disco did."""
 
 from __future__ import annotations
 
@@ -15,18 +15,16 @@ class netloc(tuple[str, str]):  # noqa: N801 - Disco's name
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """From `user:token@host:port`; what is before the host is left out."""
+        """Parse `user:token@host:port`, dropping the credentials."""
         host, _, port = text.rpartition("@")[2].partition(":")
         return cls((host, port))
 
     @property
     def host(self) -> str:
-        """The host."""
         return self[0]
 
     @property
     def port(self) -> str:
-        """The port."""
         return self[1]
 
     def __bool__(self) -> bool:
@@ -44,7 +42,7 @@ def schemesplit(url: str) -> list[str]:
 def urlsplit(
     url: str, localhost: Any = None, disco_port: Any = None, **data: Any
 ) -> tuple[str, netloc, str]:
-    """Scheme, host and path. What lies on `localhost` is a file, with the folders of `data`."""
+    """Scheme, host and path. A URL on `localhost` becomes a file in the directories of `data`."""
     scheme, rest = schemesplit(url)
     place, _, path = rest.partition("/")
     if scheme == "tag":
@@ -60,19 +58,19 @@ def urlsplit(
 
 
 def urljoin(parts: tuple[str, Any, str]) -> str:
-    """The URL of what `urlsplit` returned."""
+    """The inverse of `urlsplit`."""
     scheme, place, path = parts
     return f"{scheme}://{place}/{path}" if scheme or place else path
 
 
 def localize(path: str, ddfs_data: str = "", disco_data: str = "") -> str:
-    """Where a path of a node's URLs stands on its disk."""
+    """The location on a node's disk of a path in one of its URLs."""
     prefix, _, name = path.partition("/")
     return os.path.join(ddfs_data if prefix == "ddfs" else disco_data, name)
 
 
 def urlresolve(url: str, master: str | None = None) -> str:
-    """The URL by which HTTP reaches the same thing."""
+    """The HTTP URL of the same resource."""
     scheme, place, path = urlsplit(url)
     if scheme == "tag":
         node = f"http://{place}" if place else master or any_node()

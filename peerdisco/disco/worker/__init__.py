@@ -1,7 +1,6 @@
-"""`Worker`: what it gives to a job on the client, and how it runs a task on a node.
+"""`Worker`: how it describes a job on the client, and how it runs a task on a node.
 
-Jobs whose worker overrides nothing for the nodes run as native ones do; all others as `stages.py`
-says.
+A job whose worker overrides no node-side method runs as a native job. `stages.py` runs all others.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from typing import Any, ClassVar
 
 from peerdisco.client.errors import BadJob
 from peerdisco.disco import JOBPACK_VERSION1
-from peerdisco.disco.error import DataError, DiscoError, refused
+from peerdisco.disco.error import DataError, DiscoError, unsupported
 from peerdisco.disco.fileutils import DiscoZipFile
 from peerdisco.disco.task import Task
 from peerdisco.disco.worker.inputs import (
@@ -30,14 +29,14 @@ from peerdisco.functions import Params
 from peerdisco.job_options import FILES_DIRECTORY
 
 READ = "read the records with `Worker.input(task)`"
-IDedInput = refused("IDedInput", READ)
+IDedInput = unsupported("IDedInput", READ)
 
 
 class Worker(dict[str, Any]):
-    """Parameters of jobs, for those that neither the job nor its `run` has, and methods.
+    """A dict of default job parameters, with the methods that pack a job and run its tasks.
 
-    A subclass may override any method. Those from `start` on run on the nodes, where the worker,
-    the job and the arguments of `run` arrive as copies for each task.
+    A subclass may override any method. Those from `start` on run on the nodes, where each task gets
+    its own copy of the worker, the job and the arguments of `run`.
     """
 
     jobpack_version: ClassVar[int] = JOBPACK_VERSION1
@@ -48,7 +47,7 @@ class Worker(dict[str, Any]):
 
     @property
     def bin(self) -> str:
-        """What `jobdict` says of the worker: its module."""
+        """The worker's name in `jobdict`: its module."""
         return type(self).__module__
 
     def defaults(self) -> dict[str, Any]:
@@ -70,7 +69,7 @@ class Worker(dict[str, Any]):
         return getattr(job, key) if hasattr(job, key) else self.get(key, default)
 
     def jobdict(self, job: Any, **jobargs: Any) -> dict[str, Any]:
-        """What the cluster is told of the job."""
+        """The description of the job for the cluster."""
 
         def get(key: str, default: Any = None) -> Any:
             return self.getitem(key, job, jobargs, default)
@@ -88,7 +87,7 @@ class Worker(dict[str, Any]):
         }
 
     def jobenvs(self, job: Any, **jobargs: Any) -> dict[str, str]:
-        """Variables of the tasks' environment; those in PYTHONPATH are in the working directory."""
+        """Environment variables of the tasks; PYTHONPATH is relative to the working directory."""
         del job, jobargs
         return {"PYTHONPATH": ":".join(path.strip("/") for path in sys.path if path.strip("/"))}
 
@@ -99,7 +98,7 @@ class Worker(dict[str, Any]):
         return archive.dumps()
 
     def jobzip(self, job: Any, **jobargs: Any) -> DiscoZipFile:
-        """The same, open for more."""
+        """The archive for `jobhome`, still open so that a subclass can add files."""
         files, archive = self.getitem("required_files", job, jobargs) or {}, DiscoZipFile()
         if isinstance(files, Mapping):
             for path, content in files.items():
@@ -127,23 +126,23 @@ class Worker(dict[str, Any]):
         self.end(task, job, **jobargs)
 
     def run(self, task: Any, job: Any, **jobargs: Any) -> None:
-        """Process the input: by what the job has under the name of the stage."""
+        """Process the input with the job's function that is named after the stage."""
         self.getitem(task.stage, job, jobargs)(task, job, **jobargs)
 
     def end(self, task: Any, job: Any, **jobargs: Any) -> None:
-        """After `run`. The outputs need nothing."""
+        """Called after `run`. Outputs are closed automatically."""
 
     def input(self, task: Any, merged: bool = False, **_: Any) -> Iterable[Any]:  # noqa: ARG002
-        """What the task reads; with `merged` in order."""
+        """The task's input entries; with `merged`, sorted."""
         entries = chain.from_iterable(self.get_inputs())
         return sorted(entries) if merged else entries
 
     def output(self, task: Any, label: int | None = None, **_: Any) -> Any:
-        """Where the task writes what has that label: it has `add(key, value)`."""
+        """The task's output with this label, which has `add(key, value)`."""
         return task.output(label)
 
     def get_inputs(self, *_: Any, **__: Any) -> Iterator[Iterable[Any]]:
-        """The inputs of the running task. What a reduce reads is one."""
+        """The inputs of the running task. All records of a reduce count as one input."""
         yield vars(self)["task"].records
 
     @classmethod
@@ -151,13 +150,13 @@ class Worker(dict[str, Any]):
         """The running task."""
         return Task
 
-    get_input = staticmethod(refused("Worker.get_input", READ))
-    labelled_input_map = staticmethod(refused("Worker.labelled_input_map", READ))
-    concat_input = staticmethod(refused("Worker.concat_input", READ))
+    get_input = staticmethod(unsupported("Worker.get_input", READ))
+    labelled_input_map = staticmethod(unsupported("Worker.labelled_input_map", READ))
+    concat_input = staticmethod(unsupported("Worker.concat_input", READ))
 
     @classmethod
     def send(cls, type: str, payload: Any = "") -> str:  # noqa: A002 - Disco's name
-        """Tell Disco MSG, an event of the job, or ERROR or FATAL, the end of the task."""
+        """Send a protocol message: MSG becomes an event, ERROR and FATAL end the task."""
         if type == "MSG":
             print(payload)
             return "ok"
@@ -167,7 +166,7 @@ class Worker(dict[str, Any]):
 
     @classmethod
     def main(cls) -> None:
-        """Without effect: peerdisco's task processes run the worker, not its module."""
+        """Does nothing: peerdisco's task processes run the worker, not its module."""
 
 
 __all__ = [

@@ -13,7 +13,7 @@ from urllib.parse import quote
 from peerdisco.client.errors import BadJob
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.disco.error import RETRIED
-from peerdisco.disco.nodes import Surroundings, named_modules
+from peerdisco.disco.nodes import ProcessSetup, named_modules
 from peerdisco.disco.opening import refusal
 from peerdisco.disco.util import flatten, iterify, listify
 from peerdisco.disco.worker.classic.external import Program
@@ -74,7 +74,7 @@ def adapted(
         "retry_on": (*RETRIED, *iterify(arguments["retry_on"])),
         "retries": RETRIES if arguments["retries"] is None else arguments["retries"],
         "max_cores": int(cores) if isinstance(cores, str) and cores.isdecimal() else cores,
-        "surroundings": Surroundings(named, environment),
+        "surroundings": ProcessSetup(named, environment),
     }
 
 

@@ -1,4 +1,4 @@
-"""The file that a program's own reader gets: as Disco's did, it has a `len()` and a `url`."""
+"""The file that a program's own reader gets, which has a `len()` and a `url` as in Disco."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class _Described:
 
 class _File(_Described, io.BufferedReader):
     def __del__(self) -> None:
-        """The file below stays open: who opened it may still need it."""
+        """Leave the wrapped file open: its owner may still need it."""
 
 
 class _Text(_Described, io.StringIO):
@@ -32,16 +32,16 @@ class _Text(_Described, io.StringIO):
 
 
 def described_stream(stream: Any, size: int, url: str) -> tuple[Any, int, str]:
-    """The same file, which tells its size and its URL."""
+    """Wrap a file so that it has a size and a URL."""
     file = _Text(stream.read()) if isinstance(stream, io.StringIO) else _File(stream)
     file.size, file.url = size, url
     return file, size, url
 
 
 def describing(streams: Sequence[Stream], reader: Stream | None = None) -> Sequence[Stream]:
-    """The streams, after `described_stream` if a function of the program is the first to read.
+    """Prepend `described_stream` to a chain if its first reader is the program's own.
 
-    Ready-made readers do without, and are faster for it.
+    Built-in readers do not need it, and are faster without it.
     """
     readers = (one for one in (*streams, reader) if one not in (None, task_input_stream))
     first = next(readers, None)
@@ -52,12 +52,12 @@ def describing(streams: Sequence[Stream], reader: Stream | None = None) -> Seque
 
 
 def opens_inputs(streams: Iterable[Stream]) -> bool:
-    """Whether a chain opens its URLs by itself: in Disco only `task_input_stream` did it for it."""
+    """Whether a chain opens URLs itself, as in Disco any without `task_input_stream` did."""
     streams = tuple(streams)
     return bool(streams) and task_input_stream not in streams
 
 
 def nothing(url: str) -> io.BytesIO:
-    """Stands for an input that the job's streams open."""
+    """An empty placeholder for an input that the job's streams open themselves."""
     del url
     return io.BytesIO()

@@ -42,12 +42,12 @@ def InputIter(  # noqa: N802 - Disco's name
 
 
 class Input:
-    """The entries of one input. Where a replica fails, the next one continues.
+    """The entries of one input. If a replica fails, reading continues with the next.
 
     Args:
         input: Its URL, or those of its replicas.
-        task: Without effect.
-        open: Returns the entries of what a URL names; see `opener` of the classic worker.
+        task: Ignored.
+        open: Returns the entries at a URL; see `opener` of the classic worker.
     """
 
     def __init__(self, input: Any, task: Any = None, **more: Any) -> None:  # noqa: A002
@@ -69,7 +69,7 @@ def ParallelInput(inputs: Iterable[Any], **more: Any) -> Iterator[Any]:  # noqa:
 
 
 def MergedInput(inputs: Iterable[Any], **more: Any) -> Iterator[Any]:  # noqa: N802 - Disco's name
-    """The entries of some inputs, each of which is in order, in order."""
+    """Merge the entries of several sorted inputs into one sorted sequence."""
     return heapq.merge(*(Input(one, **more) for one in inputs))
 
 

@@ -8,14 +8,7 @@ from peerdisco.disco.error import DiscoError
 
 
 class BaseOutput:
-    """An output of a task.
-
-    Arguments:
-        output: What `Task.output` has returned, or anything else with `add(key, value)`.
-
-    Attributes:
-        add: Writes a key and a value.
-    """
+    """An output of a task, wrapping any object with `add(key, value)`."""
 
     def __init__(self, output: Any) -> None:
         self.add = output.add
@@ -38,5 +31,5 @@ class Output(BaseOutput):
         return self
 
     def append(self, record: Any) -> None:
-        """Write a record; one that is no pair is a key without a value."""
+        """Write a record; one that is not a pair becomes a key without a value."""
         self.add(*(record if isinstance(record, tuple) and len(record) == 2 else (record, None)))

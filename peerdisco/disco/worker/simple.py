@@ -13,8 +13,7 @@ from peerdisco.disco import worker
 
 
 class Worker(worker.Worker):
-    """Hands itself to a method of the job, which uses its `input` and `output`."""
+    """Passes itself to a method of the job, which uses its `input` and `output`."""
 
     def run(self, task: Any, job: Any, **jobargs: Any) -> None:
-        """See Worker."""
         self.getitem(task.stage, job, jobargs)(self, task, **jobargs)

@@ -1,4 +1,4 @@
-"""Jobs whose worker has methods of its own for the nodes: pipelines that call these methods."""
+"""Runs a job whose worker overrides node-side methods, as a pipeline that calls them."""
 
 from __future__ import annotations
 
@@ -18,33 +18,33 @@ from peerdisco.job_options import CLASSIC_OPTIONS
 from peerdisco_common.urls import split_token
 
 NODE_METHODS = ("start", "run", "end", "map", "reduce", "input", "output", "get_inputs")
-USUAL = classic.Worker()
+DEFAULT_WORKER = classic.Worker()
 """Has the defaults of all parameters."""
 
 
 class WorkerTask(DiscoTask):
-    """The running task, with what it reads."""
+    """The running task, with its input records."""
 
     def __init__(self, interface: Any, records: Iterable[Any]) -> None:
         self._interface = interface
         self.records = records
 
     def output(self, label: int | None = None) -> Output:
-        """Where to write what has that label."""
+        """The output with this label."""
         return Output(self._interface.output(label or 0))
 
 
-def chosen(worker: Worker) -> dict[str, Any]:
-    """The items that any worker does not have: native jobs have other names for the defaults."""
+def own_items(worker: Worker) -> dict[str, Any]:
+    """The worker's items that differ from Disco's defaults; native jobs have their own."""
     return {
         name: value
         for name, value in worker.items()
-        if name not in USUAL or value is not USUAL[name]
+        if name not in DEFAULT_WORKER or value is not DEFAULT_WORKER[name]
     }
 
 
 def overridden(worker: Worker) -> list[str]:
-    """The methods for the nodes that a worker has of its own."""
+    """The names of the node-side methods that a worker overrides."""
     usual = classic.Worker if worker.jobpack_version == JOBPACK_VERSION1 else pipeline.Worker
     return [
         name
@@ -85,7 +85,7 @@ def as_pipeline(
 
 
 def _without_tokens(inputs: Any) -> Any:
-    """Inputs without the tokens of tags: everybody can read what travels with a job."""
+    """Inputs without the tokens of tags, since every user can read a job's pack."""
     if type(inputs) in (list, tuple):
         return type(inputs)(map(_without_tokens, inputs))
     return split_token(inputs)[0] if isinstance(inputs, str) else inputs
@@ -103,7 +103,7 @@ def _process(run: Any, interface: Any, state: list[int], label: int, records: An
 
 
 def _done(run: Any, interface: Any, state: list[int]) -> None:
-    """A task without any input runs, too."""
+    """Run the worker for a task without any input, too."""
     if not state:
         run(interface, iter(()))
 

@@ -181,11 +181,11 @@ class _Recorded(Conversation):
         super().__init__(*arguments)
         self.transcript: list[str] = []
 
-    def answer(self, frame: Frame) -> bytes:
+    def respond(self, frame: Frame) -> bytes:
         """See Conversation."""
         said = frame.payload.decode(errors="backslashreplace")
         self._write("> ", f"{frame.name} {len(frame.payload)} {said}")
-        reply = super().answer(frame)
+        reply = super().respond(frame)
         self._write("< ", reply.decode().rstrip("\n"))
         return reply
 

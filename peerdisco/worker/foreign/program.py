@@ -96,7 +96,7 @@ class ForeignWorker:
         self._frames.feed(data)
         try:
             while not conversation.done and (frame := self._frames.next()) is not None:
-                reply = conversation.answer(frame)
+                reply = conversation.respond(frame)
                 if delay_s := conversation.delay_s(frame, time.monotonic()):
                     time.sleep(delay_s)  # noqa: TID251 - a task process has no event loop
                 self.send(reply)
@@ -125,7 +125,7 @@ class ForeignWorker:
 
     def _check_silence(self, *, introduced: bool) -> None:
         now = time.monotonic()
-        if self._frames.is_within and now - self._heard > FRAME_S:
+        if self._frames.has_partial_frame and now - self._heard > FRAME_S:
             raise WorkerError(
                 f"Worker stuck in the middle of a message: frame {self._frames.count + 1} is "
                 f"incomplete after {FRAME_S:.0f} seconds"

@@ -58,7 +58,7 @@ class SimForeignTask(Task):
             frames.feed(written)
             frame = frames.next()
             assert frame is not None
-            response = conversation.answer(frame)
+            response = conversation.respond(frame)
             if conversation.done:
                 return segments
             while conversation.is_waiting:

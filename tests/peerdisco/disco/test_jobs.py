@@ -5,7 +5,7 @@ import io
 import pytest
 
 import peerdisco
-from peerdisco.disco.comm import tell
+from peerdisco.disco.comm import post_control
 from peerdisco.disco.core import Disco, Job, result_iterator
 from peerdisco.disco.error import CommError, DiscoError
 from peerdisco.disco.worker.classic import func
@@ -94,7 +94,7 @@ def test_the_pack_of_a_job_is_submitted_again_as_it_is(master):
 def test_an_index_without_a_port_is_asked_of_the_cluster_that_has_its_job(master):
     job = Job(master=master).run(input=["raw://a"], map=once)
     job.wait()
-    ((_, (_, urls)),) = tell(master.cluster, "get_results", [0, [job.name]])
+    ((_, (_, urls)),) = post_control(master.cluster, "get_results", [0, [job.name]])
     ((index,),) = urls
     assert index.startswith("dir://127.0.0.1/")
     native = peerdisco.Job(peer=master.cluster).run(input=urls, map=func.nop_map)

@@ -29,7 +29,7 @@ from peerdisco.disco.worker.classic import modutil
 from peerdisco.disco.worker.classic import worker as classic
 from peerdisco.disco.worker.classic.func import chain_reader, re_reader
 from peerdisco.disco.worker.pipeline import worker as pipeline
-from peerdisco.disco.worker.stages import chosen, overridden
+from peerdisco.disco.worker.stages import overridden, own_items
 from peerdisco.errors import NoCluster
 
 MODULES = """
@@ -195,7 +195,7 @@ def test_what_a_worker_overrides_for_the_nodes_is_known(usual):
             pass
 
     assert (overridden(usual()), overridden(Own())) == ([], ["start"])
-    assert chosen(Own(partitions=3)).items() >= {"more": 1, "partitions": 3}.items()
+    assert own_items(Own(partitions=3)).items() >= {"more": 1, "partitions": 3}.items()
 
 
 def test_local_modules_are_found_with_their_files(tmp_path, monkeypatch):

@@ -70,7 +70,7 @@ class Worker:
         self.frames.feed(data)
         replies = b""
         while (frame := self.frames.next()) is not None:
-            replies += self.node.answer(frame)
+            replies += self.node.respond(frame)
         return replies
 
 

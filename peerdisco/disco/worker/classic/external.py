@@ -1,9 +1,9 @@
 """Programs in any language as `map` or `reduce`, with Disco's format on their standard streams.
 
-A record is a key and a value, each after its length: 4 bytes, little-endian. A map answers each
-record with a list of records: their number, and then they. A reduce writes such lists whenever it
-likes, until it ends. Both get the job's `ext_params` first. What they print to standard error
-becomes events of the job: lines begin with `**<MSG> `, or `**<ERR> ` for a reason to end the job.
+A record is a key and a value, each preceded by its length: 4 bytes, little-endian. A map responds
+to each record with a list: the number of records, then the records. A reduce writes such lists at
+any time, until it exits. Both first receive the job's `ext_params`. Their standard error becomes
+events of the job: lines begin with `**<MSG> `, or with `**<ERR> ` for an error that fails the job.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from peerdisco.disco.util import EXTERNAL_PROGRAM, external
 
 NUMBER = struct.Struct("<I")
 ITEM_BYTES_MAX = 1 << 30
-LAST_WORDS_S = 5.0
-"""So long the reason of a failure is waited for: something else may hold standard error open."""
+STDERR_TIMEOUT_S = 5.0
+"""Timeout for reading a failed program's error: another process may keep standard error open."""
 
 Record = tuple[bytes, bytes]
 
@@ -37,7 +37,7 @@ def package(files: Iterable[str]) -> dict[str, bytes]:
 class Program:
     """An external program, which runs as long as its task.
 
-    Arguments:
+    Args:
         role: `map` or `reduce`.
         params: Text, or a mapping of texts.
     """
@@ -48,46 +48,46 @@ class Program:
         self._process: Popen[bytes] | None = None
         self._listener: Thread | None = None
         self._error = ""
-        """What the program gave as a reason to end the job."""
+        """The fatal error that the program reported."""
 
     def map(self, entry: Any, params: Any) -> list[Record]:
-        """What the program answers to an entry."""
+        """The program's output for one entry."""
         del params
         if self._process is None:
-            self._process = self._started(PIPE)
+            self._process = self._start(PIPE)
             _stdin(self._process).write(self._params)
         try:
             _stdin(self._process).write(_record(entry))
             _stdin(self._process).flush()
         except BrokenPipeError:
             raise self._failure("the external map ended before its input") from None
-        answer = _list(_stdout(self._process))
-        if answer is None:
+        records = _list(_stdout(self._process))
+        if records is None:
             raise self._failure("the external map ended without an answer")
         if self._error:
             raise DiscoError(self._error)
-        return answer
+        return records
 
     def reduce(self, records: Iterable[Any], params: Any) -> Iterator[Record]:
-        """What the program makes of all records."""
+        """The program's output for all records."""
         del params
         with TemporaryFile(dir=".") as file:
             file.write(self._params)
             file.writelines(map(_record, records))
             file.seek(0)
-            process = self._started(file)
+            process = self._start(file)
             while (some := _list(_stdout(process))) is not None:
                 yield from some
             _stdout(process).close()
-            code, error = process.wait(), self._reason()
+            code, error = process.wait(), self._reported_error()
             if code or error:
                 raise DiscoError(error or f"the external reduce failed with exit code {code}")
 
-    def _started(self, stdin: Any) -> Popen[bytes]:
+    def _start(self, stdin: Any) -> Popen[bytes]:
         folder = Path(f"ext.{self._role}").resolve()
         program = folder / EXTERNAL_PROGRAM
         program.chmod(0o700)
-        # Disco's manual has the program start among its files; its code starts it above them.
+        # Disco's manual starts the program in its directory, its code in the parent: allow both.
         with suppress(FileExistsError):
             (folder / folder.name).symlink_to(".")
         process = Popen(  # noqa: S603 - the user's own program
@@ -98,29 +98,29 @@ class Program:
         return process
 
     def _listen(self, errors: IO[bytes]) -> None:
-        """Print what the program says."""
+        """Forward the program's standard error to the job's events."""
         with errors:
             for line in errors:
-                said = line.decode(errors="backslashreplace").rstrip("\n")
-                kind, _, text = said.partition(">")
+                message = line.decode(errors="backslashreplace").rstrip("\n")
+                kind, _, text = message.partition(">")
                 if kind == "**<ERR":
                     self._error = text.strip()
-                print(text.strip() if kind in ("**<MSG", "**<ERR") else said)
+                print(text.strip() if kind in ("**<MSG", "**<ERR") else message)
 
     def _failure(self, reason: str) -> DiscoError:
-        """Why the map has ended: its own reason, if it gave one."""
+        """Stop the map program and return its error, or `reason` if it reported none."""
         assert self._process is not None
         with suppress(BrokenPipeError):
             _stdin(self._process).close()
         _stdout(self._process).close()
         self._process.kill()
         self._process.wait()
-        return DiscoError(self._reason() or reason)
+        return DiscoError(self._reported_error() or reason)
 
-    def _reason(self) -> str:
-        """What an ended program gave as a reason to end the job."""
+    def _reported_error(self) -> str:
+        """The fatal error that an exited program reported, if any."""
         assert self._listener is not None
-        self._listener.join(LAST_WORDS_S)
+        self._listener.join(STDERR_TIMEOUT_S)
         return self._error
 
 
@@ -144,7 +144,7 @@ def _encoded(params: Any) -> bytes:
 
 
 def _record(entry: Any) -> bytes:
-    """An entry that is no pair is a value without a key."""
+    """Encode an entry; one that is not a pair becomes a value without a key."""
     pair = entry if isinstance(entry, tuple) and len(entry) == 2 else (b"", entry)
     parts = [one if isinstance(one, bytes) else str(one).encode() for one in pair]
     return b"".join(NUMBER.pack(len(part)) + part for part in parts)

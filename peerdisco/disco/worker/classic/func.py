@@ -1,4 +1,4 @@
-"""Ready-made functions, readers and streams for a map and a reduce."""
+"""Built-in functions, readers and streams for a map and a reduce."""
 
 from __future__ import annotations
 
@@ -47,11 +47,11 @@ map_output_stream = reduce_output_stream = task_output_stream
 
 
 def init(entries: Any, params: Any) -> None:
-    """What `map_init` and `reduce_init` do where there is none: nothing."""
+    """The default `map_init` and `reduce_init`: does nothing."""
 
 
 def notifier(urls: Any) -> None:
-    """What `result_iterator` calls for each result where it is given nothing else."""
+    """The default `notifier` of `result_iterator`: does nothing."""
 
 
 __all__ = [

@@ -1,4 +1,4 @@
-"""Which modules functions name without importing them; jobs find that out by themselves."""
+"""Finds the modules that functions use without importing them; jobs do this automatically."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def find_modules(
     recurse: bool = True,
     exclude: Iterable[str] = (),
 ) -> list[ModuleSpec]:
-    """What to give as `required_modules`, with the files of local ones if `send_modules`."""
-    del recurse  # what a module imports travels along
+    """A value for `required_modules`, with the files of local modules if `send_modules`."""
+    del recurse  # a module's imports are always sent with it
     names = [name for name in named_modules(functions) if name not in (*exclude,)]
     return locate_modules(names) if send_modules else list(names)
 

@@ -1,4 +1,4 @@
-"""The functions of a job as `help` shows them: what each is given, and what it returns."""
+"""Prototypes of a job's functions, for `help`: their arguments and return values."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ def partition(key: Any, nr_partitions: int, params: Any) -> int:  # type: ignore
 
 
 def combiner(key: Any, value: Any, buffer: dict[Any, Any], done: bool, params: Any) -> Records:
-    """Gather what a map task writes to a partition in `buffer`, and return what shall be written.
+    """Accumulate a map task's output for a partition in `buffer`, and return what to write.
 
     In the last call `done` is true, and there is no key and no value.
     """
 
 
 def reduce(input_stream: Iterable[Any], output_stream: Any, params: Any) -> None:
-    """Write with `output_stream.add(key, value)` what a partition's keys and values become."""
+    """Reduce a partition's records, and write the result with `output_stream.add(key, value)`."""
 
 
 def reduce2(input_stream: Iterable[Any], params: Any) -> Records:
-    """The same for a `reduce` that returns its keys and values."""
+    """Reduce a partition's records, and return the resulting keys and values."""

@@ -1,4 +1,4 @@
-"""The worker of a map and a reduce, and all names that such functions found without importing."""
+"""The worker of a map and a reduce, and the names that Disco injected into such functions."""
 
 from __future__ import annotations
 
@@ -37,11 +37,9 @@ class Worker(worker.Worker):
     """Calls the functions of a job; `map` and `reduce` may be overridden, too."""
 
     def defaults(self) -> dict[str, Any]:
-        """See Worker."""
         return {**super().defaults(), **DEFAULTS, "params": Params(), "ext_params": {}}
 
     def run(self, task: Any, job: Any, **jobargs: Any) -> None:
-        """See Worker."""
         for key in self:
             self[key] = self.getitem(key, job, jobargs)
         getattr(self, task.stage)(task, self["params"])

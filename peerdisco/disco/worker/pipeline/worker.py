@@ -11,7 +11,7 @@ from peerdisco.disco.task import Task
 
 
 class TaskInfo(NamedTuple):
-    """The running task, as `Stage.taskinfo` tells it."""
+    """The running task, as `Stage.taskinfo` describes it."""
 
     jobname: str
     host: str
@@ -30,13 +30,13 @@ class Stage(stages.Stage):
 
 
 def input_hook(state: Any, input_labels: Sequence[int]) -> Sequence[int]:
-    """The `input_hook` of a stage that has none: all labels, in their order."""
+    """The default `input_hook`: all labels, in their order."""
     del state
     return input_labels
 
 
 class Worker(worker.Worker):
-    """Says that a job is a pipeline; the job's `pipeline` says so, too."""
+    """Marks a job as a pipeline, as its `pipeline` attribute also does."""
 
     jobpack_version: ClassVar[int] = JOBPACK_VERSION2
 
