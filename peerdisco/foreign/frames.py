@@ -95,10 +95,10 @@ class FrameReader:
             name, blank, length = start.partition(b" ")
             if len(name) > NAME_BYTES_MAX or b"\n" in name or (blank and not name):
                 raise self._bad(
-                    "invalid_type: a frame begins with a name of 1-10 bytes and a blank"
+                    "invalid_type: a frame begins with a name of 1-10 bytes and a space"
                 )
             if length.strip(b"0123456789") or len(length) > LENGTH_DIGITS_MAX:
-                raise self._bad("invalid_length: a number of 1-10 digits and a blank must follow")
+                raise self._bad("invalid_length: a number of 1-10 digits and a space must follow")
             return None
         size = int(head[2])
         if size > PAYLOAD_BYTES_MAX:

@@ -63,7 +63,7 @@ class Program:
             raise self._failure("the external map ended before its input") from None
         records = _list(_stdout(self._process))
         if records is None:
-            raise self._failure("the external map ended without an answer")
+            raise self._failure("the external map ended without a response")
         if self._error:
             raise DiscoError(self._error)
         return records
@@ -163,5 +163,5 @@ def _item(file: IO[bytes]) -> bytes:
     size = NUMBER.unpack(head)[0] if len(head) == NUMBER.size else ITEM_BYTES_MAX
     data = file.read(size) if size < ITEM_BYTES_MAX else b""
     if len(data) < size:
-        raise DiscoError("the external program wrote something else than records")
+        raise DiscoError("the external program wrote something other than records")
     return data
