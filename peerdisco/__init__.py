@@ -87,7 +87,7 @@ def __dir__() -> list[str]:
     return __all__
 
 
-if not TYPE_CHECKING:  # a type checker shall see a wrong name as wrong
+if not TYPE_CHECKING:  # hidden from type checkers, so that they still report unknown names
 
     def __getattr__(name: str) -> object:
         """Import a public name when it is first asked for."""

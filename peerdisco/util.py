@@ -30,7 +30,7 @@ def kvgroup(pairs: Iterable[tuple[K, V]]) -> Iterator[tuple[K, Iterator[V]]]:
 
 
 def kvify(entries: Iterable[Any]) -> Iterator[tuple[Any, Any]]:
-    """Make every entry a pair: those that are none yet get None for a value."""
+    """Make every entry a pair; one that is not a pair becomes (entry, None)."""
     return (entry if iskv(entry) else (entry, None) for entry in entries)
 
 
@@ -50,7 +50,7 @@ def isiterable(value: object) -> bool:
 
 
 def iterify(value: Any) -> Iterable[Any]:
-    """The value if it is a collection, else a collection of just it; of None, an empty one."""
+    """A collection unchanged, None as an empty tuple, and any other value as a tuple of one."""
     if value is None:
         return ()
     return value if isiterable(value) else (value,)
@@ -62,12 +62,12 @@ def listify(value: Any) -> list[Any]:
 
 
 def chainify(iterables: Iterable[Iterable[T]]) -> list[T]:
-    """One list of the elements of all."""
+    """The elements of all iterables in one list."""
     return list(chain.from_iterable(iterables))
 
 
 def flatten(values: Iterable[Any]) -> Iterator[Any]:
-    """The elements of collections within collections, as deep as they go."""
+    """The elements of nested collections, at any depth."""
     for value in values:
         if isiterable(value):
             yield from flatten(value)
@@ -76,7 +76,7 @@ def flatten(values: Iterable[Any]) -> Iterator[Any]:
 
 
 def partition(iterable: Iterable[T], group: Callable[[T], K]) -> dict[K, list[T]]:
-    """Sort elements into lists by what `group` says of them."""
+    """Group elements into lists by the key that `group` returns."""
     parts: dict[K, list[T]] = {}
     for element in iterable:
         parts.setdefault(group(element), []).append(element)
@@ -84,14 +84,14 @@ def partition(iterable: Iterable[T], group: Callable[[T], K]) -> dict[K, list[T]
 
 
 def ilen(iterable: Iterable[Any]) -> int:
-    """How many elements an iterable yields; it is used up."""
+    """How many elements an iterable yields; this consumes it."""
     return sum(1 for _ in iterable)
 
 
 def argument_count(function: Callable[..., Any]) -> int:
     """How many positional arguments a call may pass: bound ones do not count.
 
-    Raises TypeError for functions of C that do not say, and for a `partial` with wrong arguments.
+    Raises TypeError for C functions without a signature, and for a `partial` with wrong arguments.
     """
     try:
         parameters = inspect.signature(function).parameters.values()
@@ -107,6 +107,6 @@ argcount = argument_count
 def call_reader(
     reader: Callable[..., Iterable[T]], file: IO[bytes], size: int, url: str, params: Any
 ) -> Iterable[T]:
-    """The entries that a map_reader yields; it may do without the last argument."""
+    """The entries that a map_reader yields; its last argument is optional."""
     arguments = (file, size, url, params)
     return reader(*arguments[: 4 if argument_count(reader) == 4 else 3])

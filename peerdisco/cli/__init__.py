@@ -1,8 +1,8 @@
 """The command `peerdisco`.
 
-`peerdisco` alone starts a node; everything else looks at a cluster through `peerdisco.client`.
+`peerdisco` alone starts a node; all subcommands use a cluster through `peerdisco.client`.
 The commands are listed in `start.py`; each is imported when it is used, so that `peerdisco version`
-costs next to nothing. Start reading there.
+starts quickly. Start reading there.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Where the options of a node get their values, and the command that shows them."""
+"""Reads a node's options from files and the environment; `peerdisco config` shows them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from peerdisco.errors import ConfigurationError
 from peerdisco.host.configuration import PEER, SET, Entry, read_configuration
 
 ENTRIES = "peerdisco.configuration"
-ACTS = frozenset({"join", "join-file", "version", "help"})
+ACTIONS = frozenset({"join", "join-file", "version", "help"})
 """Options that are actions, not settings."""
 
 
@@ -26,7 +26,7 @@ class Setting(msgspec.Struct, frozen=True):
     """An effective value and its origin.
 
     Attributes:
-        name: Of the option, without dashes; `set.` and the name of a number.
+        name: Of the option, without dashes; or `set.` and the name of a `--set` setting.
         value: As it was given; None where the node decides.
         origin: The file, the variable, or `default`.
     """
@@ -67,8 +67,8 @@ class ConfiguredGroup(LazyGroup):
             raise click.BadParameter(message, ctx, error.param) from error
 
 
-def chosen_numbers(ctx: click.Context, given: tuple[str, ...]) -> tuple[str, ...]:
-    """All of `--set`: those of the files first, so that later ones win.
+def chosen_overrides(ctx: click.Context, given: tuple[str, ...]) -> tuple[str, ...]:
+    """All values of `--set`: those from files first, so that later ones win.
 
     Raises ConfigurationError for an invalid one in a file, and names the file.
     """
@@ -95,7 +95,7 @@ def config(ctx: click.Context, /, every: bool, json: bool) -> None:
     """List the settings of this machine's node and where each comes from."""
     node = ctx.parent
     assert node is not None
-    settings = [*_settings(node), _peer(node), *_numbers(node, every=every)]
+    settings = [*_settings(node), _peer(node), *_overrides(node, every=every)]
     rows = [(each.name, "" if each.value is None else each.value, each.origin) for each in settings]
     Output(json=json).table(("Name", "Value", "From"), rows, settings)
 
@@ -127,10 +127,10 @@ def _peer(node: click.Context) -> Setting:
     return Setting(PEER, addresses, VARIABLE if VARIABLE in os.environ else entry.file)
 
 
-def _numbers(node: click.Context, *, every: bool) -> Iterator[Setting]:
+def _overrides(node: click.Context, *, every: bool) -> Iterator[Setting]:
     from peerdisco.daemon.settings import known_settings, parse_settings
 
-    chosen = parse_settings(chosen_numbers(node, node.params["settings"]))
+    chosen = parse_settings(chosen_overrides(node, node.params["settings"]))
     in_variable = parse_settings(node.params["settings"])
     for name, default in known_settings().items():
         full = f"{SET}.{name}"
@@ -157,7 +157,7 @@ def _options(command: click.Command) -> Mapping[str, click.Option]:
     """The options that are settings, by their names without dashes."""
     options = [each for each in command.params if isinstance(each, click.Option)]
     named = {each.opts[0].removeprefix("--"): each for each in options}
-    return {name: option for name, option in named.items() if name not in ACTS}
+    return {name: option for name, option in named.items() if name not in ACTIONS}
 
 
 def _file_of(ctx: click.Context, parameter: str) -> str:

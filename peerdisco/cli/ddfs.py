@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from peerdisco_webui.rest.messages import TagView
 
 JOBS_TAGS = (INPUT_TAG, PINNED_INPUTS_TAG, JOB_TAG)
-"""Each job keeps what it read and made under such tags."""
+"""Prefixes of the tags in which jobs keep their inputs and results."""
 
 
 @click.group(cls=Group)
@@ -60,13 +60,13 @@ def ls(
             "cannot read the entries of a deleted tag; restore it first with `undelete`"
         )
     names: list[str] = []
-    short: Unavailable | None = None
+    incomplete: Unavailable | None = None
     try:
         for prefix in prefixes or ("",):
             names += files.list(prefix, deleted=deleted)
     except Unavailable as error:
-        short = error
-    if output.fancy and not prefixes:  # a person looks for what people named
+        incomplete = error
+    if output.fancy and not prefixes:  # on a terminal, hide the tags that jobs created
         found = len(names)
         names = [name for name in names if not name.startswith(JOBS_TAGS)]
         if found > len(names):
@@ -74,20 +74,20 @@ def ls(
             click.echo(f"({found - len(names)} tags of jobs not shown; {hint})", err=True)
     denied: list[str] = []
     if recursive:
-        tree, denied = _opened(files, names)
+        tree, denied = _read_all(files, names)
         lines = [f"{name}{_indented(urls, output)}" for name, urls in tree.items()]
         output.value(tree, "\n".join(lines) if lines else None)
     else:
         output.value(names, "\n".join(names) if names else None)
     for reason in denied:
         click.echo(reason, err=True)
-    if short is not None:
-        raise short
+    if incomplete is not None:
+        raise incomplete
     if denied:
         sys.exit(1)
 
 
-def _opened(files: DDFS, names: list[str]) -> tuple[dict[str, list[list[str]]], list[str]]:
+def _read_all(files: DDFS, names: list[str]) -> tuple[dict[str, list[list[str]]], list[str]]:
     """The entries of each tag that may be read, and why the others may not."""
     from peerdisco.client.errors import NotFound, TokenNeeded
 
@@ -135,7 +135,7 @@ def tag(
 ) -> None:
     """Add URLs to the front of a tag. Without URLs, create the tag if it does not exist."""
     changed = files.tag(tag, entries(urls), update=update, delayed=delayed, if_version=if_version)
-    output.value(changed, _counted(changed))
+    output.value(changed, _summary(changed))
 
 
 @ddfs.command()
@@ -148,7 +148,7 @@ def put(
 ) -> None:
     """Replace all URLs of a tag. Its attributes and tokens are kept."""
     changed = files.put(tag, entries(urls), if_version=if_version)
-    output.value(changed, _counted(changed))
+    output.value(changed, _summary(changed))
 
 
 @ddfs.command()
@@ -167,7 +167,7 @@ def touch(tags: tuple[str, ...], files: DDFS, output: Output) -> None:
 def cp(source: str, target: str, files: DDFS, output: Output) -> None:
     """Copy the entries of a tag to another. Attributes and tokens are not copied."""
     changed = files.put(target, files.urls(source))
-    output.value(changed, _counted(changed))
+    output.value(changed, _summary(changed))
 
 
 @ddfs.command()
@@ -192,7 +192,7 @@ def blobs(
     found = existing(files, expanded(files, tags, prefix=prefix), ignore_missing=ignore_missing)
     reached = []
     for name in found:
-        files.get(name)  # itself it must exist, unlike the tags in it
+        files.get(name)  # this tag must exist, unlike the tags in it
         reached += files.blobs(name)
     print_urls(reached, output)
 
@@ -211,7 +211,7 @@ def find(
     files: DDFS,
     output: Output,
 ) -> None:
-    """List all tags reachable from the given ones. Shows their entries."""
+    """List all tags reachable from the given ones, with their entries."""
     roots = expanded(files, tags, prefix=prefix)
     if walk:
         visits = [
@@ -257,7 +257,7 @@ def undelete(tags: tuple[str, ...], files: DDFS, output: Output) -> None:
     """Restore deleted tags completely. `ls --deleted` lists them."""
     for name in tags:
         found = files.undelete(name)
-        output.value(found, _counted(found))
+        output.value(found, _summary(found))
 
 
 @ddfs.command()
@@ -406,7 +406,7 @@ for _command in (*transfer.COMMANDS, *upkeep.COMMANDS):
 
 
 def _indented(entries: list[list[str]], output: Output) -> str:
-    """Entries below their tag; for a person those that were files are named as such."""
+    """Entries, indented below their tag; on a terminal, files are shown by name."""
     from peerdisco_webui.rest.file_names import file_name
 
     names = [file_name(entry) if output.fancy else None for entry in entries]
@@ -414,10 +414,10 @@ def _indented(entries: list[list[str]], output: Output) -> str:
     return "".join(f"\n\t{each}" for each in shown)
 
 
-def _counted(tag: TagView) -> str:
-    """A tag that was changed. Nodes of an older version do not say how many entries it has.
+def _summary(tag: TagView) -> str:
+    """A summary of a changed tag. Nodes of earlier releases do not report its number of entries.
 
-    Only the version is known of one that may be changed and not read, or not just now.
+    Only the version is known if the caller may write the tag but cannot read it at the moment.
     """
     entries = max(tag.entries, len(tag.urls))
     is_known = entries or tag.modified or tag.owner

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from peerdisco.cli.output import Output, warnings_printed
-from peerdisco.cli.signals import ended_in_order
+from peerdisco.cli.signals import exit_on_signals
 
 
 @click.command()
@@ -22,7 +22,7 @@ def demo(files: tuple[Path, ...], keep: bool, as_json: bool) -> None:
     """
     from peerdisco.demo import run_demo
 
-    with ended_in_order(), warnings_printed():
+    with exit_on_signals(), warnings_printed():
         report = run_demo(list(files), lambda line: click.echo(line, err=as_json), keep=keep)
     Output(json=as_json).value(report)
     if not report.exact:

@@ -353,7 +353,7 @@ def deref(
 
     Those in tags and indexes, and others as they are. Without INPUT, standard input lists them.
     """
-    from peerdisco.client.indexes import resolved, unfolded
+    from peerdisco.client.indexes import expand_indexes, resolved
     from peerdisco.client.job import Job
     from peerdisco.client.tagging.tagnames import default_token
     from peerdisco.client.tagging.walking import expand
@@ -364,7 +364,7 @@ def deref(
         given: list[Any] = [urls for name in names for urls in Job(name, cluster).results()[1]]
     else:
         given = [[url if has_scheme(url) else f"tag://{url}"] for url in inputs] or _listed_inputs()
-    entries = unfolded(cluster, expand(cluster, given, token=default_token(write=False)))
+    entries = expand_indexes(cluster, expand(cluster, given, token=default_token(write=False)))
     _print_urls([resolved(cluster, urls) if resolve else urls for urls in entries], output)
 
 

@@ -1,7 +1,7 @@
 """A click group whose commands are imported when they are used.
 
 Commands of other packages are found by their entry points (group `peerdisco.commands`), so that
-the simulator can add one without being known here. A PeerdiscoError ends the command with its
+the simulator can add one without an import. A PeerdiscoError ends the command with its
 message on standard error and its exit code; an OSError, with the system's message and exit code 1.
 """
 
@@ -21,7 +21,7 @@ LEADING = ("-M", "--master", "-t", "--token", "--peer")
 
 
 class Failure(click.ClickException):
-    """A PeerdiscoError on its way to the user."""
+    """A PeerdiscoError as an exception that click prints."""
 
     def __init__(self, error: PeerdiscoError) -> None:
         super().__init__(str(error) or type(error).__name__)
@@ -29,8 +29,8 @@ class Failure(click.ClickException):
 
     @classmethod
     def of(cls, error: PeerdiscoError | OSError) -> Failure:
-        """The message of an OSError is that of the system."""
-        return cls(error if isinstance(error, PeerdiscoError) else PeerdiscoError(_words(error)))
+        """Wrap an error; an OSError keeps the system's message."""
+        return cls(error if isinstance(error, PeerdiscoError) else PeerdiscoError(_describe(error)))
 
     def show(self, file: Any = None) -> None:
         """The message, on standard error."""
@@ -38,10 +38,10 @@ class Failure(click.ClickException):
 
 
 class Group(click.Group):
-    """A group of commands, whose LEADING options may stand before the command, as in Disco."""
+    """A group of commands, whose LEADING options may precede the command, as in Disco."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Put such options behind the command and its arguments."""
+        """Move the leading options after the command and its arguments."""
         rest = args
         while len(rest) > 2 and rest[0] in LEADING:
             rest = rest[2:]
@@ -52,10 +52,10 @@ class LazyGroup(Group):
     """A group of commands given as `module:attribute` and a line of help.
 
     Args:
-        lazy: By name, where the command is and what it does.
-        aliases: By other names, which help does not list, a group and the command in it.
-        replaced: By names that are no commands, what to use instead.
-        open_to_others: Whether entry points may add commands.
+        lazy: Maps a name to the command's `module:attribute` and its line of help.
+        aliases: Maps a name that help does not list to a group and a command in it.
+        replaced: Maps the name of a command that does not exist to what to use instead.
+        with_plugins: Whether entry points may add commands.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class LazyGroup(Group):
         lazy: Mapping[str, tuple[str, str]],
         aliases: Mapping[str, str] = MappingProxyType({}),
         replaced: Mapping[str, str] = MappingProxyType({}),
-        open_to_others: bool = False,
+        with_plugins: bool = False,
         **settings: Any,
     ) -> None:
         super().__init__(*args, **settings)
@@ -73,12 +73,12 @@ class LazyGroup(Group):
         self._lazy = lazy
         self._aliases = aliases
         self._replaced = replaced
-        self._open_to_others = open_to_others
+        self._with_plugins = with_plugins
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Own commands in their order, then those of others."""
+        """The built-in commands in their order, then those from entry points."""
         del ctx
-        return [*self._lazy, *sorted(set(self._others()) - set(self._lazy))]
+        return [*self._lazy, *sorted(set(self._plugins()) - set(self._lazy))]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import a command."""
@@ -89,13 +89,13 @@ class LazyGroup(Group):
             module, _, attribute = self._lazy[cmd_name][0].partition(":")
             command: click.Command = getattr(import_module(module), attribute)
             return command
-        other = self._others().get(cmd_name)
-        return other.load() if other is not None else None
+        plugin = self._plugins().get(cmd_name)
+        return plugin.load() if plugin is not None else None
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """The command that is asked for; one that is elsewhere is named."""
+        """Find a command; for an unknown one, suggest its replacement or the group that has it."""
         try:
             return super().resolve_command(ctx, args)
         except click.UsageError:
@@ -110,14 +110,14 @@ class LazyGroup(Group):
             raise
 
     def _group(self, ctx: click.Context, name: str) -> Mapping[str, click.Command]:
-        """The commands in one of this group's groups; none of any other command."""
+        """The subcommands of a command; empty if it is not a group."""
         return getattr(self.get_command(ctx, name), "commands", {})
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """The list in `--help`, without importing any command: others say it in their package."""
+        """The list in `--help`, without importing commands; plugins use their package docstring."""
         del ctx
         rows = [(name, text) for name, (_, text) in self._lazy.items()]
-        for name, point in sorted(self._others().items()):
+        for name, point in sorted(self._plugins().items()):
             if name not in self._lazy:
                 package = import_module(point.module.partition(".")[0])
                 rows.append((name, (package.__doc__ or package.__name__).partition("\n")[0]))
@@ -135,23 +135,23 @@ class LazyGroup(Group):
                 click.echo(f"\n{note}", err=True)
             raise
         except BrokenPipeError:
-            raise  # the reader of our output has seen enough; click knows what to do
+            raise  # the reader closed our output; click handles that
         except OSError as error:
             raise Failure.of(error) from error
         except UnicodeEncodeError as error:  # an argument, or what the terminal cannot show
             reason = f"{error.object!a:.100} cannot be encoded in {error.encoding}"
             raise Failure(PeerdiscoError(reason)) from error
 
-    def _others(self) -> dict[str, Any]:
-        if not self._open_to_others:
+    def _plugins(self) -> dict[str, Any]:
+        if not self._with_plugins:
             return {}
         from importlib.metadata import entry_points
 
         return {point.name: point for point in entry_points(group=ENTRY_POINTS)}
 
 
-def _words(error: OSError) -> str:
-    """What the system refused, and for which file."""
+def _describe(error: OSError) -> str:
+    """The system's message, with the file name if there is one."""
     reason = error.strerror or str(error) or type(error).__name__
     if reason.startswith("No usable temporary directory"):
         reason += "; set TMPDIR to one"

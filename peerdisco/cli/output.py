@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from peerdisco.cli.signals import ended_in_order
+from peerdisco.cli.signals import exit_on_signals
 from peerdisco.terminal import escape_line
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ ID_CELLS_MIN = 8
 
 
 class Output:
-    """Prints what a command found."""
+    """Prints the result of a command."""
 
     def __init__(self, *, json: bool) -> None:
         self.json = json
@@ -49,7 +49,7 @@ class Output:
         line = as_line(record)
         try:
             click.echo(line)
-        except UnicodeEncodeError:  # Bytes that were no text go out as they came.
+        except UnicodeEncodeError:  # Undecodable bytes are written unchanged.
             seen = line.encode(errors="backslashreplace").decode()
             click.echo(seen if sys.stdout.isatty() else _bytes(line))
 
@@ -115,7 +115,7 @@ def _draw(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
 
 
 def _widths(lines: Sequence[Sequence[str]], width: int) -> list[int]:
-    """How wide each column is: as its text, or where that is too much, as its longest word.
+    """The column widths: that of the text, reduced to the longest word if the table is too wide.
 
     Only ids may be cut: commands take the names of nodes too, and pipes get whole ids.
     """
@@ -153,7 +153,7 @@ def client_command(function: Callable[..., None]) -> Callable[..., None]:
         from peerdisco.client.resolve import find
 
         options.update(cluster=find(peer or master), output=Output(json=as_json))
-        with ended_in_order():
+        with exit_on_signals():
             function(*args, **options)
 
     return command

@@ -1,4 +1,4 @@
-"""Commands that are ended from outside clean up first."""
+"""Lets a command clean up when it is terminated by a signal."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-ENDS = ("SIGTERM", "SIGHUP")
-"""Signals that end a command from outside; not every system has the second."""
+TERMINATION_SIGNALS = ("SIGTERM", "SIGHUP")
+"""Not every system has SIGHUP."""
 REPEAT_S = 0.2
 
 
 @contextmanager
-def ended_in_order() -> Iterator[None]:
-    """Let signals end the block like errors, so that its temporary files are removed."""
-    ends = [getattr(signal, name) for name in ENDS if hasattr(signal, name)]
+def exit_on_signals() -> Iterator[None]:
+    """Turn termination signals into SystemExit, so that the block removes its temporary files."""
+    available = [getattr(signal, name) for name in TERMINATION_SIGNALS if hasattr(signal, name)]
     # Signals that are ignored, as under `nohup`, stay ignored.
-    taken = [number for number in ends if signal.getsignal(number) is signal.SIG_DFL]
+    taken = [number for number in available if signal.getsignal(number) is signal.SIG_DFL]
     handled = []
 
     def end(number: int, _: object) -> None:
@@ -48,22 +48,22 @@ def _repeated(numbers: Sequence[int], handled: Sequence[int]) -> Iterator[None]:
         yield
         return
     main = threading.get_ident()
-    arrived, arrival = os.pipe()
-    os.set_blocking(arrival, False)
+    read_end, write_end = os.pipe()
+    os.set_blocking(write_end, False)
 
     def repeat() -> None:
-        while number := os.read(arrived, 1):
+        while number := os.read(read_end, 1):
             while number[0] in numbers:
                 time.sleep(REPEAT_S)  # noqa: TID251 - in a thread
                 if handled:
                     break
                 signal.pthread_kill(main, number[0])
-        os.close(arrived)
+        os.close(read_end)
 
-    before = signal.set_wakeup_fd(arrival, warn_on_full_buffer=False)
+    before = signal.set_wakeup_fd(write_end, warn_on_full_buffer=False)
     threading.Thread(target=repeat, daemon=True).start()
     try:
         yield
     finally:
         signal.set_wakeup_fd(before)
-        os.close(arrival)
+        os.close(write_end)

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from peerdisco import __version__
-from peerdisco.cli.configuration import ConfiguredGroup, chosen_numbers
+from peerdisco.cli.configuration import ConfiguredGroup, chosen_overrides
 
 COMMANDS = {
     "status": (
@@ -53,7 +53,7 @@ DISCO = {
         )
     },
 }
-"""Commands that users of Disco know, which work here, too."""
+"""Disco's commands that work here too, as aliases."""
 REPLACED = {
     "start": "peerdisco",
     "nodaemon": "peerdisco",
@@ -76,7 +76,7 @@ REPLACED = {
     lazy=COMMANDS,
     aliases=DISCO,
     replaced=REPLACED,
-    open_to_others=True,
+    with_plugins=True,
     invoke_without_command=True,
     context_settings={"help_option_names": ["-h", "--help"]},
 )
@@ -177,7 +177,7 @@ def peerdisco(ctx: click.Context, /, **options: Any) -> None:
             raise click.UsageError("use either --join or --join-file, not both")
         options["join"] = file.readline()
     options["stores"] = not options.pop("no_storage")
-    options["settings"] = chosen_numbers(ctx, options["settings"])
+    options["settings"] = chosen_overrides(ctx, options["settings"])
     sys.exit(run(Options(**options)))
 
 

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     "files",
     multiple=True,
     type=click.Path(exists=True, dir_okay=False),
-    help="File to send along, into the directory of the commands; repeatable.",
+    help="File to copy into the working directory of the commands; repeatable.",
 )
 @click.option(
     "--encoding",
@@ -95,7 +95,7 @@ def stream(
 
 
 def contents(files: Sequence[str]) -> dict[str, bytes]:
-    """What `--file` sends along, by the names in a task's directory."""
+    """The contents of the `--file` arguments, by their names in a task's directory."""
     found: dict[str, bytes] = {}
     for file in map(Path, files):
         content = file.read_bytes()

@@ -1,4 +1,4 @@
-"""What the commands of `peerdisco ddfs` share: the token of a tag, prefixes, and how URLs look."""
+"""Options and helpers shared by the commands of `peerdisco ddfs`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def hidden(_: click.Context, __: click.Parameter, secret: str | None) -> str | None:
-    """An argument as it is, which other users of this machine see no more."""
+    """A click callback that hides the argument from the process list."""
     from peerdisco.host.command_line import hide_secrets
 
     if secret is not None:
@@ -68,7 +68,7 @@ durability_option = click.option(
     "lost. all: every replica has; fails while one is down.  [default: the tag's "
     "ddfs:durability, else quorum]",
 )
-place_option = click.option(
+forceon_option = click.option(
     "-F",
     "--forceon",
     hidden=True,
@@ -91,18 +91,18 @@ def expanded(files: DDFS, tags: Iterable[str], *, prefix: bool) -> list[str]:
 
 
 def entries(urls: Iterable[str]) -> list[list[str]]:
-    """Entries of a tag from arguments; one that holds several URLs names the replicas of one."""
+    """Entries of a tag from arguments; several URLs in one argument are replicas."""
     split = [(url, url.split()) for url in urls]
     return [parts if all(map(has_scheme, parts)) else [url] for url, parts in split]
 
 
 def existing(files: DDFS, tags: Iterable[str], *, ignore_missing: bool) -> list[str]:
-    """The tags, without those that do not exist if these are to be passed over."""
+    """The tags; with `ignore_missing`, only those that exist."""
     return [tag for tag in tags if not ignore_missing or files.exists(tag)]
 
 
 def print_urls(urls: Sequence[Sequence[str]], output: Output) -> None:
-    """One entry a line, its replicas separated by tabs; for a person by the names of files."""
+    """Print one entry per line, its replicas separated by tabs; on a terminal, with file names."""
     from peerdisco_webui.rest.file_names import file_name, readable
 
     names = [str(file_name(entry) or "") for entry in urls]

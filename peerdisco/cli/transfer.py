@@ -1,4 +1,4 @@
-"""Commands of `peerdisco ddfs` that move bytes: push, chunk, cat, xcat."""
+"""Commands of `peerdisco ddfs` that upload and download: push, chunk, cat, xcat."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from peerdisco.cli.output import warnings_printed
 from peerdisco.cli.tagging import (
     durability_option,
     expanded,
+    forceon_option,
     ignore_option,
-    place_option,
     prefix_option,
     print_urls,
     replicas_option,
@@ -63,7 +63,7 @@ jobs_option = click.option(
 )
 @replicas_option
 @durability_option
-@place_option
+@forceon_option
 @update_option
 @tag_command
 def push(
@@ -148,7 +148,7 @@ def push(
 )
 @replicas_option
 @durability_option
-@place_option
+@forceon_option
 @update_option
 @tag_command
 def chunk(
@@ -213,21 +213,21 @@ def cat(
 
     del output
     target = sys.stdout.buffer
-    lacks_end = False
+    lacks_newline = False
     for replicas in _entries(files, names, jobs, ignore_missing, prefix):
         with open_any(files.cluster, replicas) as file:
             text, is_chunk = _text(cast("BinaryIO", file), is_file=is_file(replicas))
             last = b""
             try:
                 while block := text.read(COPY_BYTES):
-                    if lacks_end and not last:
+                    if lacks_newline and not last:
                         target.write(b"\n")
                     target.write(block)
                     last = block
             except (CorruptRecords, NoText) as error:
                 raise BadInput(f"{file_name(replicas) or replicas[0]}: {error}") from error
         if last:
-            lacks_end = is_chunk and not last.endswith(b"\n")
+            lacks_newline = is_chunk and not last.endswith(b"\n")
     target.flush()
 
 
@@ -291,7 +291,7 @@ def _entries(
             job = resolve_job(files.cluster, name)
             yield from Job(job, files.cluster).wait(show=False, timeout=0)
         elif last and blob_of(name) == last:
-            continue  # `ddfs urls` names a blob by both: a shell hands them over one by one
+            continue  # `ddfs urls` prints two URLs for a blob, and the shell splits them
         elif has_scheme(name) and not name.startswith(TAG):
             yield [name]
         elif ignore_missing and not files.exists(name):

@@ -23,7 +23,7 @@ VERDICTS = {
     "revive": "restored from the trash",
     "forget": "deleted long ago",
 }
-"""What a garbage collection does with copies, in words."""
+"""Human-readable names of what a garbage collection does with a copy."""
 
 _KIND = click.argument("kind", type=click.Choice(["owner", "prefix"]))
 
@@ -55,14 +55,14 @@ def df(cluster: Cluster, output: Output) -> None:
 
 
 def _state(node: NodeStorage) -> str:
-    words = [node.state]
-    words += [] if node.answers else ["silent"]
-    words += [] if node.space == "ok" else [node.space]
-    return ", ".join(words)
+    parts = [node.state]
+    parts += [] if node.answers else ["silent"]
+    parts += [] if node.space == "ok" else [node.space]
+    return ", ".join(parts)
 
 
 def _repair(repair: RepairView) -> str:
-    """What is left, and how long it takes."""
+    """The bytes that repair has left to send, and the estimated time."""
     from peerdisco_webui.present import size, span
 
     if not repair.blobs_left:
@@ -75,7 +75,7 @@ def _repair(repair: RepairView) -> str:
 @click.option("--now", is_flag=True, help="Start on every node now instead of on schedule.")
 @client_command
 def scrub(now: bool, cluster: Cluster, output: Output) -> None:
-    """Show how far each node has verified its copies. Lists corrupt ones."""
+    """Show how far each node has verified its copies, and how many are corrupt."""
     from peerdisco_webui.present import moment
 
     view = cluster.scrub() if now else cluster.scrubs()
@@ -98,10 +98,10 @@ def _pass(scrubbed: PassView | None) -> str:
 
     if scrubbed is None:
         return ""
-    words = [f"{scrubbed.blobs} blobs, {size(scrubbed.bytes)}"]
-    words += [f"{scrubbed.rotten} corrupt"] if scrubbed.rotten else []
-    words += [f"{scrubbed.unreadable} unreadable"] if scrubbed.unreadable else []
-    return ", ".join(words)
+    parts = [f"{scrubbed.blobs} blobs, {size(scrubbed.bytes)}"]
+    parts += [f"{scrubbed.rotten} corrupt"] if scrubbed.rotten else []
+    parts += [f"{scrubbed.unreadable} unreadable"] if scrubbed.unreadable else []
+    return ", ".join(parts)
 
 
 @click.command()
@@ -244,11 +244,11 @@ def _print_collection(view: CollectionView, output: Output) -> None:
         f"{view.references} blobs referenced by {view.registers} tags and other registers",
     ]
     for tally in view.tallies:
-        word = VERDICTS.get(tally.verdict, tally.verdict)
-        lines.append(f"{word}: {tally.copies} copies, {size(tally.bytes)}")
+        label = VERDICTS.get(tally.verdict, tally.verdict)
+        lines.append(f"{label}: {tally.copies} copies, {size(tally.bytes)}")
     for one in view.sample:
-        word = VERDICTS.get(one.verdict, one.verdict)
-        lines.append(f"{one.id}\t{size(one.bytes)}\t{word}: {one.reason}")
+        label = VERDICTS.get(one.verdict, one.verdict)
+        lines.append(f"{one.id}\t{size(one.bytes)}\t{label}: {one.reason}")
     if view.held:
         lines.append("garbage collection is on hold")
     if view.failed:
@@ -257,4 +257,4 @@ def _print_collection(view: CollectionView, output: Output) -> None:
 
 
 COMMANDS = (df, du, gc, quota, scrub)
-"""What `peerdisco ddfs` gets from here."""
+"""Added to the group `peerdisco ddfs`."""

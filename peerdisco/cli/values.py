@@ -1,7 +1,7 @@
 """How commands write the values in records, as text and as JSON.
 
-Both show what a value holds, without the constructors that Python would make it by: a UUID, a path
-or a number of numpy is what `str` makes of it, also deep in a list.
+Both show the contents of a value without the constructor calls of its `repr`: a UUID, a path or a
+numpy number is written with `str`, also inside collections.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from peerdisco.dataflow.values.placeholders import Named, Placeholder
 _BRACKETS: dict[type, str] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}"}
 
 _LITERAL = (Number, bytes, bytearray, list, set, frozenset, tuple, Named)
-"""What has no quotes within other values."""
+"""Types that are not quoted inside other values."""
 
 
 def as_line(record: Any) -> str:
-    """A record on a line. Tabs separate its parts, which may have been lines with their ends."""
+    """A record on a line. Tabs separate its parts, whose trailing newlines are removed."""
     parts = record if isinstance(record, tuple | list | Iterator) else (record,)
     return "\t".join(as_text(part).rstrip("\r\n") for part in parts)
 
@@ -33,23 +33,23 @@ def as_line(record: Any) -> str:
 def as_text(value: Any) -> str:
     """A value: text as it is, collections as Python writes them."""
     try:
-        return _written(value, is_part=False)
-    except RecursionError:  # it holds itself
+        return _format(value, is_part=False)
+    except RecursionError:  # it contains itself
         return str(value)
 
 
 def as_json(value: Any) -> bytes:
-    """A value as JSON; what JSON does not have is text."""
+    """A value as JSON; types that JSON lacks become strings."""
     try:
         return msgspec.json.encode(value, enc_hook=_for_json)
     except UnicodeEncodeError:
-        # Bytes that were no text are half characters now: JSON can spell them, msgspec does not.
-        spelt = json.dumps(msgspec.to_builtins(value, enc_hook=_for_json))
-        finite = json.loads(spelt, parse_constant=lambda _: None)
+        # Undecodable bytes became lone surrogates, which `json` can escape but msgspec cannot.
+        escaped = json.dumps(msgspec.to_builtins(value, enc_hook=_for_json))
+        finite = json.loads(escaped, parse_constant=lambda _: None)
         return json.dumps(finite, separators=(",", ":")).encode()
 
 
-def _written(value: Any, *, is_part: bool) -> str:
+def _format(value: Any, *, is_part: bool) -> str:
     if isinstance(value, str):
         text = str.__str__(value)
         return repr(text) if is_part else text
@@ -64,14 +64,14 @@ def _written(value: Any, *, is_part: bool) -> str:
         return f"{value.name}({', '.join([*map(_part, value.parts), *fields])})"
     simpler = _simpler(value)
     if simpler is not value:
-        return _written(simpler, is_part=is_part)
+        return _format(simpler, is_part=is_part)
     text = repr(value) if isinstance(value, BaseException) else str(value)
     is_literal = value is None or isinstance(value, _LITERAL) or _is_missing(value)
     return repr(text) if is_part and not is_literal else text
 
 
 def _part(value: Any) -> str:
-    return _written(value, is_part=True)
+    return _format(value, is_part=True)
 
 
 def _joined(values: Iterable[Any]) -> str:
@@ -88,10 +88,10 @@ def _simpler(value: Any) -> Any:
         return str(value)
     if type(value).__module__.partition(".")[0] not in ("numpy", "pandas"):
         return value
-    if hasattr(value, "columns"):  # a table
+    if hasattr(value, "columns"):  # a DataFrame
         names, rows = list(value.columns), value.itertuples(index=False, name=None)
         return {"columns": names, "index": list(value.index), "data": list(rows)}
-    if hasattr(value, "index") and hasattr(value, "items"):  # a column of one
+    if hasattr(value, "index") and hasattr(value, "items"):  # a Series
         return {"index": list(value.index), "data": list(value)}
     if getattr(getattr(value, "dtype", None), "kind", "") in "mM" and hasattr(value, "astype"):
         return value.astype(str).tolist()
@@ -110,4 +110,4 @@ def _for_json(value: Any) -> Any:
     simpler = _simpler(value)
     if simpler is not value:
         return simpler
-    return value.isoformat() if isinstance(value, datetime) else _written(value, is_part=False)
+    return value.isoformat() if isinstance(value, datetime) else _format(value, is_part=False)

@@ -1,4 +1,4 @@
-"""`peerdisco worker check`: whether a worker in any language speaks the protocol."""
+"""`peerdisco worker`: runs workers in other languages, and tests them against the protocol."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _FILES = click.option(
     "files",
     multiple=True,
     type=click.Path(exists=True, dir_okay=False),
-    help="File to send along, into the program's directory; repeatable.",
+    help="File to copy into the program's directory; repeatable.",
 )
 
 
@@ -39,10 +39,10 @@ def worker() -> None:
     "--input",
     "text",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="A file that it can read [a line of text].",
+    help="Input file for the program [a line of text].",
 )
 @_FILES
-@click.option("--concurrent", is_flag=True, help="Also test inputs that come while it runs.")
+@click.option("--concurrent", is_flag=True, help="Also test inputs that arrive while it runs.")
 @click.option(
     "--timeout",
     type=click.FloatRange(1),
@@ -120,7 +120,7 @@ def run(
     cluster: Cluster,
     output: Output,
 ) -> None:
-    """Run a job with a program for its tasks.
+    """Run a job whose tasks are executed by a program.
 
     The lines of its results are printed. INPUT is a file on this machine, a tag or a URL.
     """

@@ -1,7 +1,7 @@
-"""What programs import: jobs, results and files of a cluster, through any of its nodes.
+"""The Python interface: jobs, results and files of a cluster, through any of its nodes.
 
-Synchronous and over the standard library's HTTP client, so that importing it is cheap and it works
-under any event loop, or none. Start reading in `job.py`; failing over is in `transport/session.py`.
+It is synchronous and uses the standard library's HTTP client, so it is cheap to import and works
+with any event loop or none. Start reading in `job.py`; failover is in `transport/session.py`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """`AsyncDDFS`: the methods of `DDFS` for programs on asyncio.
 
-The threaded implementation is the only one: each method here runs its namesake in one of asyncio's
+There is only one implementation: each method here runs the method of `DDFS` in one of asyncio's
 worker threads. Generators become asynchronous iterators, which fetch each item on demand.
 """
 
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class _End:
-    """Follows the last item."""
+    """The sentinel after the last item."""
 
 
 _END = _End()
@@ -89,7 +89,7 @@ def _fetched(function: Callable[P, Iterator[T]]) -> Callable[P, AsyncIterator[T]
 
 
 def _abandon(items: Iterator[object], fetched: Future[Any]) -> None:
-    """Let a generator that was dropped half-way close what it has open."""
+    """Close an abandoned generator, so that it releases its files."""
     if not fetched.cancelled():
         fetched.exception()  # asyncio logs exceptions that are never retrieved
     if isinstance(items, Generator):

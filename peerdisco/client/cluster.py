@@ -1,4 +1,4 @@
-"""The REST API as methods: what `Job`, `DDFS` and the command line are made of."""
+"""The REST API as methods: `Job`, `DDFS` and the command line are built on it."""
 
 from __future__ import annotations
 
@@ -70,16 +70,16 @@ from peerdisco_webui.rest.upkeep import (
 
 SUBMIT_TIMEOUT_S = 60.0
 COUNT_TIMEOUT_S = 120.0
-"""Nodes count what they hold when they are asked."""
+"""For requests that make the nodes count their data."""
 PAGE_SIZE = 1000
 LIST_PAUSES_S = (0.1, 1.0, 3.0, 6.0)
-"""Before an incomplete page of jobs is asked for again: a dead node is soon known to be so."""
+"""Before the retries of an incomplete page of jobs; a dead node is detected in this time."""
 
 
 class Cluster:
     """A cluster, reached through any of its nodes. Threads may share it.
 
-    Every method may raise NoCluster, Unavailable or Refused, and NotFound where it names a thing.
+    Every method may raise NoCluster, Unavailable or Refused, and NotFound for an unknown name.
 
     Attributes:
         ends_with_us: Whether it stops when this program does.
@@ -93,24 +93,24 @@ class Cluster:
 
     def renew(self) -> None:
         """Take a new client identity for changes, as a forked process must."""
-        self._run = secrets.token_hex(8)
+        self._client_id = secrets.token_hex(8)
         self._sequence = 0
         self._lock = threading.Lock()
 
     def status(self) -> ClusterView:
-        """The cluster in one value, with the verdict."""
+        """A summary of the cluster's state and health."""
         return self.session.call("GET", "/api/v1/status", ClusterView)
 
     def python(self) -> str:
-        """The `major.minor` of the jobs that the cluster takes; empty when unknown."""
+        """The `major.minor` of the jobs that the cluster accepts; empty when unknown."""
         return self.status().facts.python
 
     def slots(self) -> int:
-        """How many tasks run at the same time."""
+        """The maximum number of tasks that run at the same time."""
         return self.status().slots
 
     def chunk_bytes(self, total: int) -> int:
-        """How large the chunks of a job's files should be, which have so many bytes together."""
+        """The recommended chunk size for a job whose files have `total` bytes."""
         return size_for(total, self.slots())
 
     @property
@@ -125,14 +125,14 @@ class Cluster:
     def pause_node(self, node: str, reason: str = "") -> MemberView:
         """Give a node, named by name or id, no new tasks."""
         body = PauseRequest(reason=reason)
-        return self.session.call("POST", f"{node_path(node)}/pause", MemberView, value=body)
+        return self.session.call("POST", f"{_node_path(node)}/pause", MemberView, value=body)
 
     def resume_node(self, node: str) -> MemberView:
         """Give a paused node tasks again."""
-        return self.session.call("POST", f"{node_path(node)}/resume", MemberView)
+        return self.session.call("POST", f"{_node_path(node)}/resume", MemberView)
 
     def join_command(self) -> str:
-        """What to type on another machine."""
+        """The command that joins another machine to the cluster."""
         return self.session.call("POST", "/api/v1/join-command", JoinCommand).command
 
     def client_string(self) -> str:
@@ -140,7 +140,7 @@ class Cluster:
         return self.session.call("POST", "/api/v1/tokens", ClientString).client
 
     def login_link(self) -> str:
-        """What a person opens in a browser to log in; it works once."""
+        """A single-use link that logs a browser in."""
         return self.session.call("POST", "/api/v1/login-links", LoginLink).link
 
     def raft_groups(self) -> tuple[GroupView, ...]:
@@ -149,19 +149,19 @@ class Cluster:
 
     def raft_group(self, name: str) -> GroupDetail:
         """One Raft group and its members."""
-        return self.session.call("GET", raft_path(name), GroupDetail)
+        return self.session.call("GET", _raft_path(name), GroupDetail)
 
     def recover(self, name: str, keep: str, *, confirmed: bool) -> Recovery:
-        """What making one member the whole group would do; when confirmed, do it."""
+        """Plan to make one node the only member of a Raft group; with `confirmed`, do it."""
         body = Recover(keep=keep, confirmed=confirmed)
-        return self.session.call("POST", f"{raft_path(name)}/recover", Recovery, value=body)
+        return self.session.call("POST", f"{_raft_path(name)}/recover", Recovery, value=body)
 
     def submit(self, pack: bytes) -> str:
-        """Submit a job pack; the job's name. Repeating it is the same job."""
-        answer = self.session.call(
+        """Submit a job pack and return the job's name. A retry never creates a second job."""
+        response = self.session.call(
             "POST", "/api/v1/jobs", Submitted, body=pack, timeout_s=SUBMIT_TIMEOUT_S
         )
-        return answer.name
+        return response.name
 
     def jobs(self, *, prefix: str = "", after: str = "", limit: int = 100) -> JobPage:
         """One page of jobs, newest first."""
@@ -187,7 +187,7 @@ class Cluster:
                 return
 
     def job_pages(self, prefix: str = "") -> Iterator[JobPage]:
-        """Jobs in pages, each of which says whether jobs may be lacking."""
+        """Jobs in pages, each of which says whether jobs may be missing."""
         after = ""
         while True:
             page = self.jobs(prefix=prefix, after=after, limit=PAGE_SIZE)
@@ -205,34 +205,34 @@ class Cluster:
         query = {"since": since, "wait_s": wait_s} if wait_s > 0 else None
         return self.session.call(
             "GET",
-            job_path(name),
+            _job_path(name),
             JobView,
             query=query,
             timeout_s=wait_s + 10,
-            patience_s=patience_s,
+            total_timeout_s=patience_s,
         )
 
     def events(self, name: str, *, after: int = 0, limit: int = 1000) -> tuple[EventView, ...]:
         """Events with a number above `after`, oldest first."""
         query = {"after": after, "limit": limit}
-        return self.session.call("GET", f"{job_path(name)}/events", EventList, query=query).events
+        return self.session.call("GET", f"{_job_path(name)}/events", EventList, query=query).events
 
     def job_pack(self, name: str) -> bytes:
         """The job pack of a job, as it was submitted."""
-        with RemoteFile(self.session, f"{job_path(name)}/pack", name) as file:
+        with RemoteFile(self.session, f"{_job_path(name)}/pack", name) as file:
             return file.read()
 
     def stage_outputs(self, name: str, stage: int) -> tuple[str, ...]:
-        """The URLs of what a finished stage of a job keeps on the nodes. Raises NotFound."""
-        return self.session.call("GET", f"{job_path(name)}/stages/{stage}", OutputList).outputs
+        """The URLs of the outputs that a finished stage keeps on the nodes. Raises NotFound."""
+        return self.session.call("GET", f"{_job_path(name)}/stages/{stage}", OutputList).outputs
 
     def ready_outputs(self, name: str, stage: int) -> tuple[str, ...]:
-        """The URLs of those outputs of a stage that are there already."""
+        """The URLs of the outputs of a stage that exist so far."""
         query = {"partial": 1}
         try:
-            path = f"{job_path(name)}/stages/{stage}"
+            path = f"{_job_path(name)}/stages/{stage}"
             return self.session.call("GET", path, OutputList, query=query).outputs
-        except NotFound:  # the job has just ended, or the node tells of finished stages only
+        except NotFound:  # the job has just ended, or the node reports only finished stages
             return ()
 
     def open_output(self, url: str) -> RemoteFile:
@@ -247,32 +247,32 @@ class Cluster:
         `first` and `limit` choose a page of them.
         """
         query = {"only": only, "first": first, "limit": limit}
-        path = f"{job_path(name)}/stages/{stage}/tasks"
+        path = f"{_job_path(name)}/stages/{stage}/tasks"
         return self.session.call("GET", path, TaskList, query=query)
 
     def timeline(self, name: str) -> JobTimeline:
-        """What each node ran of a job, and which of its tasks are slow."""
-        return self.session.call("GET", f"{job_path(name)}/timeline", JobTimeline)
+        """The tasks of a job that each node ran, and which of them are slow."""
+        return self.session.call("GET", f"{_job_path(name)}/timeline", JobTimeline)
 
     def rerun(self, name: str, *, token: str | None = None) -> str:
         """Submit a job again as a new one, whose name is returned.
 
         `token` is that of the protected tags that the job has read, by default DDFS_READ_TOKEN.
         """
-        proof = _proof(default_token(write=False) if token is None else token)
+        headers = _token_header(default_token(write=False) if token is None else token)
         query = {"name": unique_job_name(name.partition("@")[0].replace(":", "-")[:100])}
-        path = f"{job_path(name)}/rerun"
+        path = f"{_job_path(name)}/rerun"
         return self.session.call(
-            "POST", path, Submitted, query=query, headers=proof, timeout_s=SUBMIT_TIMEOUT_S
+            "POST", path, Submitted, query=query, headers=headers, timeout_s=SUBMIT_TIMEOUT_S
         ).name
 
     def kill(self, name: str) -> None:
         """Stop a job."""
-        self.session.command("POST", f"{job_path(name)}/kill")
+        self.session.command("POST", f"{_job_path(name)}/kill")
 
     def purge(self, name: str) -> None:
-        """Stop and forget a job and delete its results."""
-        self.session.command("DELETE", job_path(name))
+        """Stop a job, and delete it and its results."""
+        self.session.command("DELETE", _job_path(name))
 
     def collection(self) -> CollectionView:
         """The newest garbage collection."""
@@ -302,35 +302,35 @@ class Cluster:
         return self.session.call("GET", "/api/v1/storage", StorageView, timeout_s=COUNT_TIMEOUT_S)
 
     def scrubs(self) -> ScrubView:
-        """Where the scrub of each node is."""
+        """The progress of the scrub on each node."""
         return self.session.call("GET", "/api/v1/scrub", ScrubView)
 
     def scrub(self) -> ScrubView:
-        """Let every node read all its copies again now."""
+        """Start a scrub: every node verifies all its copies."""
         return self.session.call("POST", "/api/v1/scrub", ScrubView)
 
     def usage(self, prefix: str = "", owner: str = "") -> UsageView:
-        """What the tags of a prefix or an owner hold."""
+        """The storage used by the tags of a prefix or an owner."""
         query = {"prefix": prefix, "owner": owner}
         path = "/api/v1/usage"
         return self.session.call("GET", path, UsageView, query=query, timeout_s=COUNT_TIMEOUT_S)
 
     def quotas(self) -> tuple[QuotaView, ...]:
-        """All quotas and what is used of them, counted now."""
+        """All quotas and their current use."""
         path = "/api/v1/quotas"
         return self.session.call("GET", path, QuotaList, timeout_s=COUNT_TIMEOUT_S).quotas
 
     def set_quota(self, quota: QuotaView) -> None:
-        """Set a quota in place of the one of the same kind and name."""
+        """Set a quota, replacing any of the same kind and name."""
         self.session.command("PUT", "/api/v1/quotas", value=quota)
 
     def remove_quota(self, kind: str, name: str) -> None:
-        """Remove a quota; a missing one is no error."""
+        """Remove a quota; a missing one is not an error."""
         query = {"kind": kind, "name": name}
         self.session.command("DELETE", "/api/v1/quotas", query=query)
 
     def find_key(self, key: str) -> FoundView:
-        """Where a key lives: a blob, `tag://NAME`, or 40 hexadecimal digits."""
+        """The nodes that store a key: a blob, `tag://NAME`, or 40 hexadecimal digits."""
         return self.session.call("GET", "/api/v1/dht", FoundView, query={"key": key})
 
     def put_blob(
@@ -355,7 +355,7 @@ class Cluster:
             "/api/v1/blobs",
             BlobView,
             query={name: value for name, value in given.items() if value},
-            headers=_user(),
+            headers=_user_header(),
             body=body,
             resumable=True,
         )
@@ -363,36 +363,36 @@ class Cluster:
     def open_blob(self, blob: str, *, start: int = 0, stop: int | None = None) -> RemoteFile:
         """A blob as a binary file that survives the death of the node it is read from.
 
-        With `start` and `stop` only that part of it, which it must have.
+        `start` and `stop` select a range of bytes, which must lie within the blob.
         """
-        return RemoteFile(self.session, blob_path(blob), start=start, stop=stop)
+        return RemoteFile(self.session, _blob_path(blob), start=start, stop=stop)
 
     def blob_size(self, blob: str) -> int:
-        """How many bytes a blob has."""
-        with self.session.stream("HEAD", blob_path(blob)) as response:
-            response.read()  # nothing, and the connection is kept
+        """The size of a blob in bytes."""
+        with self.session.stream("HEAD", _blob_path(blob)) as response:
+            response.read()  # empty; reading it lets the connection be reused
             return int(response.headers.get("Content-Length", "0"))
 
     def tag(self, name: str, *, token: str | None = None) -> TagView:
-        """A tag. `token` is one of the tag's own here and below; TokenNeeded without it."""
-        return self.session.call("GET", tag_path(name), TagView, headers=_proof(token))
+        """A tag. A protected one needs one of its tokens; else its methods raise TokenNeeded."""
+        return self.session.call("GET", _tag_path(name), TagView, headers=_token_header(token))
 
     def attributes(self, name: str, *, token: str | None = None) -> dict[str, str]:
-        """All attributes of a tag, without what may be a million entries."""
-        path = f"{tag_path(name)}/attributes"
-        return self.session.call("GET", path, Attributes, headers=_proof(token)).attributes
+        """All attributes of a tag, without fetching its entries."""
+        path = f"{_tag_path(name)}/attributes"
+        return self.session.call("GET", path, Attributes, headers=_token_header(token)).attributes
 
     def tags(
         self, *, prefix: str = "", after: str = "", limit: int = PAGE_SIZE, deleted: bool = False
     ) -> TagPage:
-        """One page of the names of tags, in order; or of deleted ones that can be brought back."""
+        """One page of the names of tags, sorted; with `deleted`, of those that can be restored."""
         query = {"prefix": prefix, "after": after, "limit": limit, "deleted": int(deleted)}
         return self.session.call("GET", "/api/v1/tags", TagPage, query=query)
 
     def tag_history(self, name: str, *, token: str | None = None) -> TagHistory:
-        """The last changes of a tag, newest first."""
-        path = f"{tag_path(name)}/history"
-        return self.session.call("GET", path, TagHistory, headers=_proof(token))
+        """The latest changes of a tag, newest first."""
+        path = f"{_tag_path(name)}/history"
+        return self.session.call("GET", path, TagHistory, headers=_token_header(token))
 
     def append(
         self,
@@ -407,13 +407,13 @@ class Cluster:
         replicas: int | None = None,
         token: str | None = None,
     ) -> TagView:
-        """Put URLs in front of a tag, once, however often the request had to be repeated.
+        """Prepend URLs to a tag, exactly once, even if the request is retried.
 
         With `brief` the result has the tag's name and version only, which is quicker. `delayed` has
         no effect: appends are always batched. `replicas` is explained at `DDFS.push`.
         """
         del delayed
-        sequence = self._next()
+        sequence = self._next_sequence()
         change = Append(
             urls=tuple(map(tuple, urls)),
             unique=unique,
@@ -421,11 +421,11 @@ class Cluster:
             owner=owner,
             brief=brief,
             replicas=replicas or 0,
-            session=self._run,
+            session=self._client_id,
             sequence=sequence,
         )
-        headers = self._change(token, sequence)
-        return self.session.call("POST", tag_path(name), TagView, value=change, headers=headers)
+        headers = self._change_headers(token, sequence)
+        return self.session.call("POST", _tag_path(name), TagView, value=change, headers=headers)
 
     def replace(
         self,
@@ -437,100 +437,98 @@ class Cluster:
     ) -> TagView:
         """Replace all URLs of a tag."""
         change = Replace(urls=tuple(map(tuple, urls)), if_version=if_version)
-        headers = self._change(token)
-        return self.session.call("PUT", tag_path(name), TagView, value=change, headers=headers)
+        headers = self._change_headers(token)
+        return self.session.call("PUT", _tag_path(name), TagView, value=change, headers=headers)
 
     def delete_tag(self, name: str, *, now: bool = False, token: str | None = None) -> None:
-        """Delete a tag, with `now` permanently; a missing one is no error."""
+        """Delete a tag, with `now` permanently; a missing one is not an error."""
         query = {"now": int(now)}
-        self.session.command("DELETE", tag_path(name), query=query, headers=self._change(token))
+        self.session.command(
+            "DELETE", _tag_path(name), query=query, headers=self._change_headers(token)
+        )
 
     def undelete_tag(self, name: str, *, token: str | None = None) -> TagView:
-        """Bring a deleted tag back."""
-        path, headers = f"{tag_path(name)}/undelete", self._change(token)
+        """Restore a deleted tag."""
+        path, headers = f"{_tag_path(name)}/undelete", self._change_headers(token)
         return self.session.call("POST", path, TagView, headers=headers)
 
     def set_attribute(self, name: str, key: str, value: str, *, token: str | None = None) -> None:
         """Set an attribute of a tag."""
         body = AttributeValue(value=value)
         self.session.command(
-            "PUT", attribute_path(name, key), value=body, headers=self._change(token)
+            "PUT", _attribute_path(name, key), value=body, headers=self._change_headers(token)
         )
 
     def delete_attribute(self, name: str, key: str, *, token: str | None = None) -> None:
         """Delete an attribute of a tag."""
-        self.session.command("DELETE", attribute_path(name, key), headers=self._change(token))
+        self.session.command(
+            "DELETE", _attribute_path(name, key), headers=self._change_headers(token)
+        )
 
     def token(self, name: str, kind: TagTokenKind, *, token: str | None = None) -> str | None:
         """The read or the write token of a tag, None if it is not set."""
-        path = f"{tag_path(name)}/tokens/{kind.value}"
-        return self.session.call("GET", path, TagToken, headers=_proof(token)).token
+        path = f"{_tag_path(name)}/tokens/{kind.value}"
+        return self.session.call("GET", path, TagToken, headers=_token_header(token)).token
 
     def set_token(
         self, name: str, kind: TagTokenKind, value: str | None, *, token: str | None = None
     ) -> None:
         """Set the read or the write token of a tag, or remove it with None."""
-        path, headers = f"{tag_path(name)}/tokens/{kind.value}", self._change(token)
+        path, headers = f"{_tag_path(name)}/tokens/{kind.value}", self._change_headers(token)
         if value is None:
             self.session.command("DELETE", path, headers=headers)
         else:
             self.session.command("PUT", path, value=TokenValue(token=value), headers=headers)
 
-    def _next(self) -> int:
+    def _next_sequence(self) -> int:
         with self._lock:
             self._sequence += 1
             return self._sequence
 
-    def _change(self, token: str | None, sequence: int | None = None) -> dict[str, str]:
-        """Headers of a change, which is applied once although every attempt sends the same."""
+    def _change_headers(self, token: str | None, sequence: int | None = None) -> dict[str, str]:
+        """The headers of a change; its operation id makes retries idempotent."""
         return {
-            **_proof(token),
-            **_user(),
-            OPERATION_HEADER: f"{self._run}/{sequence or self._next()}",
+            **_token_header(token),
+            **_user_header(),
+            OPERATION_HEADER: f"{self._client_id}/{sequence or self._next_sequence()}",
         }
 
 
 def check_durability(durability: str | None) -> None:
-    """Raises BadInput for what is none."""
+    """Raises BadInput for an unknown level of durability."""
     if durability is not None and durability not in list(Durability):
         raise BadInput(f"invalid durability {durability!r}: use {', '.join(Durability)}")
 
 
 @functools.cache
-def _user() -> dict[str, str]:
+def _user_header() -> dict[str, str]:
     """User and host of this process; read once, since each read costs a system call."""
     return {USER_HEADER: quote(owner(), safe="@")}
 
 
-def _proof(token: str | None) -> dict[str, str]:
+def _token_header(token: str | None) -> dict[str, str]:
     return {} if token is None else {PROOF_HEADER: quote(token, safe="", errors="surrogatepass")}
 
 
-def node_path(name: str) -> str:
-    """Of a node."""
+def _node_path(name: str) -> str:
     return f"/api/v1/nodes/{quote(name, safe='')}"
 
 
-def job_path(name: str) -> str:
-    """Of a job."""
+def _job_path(name: str) -> str:
     return f"/api/v1/jobs/{quote(name, safe='')}"
 
 
-def blob_path(blob: str) -> str:
-    """Of a blob."""
+def _blob_path(blob: str) -> str:
     return f"/api/v1/blobs/{quote(blob, safe='')}"
 
 
-def raft_path(name: str) -> str:
-    """Of a Raft group."""
+def _raft_path(name: str) -> str:
     return f"/api/v1/raft/{quote(name, safe='')}"
 
 
-def tag_path(name: str) -> str:
-    """Of a tag."""
+def _tag_path(name: str) -> str:
     return f"/api/v1/tags/{quote(name, safe='')}"
 
 
-def attribute_path(name: str, key: str) -> str:
-    """Of an attribute of a tag."""
-    return f"{tag_path(name)}/attributes/{quote(key, safe='')}"
+def _attribute_path(name: str, key: str) -> str:
+    return f"{_tag_path(name)}/attributes/{quote(key, safe='')}"

@@ -59,25 +59,25 @@ if TYPE_CHECKING:
     from peerdisco.client.storage.chunk_contents import Reader
 
 REMOTE_SCHEMES = (BLOB, DISCO, *WEB)
-"""Of URLs that mean the same wherever they are read."""
+"""Prefixes of URLs that mean the same on every machine."""
 GZIP_LEVEL = 2
 RETRIES = 10
 """Disco's default."""
 LIST_PAGE = 10_000
-"""Names asked for at a time."""
-STEP_BYTES_MAX = 30 << 20
-"""Entries that are sent at a time; a node takes 32 MiB."""
+"""Number of tag names per request."""
+BATCH_BYTES_MAX = 30 << 20
+"""Maximum size of the entries in one request; a node accepts 32 MiB."""
 TOKENS = {"ddfs:read-token": TagTokenKind.READ, "ddfs:write-token": TagTokenKind.WRITE}
 """Attributes that set the tokens, as in Disco."""
 URLS = "ddfs:urls"
 """Attribute that contains the entries; read-only."""
 
 Urls = Iterable[str | Sequence[str]]
-"""Entries of a tag: a URL, or the URLs of the replicas of one thing."""
+"""Entries of a tag: a URL, or the URLs of the replicas of one blob or file."""
 
 
 class Tag(TagView, frozen=True, kw_only=True):
-    """A tag, whose fields Disco's programs may look up by the names that they know."""
+    """A tag. Disco's programs can also look up its fields by Disco's keys."""
 
     def __getitem__(self, key: str) -> object:
         """One of `urls`, `user-data`, `id`, `last-modified`."""
@@ -85,22 +85,20 @@ class Tag(TagView, frozen=True, kw_only=True):
 
 
 class Stored(tuple[TagView, list[list[str]]]):
-    """The tag, and the entries that were put in front of it.
+    """The tag, and the entries that were prepended to it.
 
     Attributes:
-        left_out: Of an update, names of files that the tag had already.
+        left_out: After an update, the names of the files that the tag already had.
     """
 
     left_out: Sequence[str]
 
     def __new__(cls, tag: TagView, urls: list[list[str]], left_out: Sequence[str] = ()) -> Self:
-        """The pair, with more to it."""
         stored = super().__new__(cls, (tag, urls))
         stored.left_out = left_out
         return stored
 
     def __getnewargs__(self) -> tuple[TagView, list[list[str]], Sequence[str]]:
-        """How it is made again out of a pickle."""
         return *self, self.left_out
 
 
@@ -161,23 +159,23 @@ class DDFS:
         sources = _sources(files, distinct=update)
         changes = Update(self, ref, self.write_token(ref, token)) if update else None
         if changes is not None:
-            sources = changes.lacking(sources)
+            sources = changes.missing(sources)
         put = partial(upload, self.cluster, replicas=replicas, durability=durability, tag=ref.name)
         urls: list[list[str]] = []
-        while stored := self._push_some(sources, put):
+        while stored := self._push_batch(sources, put):
             urls += stored
         if changes is not None:
             return Stored(*changes.append(urls, replicas), changes.left_out)
         return Stored(self.tag(tag, urls, token, delayed=delayed, replicas=replicas), urls)
 
-    def _push_some(
+    def _push_batch(
         self, sources: Iterator[Source], put: Callable[[list[Piece]], list[BlobView]]
     ) -> list[list[str]]:
         """Store the next few files, and close them."""
-        some = list(islice(sources, FILES_AT_ONCE))
+        batch = list(islice(sources, FILES_AT_ONCE))
         with ExitStack() as spools:
-            blobs = put([spools.enter_context(source.piece(self.cluster)) for source in some])
-        return [entry_of(blob, source.blob_name) for blob, source in zip(blobs, some, strict=True)]
+            blobs = put([spools.enter_context(source.piece(self.cluster)) for source in batch])
+        return [entry_of(blob, source.blob_name) for blob, source in zip(blobs, batch, strict=True)]
 
     def chunk(
         self,
@@ -192,7 +190,7 @@ class DDFS:
         chunk_size: int = CHUNK_BYTES,
         max_record_size: int = LINE_BYTES_MAX,
         reader: Reader | str | None = None,
-        format: str = "zstd",  # noqa: A002 - the word of the field
+        format: str = "zstd",  # noqa: A002 - the usual name
         durability: str | None = None,
         encoding: str | None = None,
     ) -> Stored:
@@ -224,7 +222,7 @@ class DDFS:
             encoding: Of the text; None for UTF-8, or as a byte order mark says.
         """
         from peerdisco.client.storage.chunk_contents import (
-            chunking_of,  # these load what decompresses
+            chunking_of,  # slow to import: the decompressors
         )
         from peerdisco.client.storage.chunking import former_urls, store
 
@@ -270,8 +268,8 @@ class DDFS:
         The bytes are those that were stored; `peerdisco.dataflow.read_records` reads the records of
         a chunk.
         """
-        proof = self.read_token(parse_tag(tag), token)
-        for replicas in self.blobs_of(self.get(tag, proof), token=proof):
+        sent_token = self.read_token(parse_tag(tag), token)
+        for replicas in self.blobs_of(self.get(tag, sent_token), token=sent_token):
             if replicas[0].startswith(BLOB) and blobfilter(name_in(replicas)):
                 with self.cluster.open_blob(blob_id(replicas[0])) as file:
                     known = file_name(replicas)
@@ -279,7 +277,7 @@ class DDFS:
                     yield file
 
     def _expanded(self, files: list[File | NamedFile]) -> list[File | NamedFile]:
-        """Inputs with the blobs of tags in their places."""
+        """The inputs, with each tag replaced by its blobs."""
         expanded: list[File | NamedFile] = []
         for file in files:
             if isinstance(file, str) and istag(file):
@@ -297,7 +295,7 @@ class DDFS:
         retries: int = RETRIES,
         token: str | None = None,
     ) -> str:
-        """Store files under the tag of a job's saved results; the tag's name.
+        """Store files under the tag of a job's saved results, and return the tag's name.
 
         A file that was saved for the job under the same name is not saved again. `retries` has no
         effect, as in `push`.
@@ -322,12 +320,12 @@ class DDFS:
         if_version: int | None = None,
         replicas: int | None = None,
     ) -> TagView:
-        """Put URLs in front of a tag; with `update` only those that it lacks.
+        """Prepend URLs to a tag; with `update` only those that it does not have.
 
-        With `if_version` it is refused unless that is the tag's version (0: none). `replicas` is
+        With `if_version` the tag must have that version (0: it must not exist). `replicas` is
         explained at `DDFS.push`. `delayed` has no effect: changes are always batched.
 
-        More than 30 MiB of URLs go in several steps; when one fails, those before it stay.
+        More than 30 MiB of URLs take several requests; if one fails, earlier ones are not undone.
         """
         ref = parse_tag(tag)
         append = partial(
@@ -338,12 +336,12 @@ class DDFS:
             replicas=replicas,
             token=self.write_token(ref, token),
         )
-        steps = _steps(replica_lists(urls))
+        batches = _batches(_replica_lists(urls))
         if not update:
-            steps.reverse()  # each is put in front of the one before
-        *before, last = steps
-        for step in before:
-            version = append(step, if_version=if_version, brief=True).version
+            batches.reverse()  # each batch is prepended to the one before
+        *before, last = batches
+        for batch in before:
+            version = append(batch, if_version=if_version, brief=True).version
             if_version = None if if_version is None else version
         return append(last, if_version=if_version)
 
@@ -359,32 +357,32 @@ class DDFS:
         ref = parse_tag(tag)
         return self.cluster.replace(
             ref.name,
-            replica_lists(urls),
+            _replica_lists(urls),
             if_version=if_version,
             token=self.write_token(ref, token),
         )
 
     def get(self, tag: TagLike, token: str | None = None) -> Tag:
-        """The tag itself."""
+        """Read a tag: its entries, attributes and version."""
         ref = parse_tag(tag)
         view = self.cluster.tag(ref.name, token=self.read_token(ref, token))
         return msgspec.convert(view, Tag, from_attributes=True)
 
     def history(self, tag: TagLike, *, token: str | None = None) -> TagHistory:
-        """The last changes of a tag: when, who, what."""
+        """The latest changes of a tag, with their times and authors."""
         ref = parse_tag(tag)
         return self.cluster.tag_history(ref.name, token=self.read_token(ref, token))
 
     def urls(self, tag: TagLike, token: str | None = None) -> list[list[str]]:
-        """The entries of a tag as they are, newest first."""
+        """The entries of a tag, newest first, without expanding other tags."""
         return [list(replicas) for replicas in self.get(tag, token=token).urls]
 
     def blobs(
         self, tag: TagLike, ignore_missing: bool = True, token: str | None = None
     ) -> list[list[str]]:
-        """The entries of a tag and of all tags that it names, newest first.
+        """The entries of a tag and of all tags that it refers to, newest first.
 
-        With `ignore_missing` tags that do not exist have none, else they raise NotFound.
+        With `ignore_missing` a tag that does not exist counts as empty; else it raises NotFound.
         """
         try:
             view = self.get(tag, token)
@@ -392,42 +390,42 @@ class DDFS:
             if not ignore_missing:
                 raise
             return []
-        proof = self.read_token(parse_tag(tag), token)
-        return self.blobs_of(view, ignore_missing=ignore_missing, token=proof)
+        sent_token = self.read_token(parse_tag(tag), token)
+        return self.blobs_of(view, ignore_missing=ignore_missing, token=sent_token)
 
     def blobs_of(
         self, view: TagView, *, ignore_missing: bool = True, token: str | None = None
     ) -> list[list[str]]:
-        """Like `blobs`, of a tag that was read already."""
+        """Like `blobs`, for a tag that has already been read."""
         return list(
             expand(
                 self.cluster,
                 view.urls,
                 token=self.read_token(TagRef(view.name), token),
                 ignore_missing=ignore_missing,
-                above=frozenset([view.name]),
+                ancestors=frozenset([view.name]),
             )
         )
 
     def walk(
         self, tag: TagLike, ignore_missing: bool = True, token: str | None = None
     ) -> Iterator[Visit]:
-        """(tags from the root to this one, the tags it names, its blobs), depth first."""
+        """Yield (path from the root, child tags, blobs) for each tag, depth first."""
         ref = parse_tag(tag)
-        proof = self.read_token(ref, token)
-        return walk(self.cluster, ref.name, token=proof, ignore_missing=ignore_missing)
+        sent_token = self.read_token(ref, token)
+        return walk(self.cluster, ref.name, token=sent_token, ignore_missing=ignore_missing)
 
     def findtags(
         self, tags: TagLike, ignore_missing: bool = True, token: str | None = None
     ) -> Iterator[tuple[str, list[str], list[list[str]]]]:
-        """(tag, the tags it names, its blobs) of all tags that can be reached, each once."""
+        """Yield (tag, child tags, blobs) once for each reachable tag."""
         refs = [parse_tag(tag) for tag in ([tags] if isinstance(tags, str) else tags)]
-        proof = self.read_token(refs[0], token) if refs else None
+        sent_token = self.read_token(refs[0], token) if refs else None
         names = [ref.name for ref in refs]
-        return find_tags(self.cluster, names, token=proof, ignore_missing=ignore_missing)
+        return find_tags(self.cluster, names, token=sent_token, ignore_missing=ignore_missing)
 
     def exists(self, tag: TagLike, *, token: str | None = None) -> bool:
-        """Whether there is such a tag, also one that needs a token we do not have."""
+        """Whether a tag exists; this works without the tag's token too."""
         try:
             self.attrs(tag, token=token)
         except NotFound:
@@ -447,7 +445,7 @@ class DDFS:
         self.cluster.delete_tag(ref.name, now=now, token=self.write_token(ref, token))
 
     def undelete(self, tag: TagLike, *, token: str | None = None) -> TagView:
-        """Bring a deleted tag back: entries, attributes, tokens, owner and history.
+        """Restore a deleted tag with its entries, attributes, tokens, owner and history.
 
         Raises NotFound when it never existed or is permanently deleted, and Refused when a tag
         of its name exists.
@@ -472,8 +470,8 @@ class DDFS:
             return self.urls(tag, token=token)
         if attribute in TOKENS:
             ref = parse_tag(tag)
-            proof = self._proof(ref, token, write=TOKENS[attribute] is TagTokenKind.WRITE)
-            return self.cluster.token(ref.name, TOKENS[attribute], token=proof)
+            sent_token = self._token_for(ref, token, write=TOKENS[attribute] is TagTokenKind.WRITE)
+            return self.cluster.token(ref.name, TOKENS[attribute], token=sent_token)
         attributes = self.attrs(tag, token=token)
         if attribute not in attributes:
             raise NotFound(404, f"tag {parse_tag(tag).name} has no attribute {attribute}")
@@ -483,31 +481,31 @@ class DDFS:
         """Set an attribute of a tag; `ddfs:read-token` and `ddfs:write-token` are its tokens."""
         _check_settable(attribute)
         ref = parse_tag(tag)
-        proof = self.write_token(ref, token)
+        sent_token = self.write_token(ref, token)
         if attribute in TOKENS:
-            self.cluster.set_token(ref.name, TOKENS[attribute], value, token=proof)
+            self.cluster.set_token(ref.name, TOKENS[attribute], value, token=sent_token)
         else:
-            self.cluster.set_attribute(ref.name, attribute, value, token=proof)
+            self.cluster.set_attribute(ref.name, attribute, value, token=sent_token)
 
     def delattr(self, tag: TagLike, attribute: str, token: str | None = None) -> None:
         """Delete an attribute of a tag, or remove one of its tokens."""
         _check_settable(attribute)
         ref = parse_tag(tag)
-        proof = self.write_token(ref, token)
+        sent_token = self.write_token(ref, token)
         if attribute in TOKENS:
-            self.cluster.set_token(ref.name, TOKENS[attribute], None, token=proof)
+            self.cluster.set_token(ref.name, TOKENS[attribute], None, token=sent_token)
         else:
-            self.cluster.delete_attribute(ref.name, attribute, token=proof)
+            self.cluster.delete_attribute(ref.name, attribute, token=sent_token)
 
     def read_token(self, ref: TagRef, token: str | None) -> str | None:
         """The token that a read of this tag sends."""
-        return self._proof(ref, token, write=False)
+        return self._token_for(ref, token, write=False)
 
     def write_token(self, ref: TagRef, token: str | None) -> str | None:
         """The token that a change of this tag sends."""
-        return self._proof(ref, token, write=True)
+        return self._token_for(ref, token, write=True)
 
-    def _proof(self, ref: TagRef, token: str | None, *, write: bool) -> str | None:
+    def _token_for(self, ref: TagRef, token: str | None, *, write: bool) -> str | None:
         for candidate in (token, ref.token, self._token):
             if candidate is not None:
                 return candidate
@@ -523,15 +521,15 @@ class DDFS:
         *,
         safe_names: bool = True,
     ) -> Iterator[tuple[str, IO[bytes], int]]:
-        """(name, open file, bytes in it) of each file in a tar archive.
+        """Yield (name, open file, size) for each file in a tar archive.
 
         Args:
             tarball: The archive, compressed or not.
             compress: Whether to compress each file with gzip.
             include: Only files with this in their names.
             exclude: No files with this in their names.
-            safe_names: Whether names are made `safe_name`s, as Disco's programs expect. Different
-                ones may become the same by that.
+            safe_names: Whether to apply `safe_name`, as Disco's programs expect. Different names
+                may then become equal.
 
         Raises BadInput for a file that is not an archive, or is damaged or truncated.
         """
@@ -555,7 +553,7 @@ class DDFS:
 
     @classmethod
     def safe_name(cls, name: str) -> str:
-        """A name with everything replaced that Disco's names may not have."""
+        """A name with the characters replaced that Disco does not allow."""
         return safe_name(name)
 
     @classmethod
@@ -565,27 +563,27 @@ class DDFS:
 
     @classmethod
     def job_blob(cls, jobname: str, filename: str) -> str:
-        """What `save` calls a file of a job."""
+        """The blob name that `save` gives to a file of a job."""
         return f"disco:blob:{jobname}:{filename.rpartition('/')[2]}"
 
     @classmethod
     def job_oob(cls, jobname: str) -> str:
-        """The tag where programs put what a job says beside its results."""
+        """The tag of a job's out-of-band results."""
         return OOB_TAG + jobname
 
     @classmethod
     def job_tag(cls, jobname: str) -> str:
-        """Where `save` puts what belongs to a job."""
+        """The tag in which `save` stores the files of a job."""
         return DISCO_RESULTS_TAG + jobname
 
     # Defined last, since it hides the built-in `list` from the annotations that follow it.
     def list(
         self, prefix: str = "", *, partial_ok: bool = False, deleted: bool = False
     ) -> Iterator[str]:
-        """Names of tags that begin with a prefix, in order; or of those that `undelete` knows.
+        """Names of tags that begin with a prefix, sorted; with `deleted`, of restorable ones.
 
-        Raises Unavailable at the end when a part of the key space did not respond, so that a short
-        list never looks complete, unless `partial_ok` accepts that.
+        If the nodes of a part of the key space did not respond, it raises Unavailable at the end,
+        so that an incomplete list never looks complete. `partial_ok` suppresses that.
         """
         after, missing = "", 0
         while True:
@@ -601,41 +599,41 @@ class DDFS:
             )
 
 
-def replica_lists(urls: Urls) -> list[list[str]]:
-    """Entries as lists of URLs; a tag's token in one of them does not go along."""
+def _replica_lists(urls: Urls) -> list[list[str]]:
+    """Entries as lists of URLs, with the tokens removed from the URLs of tags."""
     entries = [urls] if isinstance(urls, str) else urls
     lists = [[entry] if isinstance(entry, str) else list(entry) for entry in entries]
-    return [[_public(url) for url in replicas] for replicas in lists]
+    return [[_without_token(url) for url in replicas] for replicas in lists]
 
 
 def _check_settable(attribute: str) -> None:
-    """Raises BadInput for the one that is read here and changed by other methods."""
+    """Raises BadInput for the read-only attribute."""
     if attribute == URLS:
         raise BadInput(f"{URLS} is read-only; use `put` to replace the URLs of a tag")
 
 
-def _steps(entries: list[list[str]]) -> list[list[list[str]]]:
-    """Entries in order, in groups that a request can hold; at least one group."""
-    steps: list[list[list[str]]] = [[]]
+def _batches(entries: list[list[str]]) -> list[list[list[str]]]:
+    """The entries in order, in batches that fit a request; at least one batch."""
+    batches: list[list[list[str]]] = [[]]
     size = 0
     for entry in entries:
         length = len(msgspec.json.encode(entry)) + 1
-        if steps[-1] and size + length > STEP_BYTES_MAX:
-            steps.append([])
+        if batches[-1] and size + length > BATCH_BYTES_MAX:
+            batches.append([])
             size = 0
-        steps[-1].append(entry)
+        batches[-1].append(entry)
         size += length
-    return steps
+    return batches
 
 
-def _public(url: str) -> str:
+def _without_token(url: str) -> str:
     return canonizetag(url) if istag(url) else url
 
 
 def _sources(files: File | Iterable[File | NamedFile], *, distinct: bool) -> Iterator[Source]:
-    """What is given; all of a list is checked before the first of it is stored.
+    """The sources of a push. A list is checked completely before anything is stored.
 
-    An iterator is asked for more as it goes: it may yield more open files than a process may have.
+    An iterator is consumed lazily, since it may yield more open files than a process may have.
     """
     check = _distinct if distinct else iter
     if isinstance(files, Iterator) and not hasattr(files, "read"):

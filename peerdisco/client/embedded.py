@@ -17,7 +17,7 @@ from peerdisco.daemon.platforms import require_node_platform
 
 
 def start() -> Address:
-    """Start the node; where it answers. Raises PeerdiscoError when it does not start."""
+    """Start the node and return its HTTP address. Raises PeerdiscoError if it fails to start."""
     require_node_platform("an embedded node")
     # Importing the daemon loads the whole product; programs that use a cluster never do.
     from peerdisco.daemon.daemon import start_embedded
@@ -33,10 +33,10 @@ def start() -> Address:
 
 
 def _at_exit(close: Callable[[], object]) -> None:
-    """Call when the program ends, while the threads that the node needs can still work.
+    """Call `close` when the program ends, while the node's threads can still run.
 
     `atexit` is too late: thread pools refuse work by then. The hook that they use themselves is
-    private; without it the node is cut off, which is harmless, since its data is deleted anyway.
+    private; without it the node stops abruptly, which is harmless: its data is deleted anyway.
     """
     process = os.getpid()
 

@@ -18,8 +18,8 @@ class JobError(PeerdiscoError):
     """The job failed or was killed.
 
     Attributes:
-        job: Its name.
-        error: What the cluster knows of the cause; None when there is nothing more to know.
+        job: The name of the job.
+        error: Details of the cause; None if the cluster has none.
     """
 
     exit_code = 3
@@ -31,10 +31,10 @@ class JobError(PeerdiscoError):
         self.error = error
 
     def __str__(self) -> str:
-        """The message, with the user's traceback from the node, as a terminal may show it."""
-        return escape_text(self._told())
+        """The message, with the user's traceback from the node, escaped for a terminal."""
+        return escape_text(self._text())
 
-    def _told(self) -> str:
+    def _text(self) -> str:
         heading = f"Job {self.job} failed: {self.message}"
         if self.error is None:
             return heading
@@ -50,7 +50,7 @@ class JobError(PeerdiscoError):
         return "\n".join(lines)
 
     def circumstances(self) -> list[str]:
-        """Where it happened, in lines for people: the task, the node, the input and the record."""
+        """Human-readable lines that say where it failed: task, node, input and record."""
         error = self.error
         if error is None:
             return []
@@ -66,24 +66,24 @@ class JobError(PeerdiscoError):
 
 
 class StillRunning(TimedOut, TimeoutError):
-    """The time to wait for a job is over: a TimeoutError too, as that of any future is."""
+    """Waiting for a job timed out. It is also a TimeoutError, as with any future."""
 
 
 class Refused(CommError):
     """A node understood the request and refused it; repeating it elsewhere will not help.
 
     Attributes:
-        status: Of the HTTP response.
+        status: The HTTP status code.
     """
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message, code=status)
-        self.args = (status, message)  # what a copy is made of
+        self.args = (status, message)  # for copy and pickle
         self.status = status
         self.message = message
 
     def __str__(self) -> str:
-        """The node's own words, as a terminal may show them."""
+        """The node's message, escaped for a terminal."""
         return escape_text(self.message)
 
 
@@ -92,10 +92,10 @@ class NotFound(Refused):
 
 
 class TokenNeeded(Refused):
-    """The tag has a token, and it did not come with the request."""
+    """The tag is protected, and the request had no valid token for it."""
 
     def __str__(self) -> str:
-        """The node's own words, and where a token is looked for."""
+        """The node's message, and the variables that can supply a token."""
         return f"{super().__str__()}; set DDFS_READ_TOKEN or DDFS_WRITE_TOKEN"
 
 

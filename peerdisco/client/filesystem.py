@@ -1,4 +1,4 @@
-"""`ddfs://` for fsspec, so that what reads or writes fsspec's files reads and writes tags.
+"""`ddfs://` for fsspec, so that libraries such as pandas can read and write tags as files.
 
     fsspec.open("ddfs://logs/2026", "rt")        pandas.read_csv("ddfs://table.csv")
 
@@ -51,7 +51,7 @@ from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.resolve import configured_peer, connect
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
-from peerdisco.client.storage.parts import Parts, Whole
+from peerdisco.client.storage.parts import Parts, TagFile
 from peerdisco_webui.rest.messages import BlobView, TagView
 
 PROTOCOL = "ddfs"
@@ -59,14 +59,14 @@ EXCLUSIVE, WRITE, READ = "xb", "wb", "rb"
 
 _SLASH = re.compile(r"(?<=[^:]):(?=.)")
 _ESCAPES = re.compile(r"(?:@@[0-9a-f]{2})+")
-# Of two dots before what would be a byte the first is escaped too: `1..20` is not `1` and a space.
+# Before two hexadecimal digits the first of two dots is escaped, or `1..20` would mean `1 `.
 _ESCAPED = re.compile(r"[^A-Za-z0-9_\-@:/.]|\.(?=\.[0-9a-f]{2})")
 _TO_TAG = str.maketrans("/.", ":@")
 _NO_NAMES = ("", ".", "..")
 
 
-class _OfOneCluster(type(AbstractFileSystem)):  # type: ignore[misc]  # fsspec has no types
-    """fsspec keeps, compares and sends file systems by their arguments: these name the cluster."""
+class _PinsCluster(type(AbstractFileSystem)):  # type: ignore[misc]  # fsspec has no types
+    """fsspec caches, compares and pickles file systems by their arguments, so `peer` is pinned."""
 
     def __call__(cls, *args: Any, **kwargs: Any) -> Any:
         given = kwargs | dict(zip(("peer", "token"), args, strict=False))
@@ -84,13 +84,13 @@ def _default_peer() -> str:
     return configured_peer() or ",".join(map(format_address, connect().session.target.addresses))
 
 
-class DDFSFileSystem(AbstractFileSystem, metaclass=_OfOneCluster):  # type: ignore[misc]  # likewise
+class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignore[misc]  # no types
     """The tags of a cluster as files.
 
     Args:
-        peer: `host:port` of any node, or a client string; None for what is the default at the
-            moment, see `peerdisco.client.resolve`.
-        token: A token of tags.
+        peer: `host:port` of any node, or a client string; None for the current default, see
+            `peerdisco.client.resolve`.
+        token: Token for protected tags.
     """
 
     protocol = PROTOCOL
@@ -117,16 +117,16 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_OfOneCluster):  # type: igno
             try:
                 tag = self._get(path)
             except NoFile:
-                if not self._has_others(path):
+                if not self._has_children(path):
                     raise
             else:
                 return _file(path, self._size(tag), tag)
         return _directory(path)
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
-        """What is directly below a path; sizes of files are not looked up (`info` does).
+        """List a directory; the sizes of files are not looked up (`info` does that).
 
-        What is a file and a directory has an entry as each.
+        A path that is both a file and a directory has two entries.
         """
         path = self._strip_protocol(path)
         found: dict[tuple[str, str], dict[str, Any]] = {}
@@ -150,7 +150,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_OfOneCluster):  # type: igno
     ) -> Any:
         """All files at and below a path, from one list of tags; sizes are not looked up.
 
-        What is a file and a directory counts as a file.
+        A path that is both a file and a directory counts as a file.
         """
         del kwargs  # for `ls`, which needs none
         if maxdepth is not None and maxdepth < 1:
@@ -174,7 +174,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_OfOneCluster):  # type: igno
         return {name: found[name] for name in names} if detail else names
 
     def du(self, path: str, total: bool = True, maxdepth: int | None = None, **kwargs: Any) -> Any:
-        """Bytes of all files at and below a path; a tag that is not readable as one adds none."""
+        """Bytes of all files at and below a path; a tag that is not a readable file counts as 0."""
         sizes = super().du(path, total=False, maxdepth=maxdepth, **kwargs)
         return sum(size or 0 for size in sizes.values()) if total else sizes
 
@@ -184,20 +184,20 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_OfOneCluster):  # type: igno
         paths = map(path_of, self.ddfs.list(tag_of(prefix)))
         return (found for found in paths if found.startswith(prefix))
 
-    def _has_others(self, path: str) -> bool:
+    def _has_children(self, path: str) -> bool:
         return any(True for _ in self._below(path))
 
     def exists(self, path: str, **_: Any) -> bool:
-        """Whether there is such a file or directory; a tag exists without its token too."""
+        """Whether there is such a file or directory; this needs no token."""
         path = self._strip_protocol(path)
-        return not path or self.ddfs.exists(tag_of(path)) or self._has_others(path)
+        return not path or self.ddfs.exists(tag_of(path)) or self._has_children(path)
 
     def created(self, path: str) -> datetime:
-        """When the tag was changed: it remembers no other time."""
+        """The time of the last change, since a tag has no creation time."""
         return self.modified(path)
 
     def modified(self, path: str) -> datetime:
-        """When the tag was changed."""
+        """The time of the tag's last change."""
         return datetime.fromtimestamp(self._get(path).modified, UTC)
 
     def ukey(self, path: str) -> str:
@@ -215,8 +215,8 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_OfOneCluster):  # type: igno
     ) -> None:
         """Copy files to this machine, with `recursive` whole directories.
 
-        Raises FileExistsError for what is a file and a directory, which no disk can hold, before
-        anything is copied.
+        Raises FileExistsError before anything is copied if a path is both a file and a directory,
+        which a local disk cannot store.
         """
         if recursive and not isinstance(lpath, list):
             names = self.expand_path(rpath, recursive=True, maxdepth=maxdepth)
@@ -239,7 +239,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_OfOneCluster):  # type: igno
     ) -> None:
         """Copy files of this machine, with `recursive` whole directories.
 
-        Raises FileExistsError for two that would be the same tag, before anything is copied.
+        Raises FileExistsError before anything is copied if two files map to the same tag.
         """
         if not isinstance(rpath, list):
             found = LocalFileSystem().expand_path(lpath, recursive=recursive, maxdepth=maxdepth)
@@ -249,15 +249,15 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_OfOneCluster):  # type: igno
     def cp_file(
         self, path1: str, path2: str, copied: dict[str, str] | None = None, **_: Any
     ) -> None:
-        """Let a tag have the entries of another; no byte moves. Directories need no copy.
+        """Copy the entries of a tag to another; no data moves. Directories need no copy.
 
-        What was copied is noted in `copied`.
+        Source and target are recorded in `copied`.
         """
         source, target = self._strip_protocol(path1), self._strip_protocol(path2)
         try:
             urls = self._get(source).urls
         except NoFile:
-            if not self._has_others(source):
+            if not self._has_children(source):
                 raise
             return
         self._put(target, urls)
@@ -289,7 +289,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_OfOneCluster):  # type: igno
         """Delete the tag."""
         path = self._strip_protocol(path)
         if self.ddfs.exists(tag_of(path)):
-            with words_of_files():
+            with _as_os_errors():
                 self.ddfs.delete(tag_of(path))
         elif self.exists(path):
             raise IsADirectoryError(f"{path} is a directory, not a tag")
@@ -311,35 +311,35 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_OfOneCluster):  # type: igno
                 self.rm_file(found)
 
     def mkdir(self, path: str, create_parents: bool = True, **_: Any) -> None:
-        """Nothing: directories are there when something is in them."""
+        """Do nothing: a directory exists as long as it contains a tag."""
 
     def makedirs(self, path: str, exist_ok: bool = False) -> None:
-        """Nothing, as `mkdir`."""
+        """Do nothing, like `mkdir`."""
 
     def rmdir(self, path: str) -> None:
-        """Nothing, as `mkdir`."""
+        """Do nothing, like `mkdir`."""
 
-    def open_whole(self, path: str) -> tuple[Whole, dict[str, Any]]:
-        """What a file holds, as of now, and its `info`."""
+    def open_contents(self, path: str) -> tuple[TagFile, dict[str, Any]]:
+        """A snapshot of a file's contents, and its `info`."""
         path = self._strip_protocol(path)
         tag = self._get(path)
-        content = self._whole(tag)
+        content = self._contents(tag)
         return content, _file(path, content.size, tag)
 
     def store(self, path: str, blob: BlobView, *, exclusive: bool) -> None:
-        """Let a file be what is in a blob; an `exclusive` one must be new."""
+        """Make a blob the contents of a file; with `exclusive` the file must not exist."""
         path = self._strip_protocol(path)
         self._put(path, [entry_of(blob, path.rpartition("/")[2])], exclusive=exclusive)
 
     def _get(self, path: str) -> TagView:
-        with words_of_files():
+        with _as_os_errors():
             return self.ddfs.get(tag_of(self._strip_protocol(path)))
 
     def _put(self, path: str, urls: Urls, *, exclusive: bool = False) -> None:
-        with words_of_files():
+        with _as_os_errors():
             self.ddfs.put(tag_of(path), urls, if_version=0 if exclusive else None)
 
-    def _whole(self, tag: TagView) -> Whole:
+    def _contents(self, tag: TagView) -> TagFile:
         try:
             entries = self.ddfs.blobs_of(tag, ignore_missing=False)
         except NotFound as error:
@@ -348,7 +348,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_OfOneCluster):  # type: igno
 
     def _size(self, tag: TagView) -> int | None:
         try:
-            return self._whole(tag).size
+            return self._contents(tag).size
         except (BadInput, TokenNeeded):
             return None
 
@@ -358,7 +358,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_OfOneCluster):  # type: igno
                 f"cannot open a DDFS file in mode {mode!r}: files can only be read or "
                 "replaced as a whole"
             )
-        if mode == EXCLUSIVE and self.ddfs.exists(tag_of(path)):  # and once more when it is closed
+        if mode == EXCLUSIVE and self.ddfs.exists(tag_of(path)):  # checked again on close
             raise FileThere(HTTPStatus.CONFLICT, f"tag {tag_of(path)!r} already exists")
         return DDFSFile(self, path, mode, **options)
 
@@ -369,9 +369,9 @@ class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
     def __init__(self, fs: DDFSFileSystem, path: str, mode: str, **options: Any) -> None:
         self._spool: IO[bytes] | None = None
         self._earlier_error = sys.exception()
-        self._is_forgotten = False
+        self._is_leaked = False
         if mode == READ:
-            self._content, self._details = fs.open_whole(path)
+            self._content, self._details = fs.open_contents(path)
             options["size"] = self._content.size
         options["block_size"] = options.get("block_size") or "default"
         super().__init__(fs, path, mode, **options)
@@ -390,7 +390,7 @@ class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
         return True
 
     def commit(self) -> None:
-        """Store the bytes and let the tag name them."""
+        """Store the bytes as a blob, and replace the tag's entries with it."""
         assert self._spool is not None
         self._spool.flush()
         with self._spool as spool:
@@ -398,32 +398,32 @@ class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
         self.fs.store(self.path, blob, exclusive=self.mode == EXCLUSIVE)
 
     def discard(self) -> None:
-        """Forget what was written; the tag stays as it is."""
+        """Discard what was written; the tag stays as it is."""
         if self._spool is not None:
             self._spool.close()
 
     def close(self) -> None:
-        """Let the tag hold what was written, unless an error ends the writing.
+        """Commit what was written, unless the file is closed because of an exception.
 
-        `with` blocks of fsspec and pandas, and text files, only close the file while it is raised.
+        Text wrappers and the `with` blocks of fsspec and pandas do not pass the exception on.
         """
         error = sys.exception()
         if error is not None and error is not self._earlier_error:
-            self._give_up(f"{type(error).__name__} was raised before it was closed")
-        elif self._is_forgotten:
-            self._give_up("it was not closed")
+            self._abort(f"{type(error).__name__} was raised before it was closed")
+        elif self._is_leaked:
+            self._abort("it was not closed")
         super().close()
 
     def __del__(self) -> None:
         """Discard a file that was never closed: it may be incomplete."""
-        self._give_up("it was not closed")
+        self._abort("it was not closed")
         super().__del__()
 
     def _dealloc_warn(self, _source: object) -> None:
         """`io` calls this before it flushes and closes a text file that was never closed."""
-        self._is_forgotten = True
+        self._is_leaked = True
 
-    def _give_up(self, reason: str) -> None:
+    def _abort(self, reason: str) -> None:
         if self.closed or self.mode == READ:
             return
         self.discard()
@@ -442,7 +442,7 @@ def path_of(tag: str) -> str:
 
 
 def _file_name(part: str) -> str:
-    """What a part of a tag's name is called as a file: the plainest that is safe."""
+    """The file name for a component of a tag's name: the most readable one that is safe."""
     for name in (_ESCAPES.sub(_unescape, part).replace("@", "."), part.replace("@", ".")):
         is_safe = name not in _NO_NAMES and "\0" not in name and os.sep not in name
         if is_safe and tag_of(name) == part:
@@ -459,7 +459,7 @@ def _unescape(escapes: re.Match[str]) -> str:
 
 
 def _check_distinct(paths: Iterable[str]) -> None:
-    """Raises FileExistsError for two files of this machine that would be one tag."""
+    """Raises FileExistsError if two local files map to the same tag."""
     seen: dict[str, str] = {}
     for path in paths:
         other = seen.setdefault(tag_of(path), path)
@@ -494,20 +494,20 @@ class NoFile(NotFound, FileNotFoundError):
 
 
 class FileProtected(TokenNeeded, PermissionError):
-    """The tag has a token."""
+    """The tag is protected by a token."""
 
     errno = EACCES
 
 
 class FileThere(Refused, FileExistsError):
-    """There is a tag already."""
+    """The tag already exists."""
 
     errno = EEXIST
 
 
 @contextmanager
-def words_of_files() -> Iterator[None]:
-    """Raise what is refused as one of these; it stays what it was, too."""
+def _as_os_errors() -> Iterator[None]:
+    """Convert refusals into subclasses that are also the matching OSError."""
     try:
         yield
     except NotFound as error:

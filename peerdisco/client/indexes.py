@@ -1,6 +1,7 @@
-"""Disco's URLs of outputs, which have no port: a cluster that has their job is asked itself.
+"""Resolves Disco's `dir://` and `disco://` URLs, which usually have no port.
 
-Those of other jobs are taken for a Disco's, at the port that `served` knows.
+Outputs of this cluster's jobs are read from this cluster. Any other such URL is assumed to belong
+to a Disco cluster, and is read from its host at DISCO_PORT.
 """
 
 from __future__ import annotations
@@ -24,8 +25,8 @@ INDEX_TIMEOUT_S = 30.0
 _OUTPUT = re.compile(r"(dir|disco)://[^/]+/disco/[^/]+/[0-9a-f]{2}/(?P<job>[\w\-@:]+)/.+")
 
 
-def unfolded(cluster: Cluster, entries: Iterable[list[str]]) -> Iterator[list[str]]:
-    """The same entries, with what an index lists in its place. Raises BadInput."""
+def expand_indexes(cluster: Cluster, entries: Iterable[list[str]]) -> Iterator[list[str]]:
+    """The entries, with each index replaced by the outputs that it lists. Raises BadInput."""
     for entry in entries:
         if entry and entry[0].startswith(DIR):
             yield from ([url] for _, url, _ in read_index(cluster, entry[0]))
@@ -35,39 +36,39 @@ def unfolded(cluster: Cluster, entries: Iterable[list[str]]) -> Iterator[list[st
 
 def read_index(cluster: Cluster, url: str) -> list[tuple[int, str, int]]:
     """The label, URL and size of each output that a `dir://` URL lists. Raises BadInput."""
-    from peerdisco.client.transport.web import open_web  # few programs need what reads the web
+    from peerdisco.client.transport.web import open_web  # slow to import, and rarely needed
 
     try:
         if _is_own(cluster, url):
-            with cluster.session.stream("GET", urlsplit(url).path) as answer:
-                text = answer.read()
+            with cluster.session.stream("GET", urlsplit(url).path) as response:
+                text = response.read()
         else:
-            with open_web(served(url), INDEX_TIMEOUT_S) as answer:
-                text = answer.read()
+            with open_web(_disco_http_url(url), INDEX_TIMEOUT_S) as response:
+                text = response.read()
         lines = (line.split() for line in text.decode().splitlines() if line)
-        return [(int(label), place, int(size)) for label, place, size in lines]
+        return [(int(label), location, int(size)) for label, location, size in lines]
     except (OSError, ValueError, NotFound) as error:
         raise BadInput(f"cannot read the index {url}: {error}") from error
 
 
 def resolved(cluster: Cluster, entry: list[str]) -> list[str]:
-    """Where HTTP has the replicas of an entry."""
+    """The HTTP URLs of the replicas of an entry."""
     return [over_http(cluster, url) for url in readable(entry)]
 
 
 def over_http(cluster: Cluster, url: str) -> str:
-    """Where HTTP has a blob or a file of Disco's; any other URL as it is."""
+    """The HTTP URL of a blob or of a Disco file; any other URL is returned unchanged."""
     if url.startswith(BLOB):
         blob = blob_id(url)
         url = disco_blob_url("node", blob, blob + NO_NAME)
     if not (blob_of(url) or _is_own(cluster, url)):
-        return served(url)
+        return _disco_http_url(url)
     scheme = "https" if cluster.session.target.fingerprint else "http"
     return f"{scheme}://{format_address(cluster.session.addresses[0])}{urlsplit(url).path}"
 
 
-def served(url: str) -> str:
-    """The URL under which Disco's nodes serve a file of theirs; any other URL as it is."""
+def _disco_http_url(url: str) -> str:
+    """The HTTP URL at which a Disco node serves a file; any other URL is returned unchanged."""
     if not url.startswith((DIR, DISCO)):
         return url
     parts = urlsplit(url)

@@ -15,9 +15,9 @@ _PREFIX = re.compile(r"[A-Za-z0-9_\-]{1,100}")
 
 
 def unique_job_name(prefix: str) -> str:
-    """`<prefix>@<hex>:<hex>:<hex>`: the time of submission, as in Disco, and then chance.
+    """`<prefix>@<hex>:<hex>:<hex>`: the time of submission, as in Disco, and a random suffix.
 
-    The name is the identity of the submission: sending it again, anywhere, is the same job.
+    The name identifies the submission, so a retry at any node never creates a second job.
     """
     if _PREFIX.fullmatch(prefix) is None:
         raise BadJob(f"invalid job name {prefix!r}: use 1-100 characters from A-Z a-z 0-9 _ -")

@@ -1,8 +1,8 @@
-"""Which cluster a client talks to.
+"""Finds the cluster that a client talks to.
 
 `peer=`, else the environment variable PEERDISCO, else `peer` in a configuration file, else Disco's
 variable DISCO_MASTER, else this machine's node on 127.0.0.1:8989, else an embedded one-node cluster
-that ends with this process. One value is one shared `Cluster`.
+that ends with this process. Equal values share one `Cluster`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 VARIABLE, DISCO_VARIABLE = "PEERDISCO", "DISCO_MASTER"
 PROBE_TIMEOUT_S = 10.0
-"""So long a node may be busy: what a program stores in an embedded one meanwhile would be lost."""
+"""Generous: if a busy node were taken for none, data would go to an embedded node and be lost."""
 CLUSTERS_MAX = 16
 
 Peer = str | Cluster | None
@@ -49,7 +49,7 @@ def connect(peer: Peer = None) -> Cluster:
     """
     if isinstance(peer, Cluster):
         return peer
-    open_standard_streams()  # before a socket takes the place of one that is closed
+    open_standard_streams()  # before a socket takes the descriptor of a closed stream
     text = (peer or configured_peer()).strip()
     with _starting:
         find_one = partial(_cluster, parse_target(text)) if text else _default
@@ -70,7 +70,7 @@ def find(peer: Peer = None) -> Cluster:
 
 
 def configured_peer() -> str:
-    """What the environment names, else the configuration files; empty when neither does."""
+    """The peer set in the environment, else in the configuration files; empty if there is none."""
     named = os.environ.get(VARIABLE)
     if named is None:
         entry = read_configuration().get(PEER)
@@ -81,13 +81,13 @@ def configured_peer() -> str:
 def is_node(address: Address, context: ssl.SSLContext | None = None) -> bool:
     """Whether a peerdisco node serves HTTP at an address.
 
-    Raises TimeoutError when something is there that does not answer.
+    Raises TimeoutError if something accepts the connection but does not respond.
     """
     connection = Connection(address, context)
     try:
         response = connection.exchange("GET", "/healthz", b"", {}, PROBE_TIMEOUT_S)
-        answer = msgspec.json.decode(response.read(4096))
-        return isinstance(answer, dict) and "peerdisco" in answer
+        health = msgspec.json.decode(response.read(4096))
+        return isinstance(health, dict) and "peerdisco" in health
     except TimeoutError:
         raise
     except (*NETWORK_ERRORS, msgspec.MsgspecError):

@@ -1,7 +1,7 @@
-"""Reading the records of results, through whatever node answers.
+"""Reads the records of results, through any node that responds.
 
-Results are read without trust: only what holds data is rebuilt, data classes that the program has
-included, so that reading never runs code that came with it. `trusted=True` rebuilds everything.
+Results are untrusted by default: only plain data and the program's own data classes are unpickled,
+so reading never runs code from a result. `trusted=True` unpickles everything.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import IO, TYPE_CHECKING, Any, BinaryIO, Protocol, cast, runtime_checkable
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.indexes import unfolded
+from peerdisco.client.indexes import expand_indexes
 from peerdisco.client.opening import Reader, read_any
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.tagging.tagnames import default_token
@@ -29,9 +29,9 @@ class _Waitable(Protocol):
 
 
 class Replicas(list[str]):
-    """The URLs of one result, which know the cluster that they belong to.
+    """The URLs of one result, and the cluster that they belong to.
 
-    Pickled it is a plain list: connections and tokens stay here.
+    It is pickled as a plain list, so connections and tokens never leave this process.
     """
 
     def __init__(self, urls: Sequence[str], cluster: Cluster) -> None:
@@ -65,13 +65,13 @@ def result_iterator(
         urls: What `Job.wait` returned, or a part of it, or a finished job, or any URLs; tags are
             expanded.
         reader: Gets each output as (binary file, size, URL) and yields its records; the default
-            reads what jobs write. What was a file comes with its name for a URL. One that takes a
-            fourth argument, as a map_reader, gets None.
+            reads what jobs write. For a stored file the URL is its name. A reader that takes a
+            fourth argument, as a map_reader does, gets None for it.
         notifier: Called with the replicas of each output before it is opened.
-        peer: The cluster to ask, when `urls` does not know.
-        trusted: Rebuild objects of any class, which lets the nodes run code here. Without, values
-            that only hold data are rebuilt, and objects of the data classes, named tuples and
-            enums that this program has imported or defined.
+        peer: The cluster to read from, unless `urls` came from a job.
+        trusted: Rebuild objects of any class, which lets the nodes run code here. Otherwise only
+            plain data is rebuilt, and objects of the data classes, named tuples and enums that
+            this program has imported or defined.
     """
     if isinstance(urls, _Waitable):
         urls = urls.wait()
@@ -79,14 +79,14 @@ def result_iterator(
     for entry in [urls] if isinstance(urls, str | Replicas) else urls:
         cluster = entry.cluster if isinstance(entry, Replicas) else connect(peer)
         entries = expand(cluster, [entry], token=default_token(write=False))
-        for replicas in unfolded(cluster, entries):
+        for replicas in expand_indexes(cluster, entries):
             if notifier is not None:
                 notifier(replicas)
             yield from read_any(cluster, replicas, read)
 
 
 def records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
-    """A reader of whatever is in DDFS, to be shown: records, or the lines in any other file.
+    """A reader for displaying any blob: its records, or the lines of any other file.
 
     Placeholders stand for objects of classes that this program has not loaded.
     """

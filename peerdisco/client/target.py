@@ -1,8 +1,8 @@
 """Where a client looks for its cluster: `host:port[,host:port]` or a client string.
 
 A plain list is for loopback and for networks that are private anyway; a client string
-`pdc1.<fingerprint>.<token>@host:8989[,host]` names the cluster it trusts and carries a token.
-`http://:<token>@127.0.0.1:8989`, which other programs understand too, carries one to this machine.
+`pdc1.<fingerprint>.<token>@host:8989[,host]` pins the cluster and carries a token.
+`http://:<token>@127.0.0.1:8989`, a form that other tools know, carries a token over loopback.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Target:
 
     Attributes:
         addresses: To be tried in this order.
-        fingerprint: Of the cluster's authority; empty for plain HTTP.
+        fingerprint: Of the cluster's certificate authority; empty for plain HTTP.
         token: Sent with every request; empty for none.
     """
 
@@ -50,11 +50,14 @@ def parse_target(text: str) -> Target:
     text = text.removeprefix(HTTP).removeprefix(DISCO).rstrip("/")
     if text.startswith(HTTPS):
         raise BadPeer("TLS requires a client string; create one with `peerdisco token create`")
-    return Target(tuple(_parse_address(part) for part in text.split(",") if part.strip()) or _no())
+    addresses = tuple(_parse_address(part) for part in text.split(",") if part.strip())
+    if not addresses:
+        raise BadPeer("no address given; use host:port")
+    return Target(addresses)
 
 
 def _parse_client_string(text: str) -> Target:
-    # Loads cryptography, which plain HTTP on loopback does without.
+    # Loads cryptography, which plain HTTP on loopback does not need.
     from peerdisco.security.tokens import CLIENT_PREFIX, BadToken, parse_token
 
     try:
@@ -65,7 +68,7 @@ def _parse_client_string(text: str) -> Target:
 
 
 def _parse_url_with_token(text: str) -> Target:
-    """A token for a node that speaks no TLS: it never leaves this machine."""
+    """Parse a URL with a token for a node without TLS, which must be on this machine."""
     found = _WITH_TOKEN.fullmatch(text)
     if found is None:
         raise BadPeer("a client string begins with pdc1.; create one with `peerdisco token create`")
@@ -93,10 +96,6 @@ def _parse_address(text: str) -> Address:
     if not 0 < number < 65536:
         raise BadPeer(f"invalid port in {text.strip()!r}")
     return host, number
-
-
-def _no() -> tuple[Address, ...]:
-    raise BadPeer("no address given; use host:port")
 
 
 def parse_http(text: str) -> Address | None:

@@ -1,4 +1,4 @@
-"""Warnings that point at the user's code, and hints for names that are not known."""
+"""Warnings that point at the user's code, and suggestions for mistyped names."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from collections.abc import Iterable
 _OWN = __name__.partition(".")[0]
 
 
-def warn(sentence: str) -> None:
+def warn(message: str) -> None:
     """Warn at the line of the user's program that led here."""
-    level, frame = 1, sys._getframe()  # noqa: SLF001 - what `warnings` itself counts
+    level, frame = 1, sys._getframe()  # noqa: SLF001 - the frames that `stacklevel` counts
     while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith(_OWN):
         level, frame = level + 1, frame.f_back
-    warnings.warn(sentence, stacklevel=level)
+    warnings.warn(message, stacklevel=level)
 
 
-def did_you_mean(name: str, known: Iterable[str], likeness: float = 0.6) -> str:
-    """The end of a sentence about an unknown name: the nearest known one, if one is near."""
-    from difflib import get_close_matches  # only mistakes need it
+def did_you_mean(name: str, known: Iterable[str], cutoff: float = 0.6) -> str:
+    """A suffix for an error message that suggests the most similar known name; may be empty."""
+    from difflib import get_close_matches  # only needed for errors
 
-    return "".join(f"; did you mean {one}?" for one in get_close_matches(name, known, 1, likeness))
+    return "".join(f"; did you mean {one}?" for one in get_close_matches(name, known, 1, cutoff))

@@ -1,4 +1,4 @@
-"""The names of blobs in tags. `peerdisco_webui.rest.file_names` has their stored form."""
+"""The entries of tags and their file names; `peerdisco_webui.rest.file_names` has the format."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from peerdisco_webui.rest.messages import BlobView
 
 
 def entry_of(blob: BlobView, name: str, part: Part | None = None) -> list[str]:
-    """What a tag holds of a file, which may have no name, or of a chunk of one."""
+    """The tag entry for a file or one of its chunks; `name` may be empty."""
     if not name:
         return [blob.url]
     if part is not None:
@@ -20,7 +20,7 @@ def entry_of(blob: BlobView, name: str, part: Part | None = None) -> list[str]:
 
 
 def name_in(entry: Sequence[str]) -> str:
-    """What Disco's programs call the blob in an entry; without a name that of its content."""
+    """The name that Disco's programs see for an entry; its blob id if it has no name."""
     return blob_name(next((url for url in entry if url.startswith(DISCO)), entry[0]))
 
 

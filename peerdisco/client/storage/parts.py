@@ -26,15 +26,13 @@ PARTS_CACHED_MAX = 4096
 
 
 class Part:
-    """One blob: its bytes, or of a chunk of lines the text in it.
+    """One blob: its bytes, or the text in it if it is a chunk.
 
     Args:
-        cluster: Where it is.
-        blob: Its id.
-        is_file: Whether its bytes count whatever they look like.
+        is_file: Read the bytes unchanged, even if they look like a chunk.
 
     Attributes:
-        size: Bytes that a reader sees.
+        size: In bytes, as a reader sees them: after decompression.
 
     Raises BadInput for a chunk whose records are not lines.
     """
@@ -55,53 +53,52 @@ class Part:
         self.size = stored if self._frames is None else self._frames.size
 
     @cached_property
-    def lacks_end(self) -> bool:
-        """Whether this is a chunk whose last line has no end: those of the first release may."""
+    def lacks_newline(self) -> bool:
+        """Whether this is a chunk without a final newline, which the first release could write."""
         is_text = self._frames is not None and self.size > 0
         return is_text and self.read(self.size - 1, self.size) != b"\n"
 
     def read(self, start: int, stop: int) -> bytes:
-        """The bytes from one place to before another. Raises CorruptRecords."""
+        """The bytes from `start` to `stop`, exclusive. Raises CorruptRecords."""
         if self._frames is None:
             return self._read_blob(start, stop - start)
         begin, text = self._frames.text(start, stop)
         return text[start - begin : stop - begin]
 
 
-class LineEnd:
-    """What stands between two parts so that no line runs into another."""
+class Newline:
+    """A newline between two parts, which keeps their last and first lines apart."""
 
     size = 1
 
     def read(self, start: int, stop: int) -> bytes:
-        """As of a Part."""
         return b"\n"[start:stop]
 
 
 class Parts:
-    """The parts of tags; those that were opened lately are kept."""
+    """Opens the entries of tags, and caches the most recently used parts."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._known: OrderedDict[tuple[str, bool], Part] = OrderedDict()
+        self._cache: OrderedDict[tuple[str, bool], Part] = OrderedDict()
 
-    def of(self, entries: Sequence[Sequence[str]]) -> Whole:
-        """The entries of a tag as one. Raises BadInput for one that is not in the cluster."""
-        whole = Whole(list(self._separated(entries)))
-        # All of the latest tag stay: of a longer one each would push out the one needed next.
-        while len(self._known) > max(PARTS_CACHED_MAX, len(entries)):
-            self._known.popitem(last=False)
-        return whole
+    def of(self, entries: Sequence[Sequence[str]]) -> TagFile:
+        """The entries of a tag as one file. Raises BadInput for an entry that is not a blob."""
+        tag_file = TagFile(list(self._separated(entries)))
+        # Keep all parts of this tag, or a scan of a long tag would evict each before its reuse.
+        while len(self._cache) > max(PARTS_CACHED_MAX, len(entries)):
+            self._cache.popitem(last=False)
+        return tag_file
 
-    def _separated(self, entries: Sequence[Sequence[str]]) -> Iterator[Part | LineEnd]:
+    def _separated(self, entries: Sequence[Sequence[str]]) -> Iterator[Part | Newline]:
         """The parts, with line ends where the last line of one would run into the next."""
         parts = [self._part(entry) for entry in entries]
         for number, (entry, part) in enumerate(zip(entries, parts, strict=True), 1):
             yield part
             file = file_name(entry)
             is_ended = file is not None and file.part is not None and file.part.unit == "lines"
-            if number < len(parts) and not is_ended and part.lacks_end:
-                yield LineEnd()
+            if number < len(parts) and not is_ended and part.lacks_newline:
+                yield Newline()
 
     def _part(self, entry: Sequence[str]) -> Part:
         blob = next((url for url in entry if url.startswith(BLOB)), None)
@@ -110,27 +107,23 @@ class Parts:
                 f"{entry[0]:.100} is not a blob of the cluster, so it cannot be read as a file"
             )
         key = (blob, is_file(entry))
-        part = self._known.pop(key, None)
+        part = self._cache.pop(key, None)
         if part is None:
             part = Part(self._cluster, blob_id(blob), is_file=is_file(entry))
-        self._known[key] = part
+        self._cache[key] = part
         return part
 
 
-class Whole:
-    """Several parts as one file.
+class TagFile:
+    """Several parts as one file."""
 
-    Attributes:
-        size: Of all together.
-    """
-
-    def __init__(self, parts: Sequence[Part | LineEnd]) -> None:
+    def __init__(self, parts: Sequence[Part | Newline]) -> None:
         self._parts = [part for part in parts if part.size]
         self._starts = [0, *accumulate(part.size for part in self._parts)]
         self.size = self._starts[-1]
 
     def read(self, start: int, stop: int) -> bytes:
-        """The bytes from one place to before another, or the end."""
+        """The bytes from `start` to `stop`, exclusive, or to the end of the file."""
         found = []
         stop = min(stop, self.size)
         while start < stop:

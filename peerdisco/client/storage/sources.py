@@ -1,4 +1,4 @@
-"""What can be stored: files, URLs and open files."""
+"""The sources of uploads: paths, URLs and open files."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from peerdisco_webui.rest.file_names import file_name
 
 COPY_BYTES = 1 << 20
 FILES_AT_ONCE = 100
-"""So many files of a push are open, or in temporary files, at a time."""
+"""Maximum number of files that a push has open or spooled at a time."""
 
 File = str | Path | IO[bytes]
 """What can be stored: a path, a URL, or an open binary file."""
 NamedFile = tuple[File, str]
-"""The same, with a name for the blob."""
+"""A file and a name for its blob."""
 
 
 class Spool(io.BufferedRandom):
@@ -34,33 +34,32 @@ class Spool(io.BufferedRandom):
 
     @classmethod
     def make(cls) -> Spool:
-        """An empty one. Raises OSError."""
+        """Create an empty spool. Raises OSError."""
         descriptor, path = tempfile.mkstemp(prefix="peerdisco-")
         raw = io.FileIO(descriptor, "r+b")
         raw.name = path
         return cls(raw)
 
     def close(self) -> None:
-        """Delete it."""
+        """Close and delete the file."""
         if not self.closed:
             Path(self.name).unlink(missing_ok=True)
             super().close()
 
     def __del__(self) -> None:
-        """As `close`."""
         self.close()
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """One input.
+    """One input of an upload.
 
     Attributes:
         file: As given; a `file://` URL is its path.
-        path: The plain file on this machine that it is; None for what can be read only once, as
-            URLs, open files and pipes.
-        name: For messages.
-        blob_name: What its blob is called; empty for nothing.
+        path: Set for a regular local file; None for what can be read only once: URLs, open files
+            and pipes.
+        name: Display name, for messages.
+        blob_name: Empty if the blob gets no name.
     """
 
     file: File
@@ -70,7 +69,7 @@ class Source:
 
     @contextmanager
     def open(self, cluster: Cluster) -> Iterator[BinaryIO]:
-        """The bytes as they are. A file that was handed in open stays open."""
+        """Open the raw bytes. A file that the caller opened stays open."""
         if isinstance(self.file, str) and has_scheme(self.file):
             with open_url(cluster, self.file)[0] as remote:
                 yield cast("BinaryIO", remote)
@@ -82,11 +81,11 @@ class Source:
 
     @contextmanager
     def piece(self, cluster: Cluster) -> Iterator[Piece]:
-        """All of it; what can be read only once is in a temporary file while the block runs."""
+        """The whole source as one piece; a stream is spooled to disk until the block ends."""
         if self.path is not None:
             yield whole(self.path)
             return
-        if isinstance(self.file, Spool | tempfile._TemporaryFileWrapper):  # noqa: SLF001 - it is one already
+        if isinstance(self.file, Spool | tempfile._TemporaryFileWrapper):  # noqa: SLF001 - already a temporary file
             self.file.flush()
             yield replace(whole(Path(self.file.name)), start=self.file.tell())
             return
@@ -111,8 +110,8 @@ def source_of(file: File | NamedFile) -> Source:
 def is_plain(path: Path) -> bool:
     """Whether a file has a size and can be read again. Raises OSError if it cannot be opened.
 
-    Pipes have no size, nor have the files of /proc; to open a pipe only to see whether one can
-    would take it from its writer.
+    Pipes and the files of /proc have no size. A pipe is not opened to test it, since closing it
+    again would disconnect its writer.
     """
     if path.is_fifo():
         return False
@@ -143,7 +142,7 @@ def _source(file: File, blob_name: str | None = None) -> Source:
         file = unquote(urlsplit(file).path)
     name = _name(file)
     if blob_name is None:
-        # What has no name of its own is called <stdin>, /dev/fd/63, or by its number.
+        # Unnamed streams are called <stdin>, /dev/fd/63, or by their descriptor.
         nameless = name.startswith(("<", "/dev/fd/", "/dev/stdin")) or name.isdecimal()
         # The query of a URL may hold a signature, and names of blobs are public.
         place = urlsplit(name).path if name.startswith(WEB) else name

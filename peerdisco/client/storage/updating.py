@@ -28,11 +28,11 @@ class Update:
     """One update of a tag.
 
     Attributes:
-        left_out: The files that the tag has already, as people know them.
+        left_out: Display names of the files that the tag already has.
     """
 
-    def __init__(self, files: DDFS, ref: TagRef, token: str | None) -> None:
-        self._files = files
+    def __init__(self, ddfs: DDFS, ref: TagRef, token: str | None) -> None:
+        self._ddfs = ddfs
         self._ref = ref
         self._token = token
         self._known = self._read()
@@ -41,10 +41,10 @@ class Update:
 
     @property
     def blobs(self) -> Container[str]:
-        """URLs of the blobs that the tag names."""
+        """URLs of the blobs in the tag."""
         return self._known.blobs if self._known is not None else ()
 
-    def lacking(self, sources: Iterable[Source]) -> Iterator[Source]:
+    def missing(self, sources: Iterable[Source]) -> Iterator[Source]:
         """The sources that the tag does not have. Raises BadInput for an ambiguous name."""
         for source in sources:
             if self._has(source.blob_name):
@@ -61,14 +61,14 @@ class Update:
         differently.
         """
         nameless = self._known.nameless if self._known is not None else ()
-        lacking = []
+        missing = []
         for source in sources:
             former = former_urls(source) if nameless and source.path is not None else ()
             if former and all(url in nameless for url in former):
                 self.left_out.append(printable_name(source.blob_name))
             else:
-                lacking.append(source)
-        return lacking
+                missing.append(source)
+        return missing
 
     def append(
         self, entries: Sequence[list[str]], replicas: int | None
@@ -80,7 +80,7 @@ class Update:
                 break
             new = [entry for entry in entries if not known.has(entry)]
             try:
-                view = self._files.tag(
+                view = self._ddfs.tag(
                     self._ref.name, new, self._token, if_version=known.version, replicas=replicas
                 )
             except Refused as refusal:
@@ -88,27 +88,27 @@ class Update:
                     raise
                 self._known = self._read()
                 continue
-            self._tell(_names(filter(known.has, entries)), _names(new))
+            self._report(_names(filter(known.has, entries)), _names(new))
             return view, new
-        view = self._files.tag(self._ref.name, entries, self._token, update=True, replicas=replicas)
+        view = self._ddfs.tag(self._ref.name, entries, self._token, update=True, replicas=replicas)
         return view, list(entries)
 
-    def _tell(self, there: Iterable[str], new: Iterable[str]) -> None:
-        """Names of files of which the tag had a part, or lacked one."""
-        self.left_out += [name for name in there if name not in new]
-        for name in [name for name in there if name in new]:
+    def _report(self, existing: Iterable[str], new: Iterable[str]) -> None:
+        """Record files whose chunks all existed, and warn of those with old and new chunks."""
+        self.left_out += [name for name in existing if name not in new]
+        for name in [name for name in existing if name in new]:
             warn(
                 f"{name}: {self._ref.name} already has some of its chunks. If the file "
                 "has changed since, some lines are now stored twice: delete the tag and "
                 "chunk the file again, or use another tag"
             )
 
-    def _read(self) -> _Known | None:
+    def _read(self) -> _TagContents | None:
         """The contents of the tag; None if the token allows only writing."""
         try:
-            return _Known(self._files.get(self._ref.name, self._token))
+            return _TagContents(self._ddfs.get(self._ref.name, self._token))
         except NotFound:
-            return _Known(TagView(name=self._ref.name, version=0))
+            return _TagContents(TagView(name=self._ref.name, version=0))
         except TokenNeeded:
             return None
 
@@ -117,8 +117,8 @@ class Update:
             return False
         if name in self._known.files:
             return True
-        # Earlier releases kept of each name what Disco's names can have. Where that is all but
-        # signs, it is the name, as they promised; where letters went, only the content can tell.
+        # Earlier releases reduced names to the characters that Disco allows. If only punctuation
+        # was lost, the names match, as those releases promised; else only the content can decide.
         former = disco_name(name)
         if former not in self._known.former or not name.isascii():
             return False
@@ -132,15 +132,14 @@ class Update:
         return True
 
 
-class _Known:
-    """What a tag holds.
+class _TagContents:
+    """The contents of a tag, indexed for comparison.
 
     Attributes:
-        version: Of the tag; 0 when there is none.
-        files: By name.
-        former: Blobs by the names that earlier releases made.
-        blobs: All of them.
-        nameless: Those that are of no file.
+        version: 0 if the tag does not exist.
+        files: The exact names of pushed files.
+        former: URLs of blobs, by the simplified names that earlier releases gave them.
+        nameless: URLs of blobs without a file name.
     """
 
     def __init__(self, tag: TagView) -> None:
@@ -161,7 +160,7 @@ class _Known:
                 self.former.setdefault(file.name, set()).add(entry[0])
 
     def has(self, entry: Sequence[str]) -> bool:
-        """Whether the tag holds this already, now that its content is known."""
+        """Whether the tag already has an entry, now that its blob's hash is known."""
         file = file_name(entry)
         if file is None or file.part is not None:
             return entry[0] in self.blobs
@@ -169,6 +168,6 @@ class _Known:
 
 
 def _names(entries: Iterable[Sequence[str]]) -> dict[str, None]:
-    """The files in entries, as people know them."""
+    """The display names of the files in entries."""
     files = map(file_name, entries)
     return dict.fromkeys(printable_name(file.name) for file in files if file is not None)

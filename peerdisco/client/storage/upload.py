@@ -1,4 +1,4 @@
-"""Sends pieces of files as blobs, a few at a time, in order of the pieces."""
+"""Uploads pieces of files as blobs, several in parallel; the results keep their order."""
 
 from __future__ import annotations
 

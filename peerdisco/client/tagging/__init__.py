@@ -1,1 +1,1 @@
-"""Tags as programs name, read and walk them."""
+"""The names of tags, and the traversal of tags that refer to other tags."""

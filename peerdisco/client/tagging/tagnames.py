@@ -1,7 +1,6 @@
-"""What people write for a tag: `name`, `tag://name`, `tag://user:token@host/name`, or a list.
+"""The ways to name a tag: `name`, `tag://name`, `tag://user:token@host/name`, or a list.
 
-The third form is Disco's way to hand a token on with a name. It is taken apart here and never
-sent anywhere as it stands.
+The third form is Disco's way to pass a token with a name. It is parsed here and never sent as is.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from peerdisco_common.urls import TAG, split_token, tag_name, tag_url
 READ_TOKEN_VARIABLE, WRITE_TOKEN_VARIABLE = "DDFS_READ_TOKEN", "DDFS_WRITE_TOKEN"
 
 TagLike = str | Iterable[str]
-"""A tag as a caller may name it; of a list the first usable one counts."""
+"""A tag's name or URL, or a list of them, of which the first valid one is used."""
 
 
 class InvalidTag(PeerdiscoError):
@@ -27,19 +26,14 @@ class InvalidTag(PeerdiscoError):
 
 @dataclass(frozen=True, slots=True)
 class TagRef:
-    """A tag, and the token that stood in its URL.
-
-    Attributes:
-        name: Without a scheme.
-        token: None when there was none.
-    """
+    """The bare name of a tag, and the token in its URL, if any."""
 
     name: str
     token: str | None = None
 
 
 def parse_tag(tag: TagLike) -> TagRef:
-    """What a caller's tag means. Raises InvalidTag."""
+    """The name and the token in a caller's argument. Raises InvalidTag."""
     candidates = [tag] if isinstance(tag, str) else list(tag)
     for candidate in candidates:
         found = _parse(candidate)
@@ -64,16 +58,16 @@ def canonizetag(tag: TagLike) -> str:
 
 
 def relativizetag(tag: TagLike, parent: TagLike) -> str:
-    """`tag://name` of a tag that another one names. Raises InvalidTag.
+    """`tag://name` of a tag that `parent` refers to. Raises InvalidTag.
 
-    In Disco it was sought at the parent's host; here any node knows all tags, so no host is named.
+    Disco looked it up at the parent's host. Here every node can find every tag, so there is none.
     """
     parse_tag(parent)
     return canonizetag(tag)
 
 
 def default_token(*, write: bool) -> str | None:
-    """The token that the environment gives: `DDFS_WRITE_TOKEN`, for reads `DDFS_READ_TOKEN`.
+    """The token from the environment: `DDFS_WRITE_TOKEN`, or for reads `DDFS_READ_TOKEN`.
 
     Without a read token the write token is used for reads, since it allows both.
     """
@@ -91,6 +85,6 @@ def _parse(text: str) -> TagRef | None:
 
 
 def _shown(candidates: list[str]) -> str:
-    """For a message: without anything that may be a token."""
+    """The candidates for an error message, without anything that may be a token."""
     shown = [text.rpartition("@")[2] if "@" in text else text for text in candidates]
     return " or ".join(repr(text[:80]) for text in shown) or "an empty list"

@@ -1,7 +1,7 @@
-"""Tags that name tags: walked in order, and ended where they name themselves.
+"""Traverses tags that refer to other tags, in order, and stops at cycles.
 
-A tag may name any other, also itself, over as many steps as you like; each function here says how
-often a tag is visited. Tags of one tree share one token, as in Disco.
+A tag may refer to any tag, including itself, directly or indirectly. Each function says how often
+it visits a tag. All tags of one tree are read with the same token, as in Disco.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from peerdisco.client.tagging.tagnames import canonizetag, istag, parse_tag
 from peerdisco_common.urls import tag_name, tag_url
 
 Visit = tuple[tuple[str, ...], list[str], list[list[str]]]
-"""The tags from the root to this one, the tags that it names, and its other entries."""
+"""The path from the root to a tag, the tags that it refers to, and its other entries."""
 
 
 def expand(
@@ -23,11 +23,11 @@ def expand(
     *,
     token: str | None = None,
     ignore_missing: bool = False,
-    above: frozenset[str] = frozenset(),
+    ancestors: frozenset[str] = frozenset(),
 ) -> Iterator[list[str]]:
-    """Replica lists with every tag replaced by its entries; a tag that contains itself ends.
+    """Replica lists with every tag replaced by its entries; a reference to an ancestor is skipped.
 
-    A tag that several others name is expanded at each place.
+    A tag that is referred to several times is expanded each time.
     """
     for entry in urls:
         replicas = [entry] if isinstance(entry, str) else list(entry)
@@ -35,17 +35,21 @@ def expand(
             yield from [replicas] if replicas else []
             continue
         tag = parse_tag(replicas)
-        if tag.name in above:
+        if tag.name in ancestors:
             continue
-        proof = tag.token if tag.token is not None else token
+        inner_token = tag.token if tag.token is not None else token
         try:
-            inner = cluster.tag(tag.name, token=proof).urls
+            inner = cluster.tag(tag.name, token=inner_token).urls
         except NotFound:
             if not ignore_missing:
                 raise
             continue
         yield from expand(
-            cluster, inner, token=proof, ignore_missing=ignore_missing, above=above | {tag.name}
+            cluster,
+            inner,
+            token=inner_token,
+            ignore_missing=ignore_missing,
+            ancestors=ancestors | {tag.name},
         )
 
 
@@ -55,10 +59,10 @@ def walk(
     *,
     token: str | None = None,
     ignore_missing: bool = True,
-    above: tuple[str, ...] = (),
+    ancestors: tuple[str, ...] = (),
 ) -> Iterator[Visit]:
-    """Depth first; a tag is visited once on each way to it. A missing one names nothing."""
-    path = (*above, tag_url(tag))
+    """Depth first; a tag is visited once for each path to it. A missing tag counts as empty."""
+    path = (*ancestors, tag_url(tag))
     tags, blobs = _open(cluster, tag, token, ignore_missing=ignore_missing)
     yield path, tags, blobs
     for inner in tags:
@@ -68,7 +72,7 @@ def walk(
                 tag_name(inner),
                 token=token,
                 ignore_missing=ignore_missing,
-                above=path,
+                ancestors=path,
             )
 
 
@@ -79,7 +83,7 @@ def find_tags(
     token: str | None = None,
     ignore_missing: bool = True,
 ) -> Iterator[tuple[str, list[str], list[list[str]]]]:
-    """Breadth first; every tag is visited once: (tag, the tags that it names, its blobs)."""
+    """Breadth first; every tag is visited once: (tag, the tags that it refers to, its blobs)."""
     waiting = dict.fromkeys(map(tag_url, tags))
     seen = dict(waiting)
     while waiting:
@@ -96,7 +100,7 @@ def find_tags(
 def _open(
     cluster: Cluster, tag: str, token: str | None, *, ignore_missing: bool
 ) -> tuple[list[str], list[list[str]]]:
-    """The tags that a tag names, and its other entries."""
+    """The tags that a tag refers to, and its other entries."""
     try:
         urls = cluster.tag(tag, token=token).urls
     except NotFound:

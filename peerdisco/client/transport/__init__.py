@@ -1,1 +1,1 @@
-"""One request to the cluster, whatever happens to the nodes meanwhile."""
+"""HTTP requests that survive the failure of a node: connections, failover and resumption."""

@@ -1,4 +1,4 @@
-"""One kept-alive HTTP connection to one node, plain or pinned to a cluster.
+"""One persistent HTTP connection to one node, plain or pinned to a cluster.
 
 Pinning: the authority's certificate is fetched over an unchecked connection, compared with the
 fingerprint of the client string, and from then on OpenSSL checks every node against it. Nothing
@@ -26,13 +26,13 @@ PEM_BYTES_MAX = 64 * 1024
 AUTHORIZATION = "Authorization"
 
 Body = bytes | Callable[[], AbstractContextManager[BinaryIO]]
-"""What is sent: bytes, or a way to open a binary file that can be sought in, once per attempt.
+"""A request body: bytes, or a function that opens a seekable binary file for each attempt.
 
-That file raises no OSError of its own, which would look like one of the network.
+That file must not raise OSError, which would be mistaken for a network error.
 """
 
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
-"""What `http.client` raises when the peer or the way to it is gone."""
+"""What `http.client` raises when the peer or the network fails."""
 
 
 class Connection(http.client.HTTPConnection):
@@ -52,7 +52,7 @@ class Connection(http.client.HTTPConnection):
         super().connect()
         if self._context is None:
             sock = self.sock
-            node = sock.getpeername()[:2]  # a name may lead anywhere
+            node = sock.getpeername()[:2]  # a host name may resolve to any address
             self._is_local = is_loopback(node[0])
             self._local_token = token_for(node) if self._is_local else ""
             self.sock = WatchedSocket(sock.family, sock.type, sock.proto, sock.detach())
@@ -74,7 +74,7 @@ class Connection(http.client.HTTPConnection):
         timeout_s: float,
         check: Check | None = None,
     ) -> http.client.HTTPResponse:
-        """Send a request and read the head of the answer; `timeout_s` without progress at most.
+        """Send a request and read the head of the response; `timeout_s` is an idle timeout.
 
         With a `check`, a node that disappeared is abandoned earlier, also while the body is read.
         """
@@ -83,7 +83,7 @@ class Connection(http.client.HTTPConnection):
             self.connect()
         sock = self.sock
         assert isinstance(sock, WatchedSocket)
-        sock.allow(timeout_s, check)
+        sock.watch(timeout_s, check)
         headers = self._with_token(headers)
         if isinstance(body, bytes):
             response = self._exchange_bytes(method, path, body, headers)
@@ -95,15 +95,15 @@ class Connection(http.client.HTTPConnection):
             raise http.client.RemoteDisconnected("closed the connection without a response")
         return response
 
-    def rest(self) -> None:
-        """Let go of what the last exchange was given."""
+    def reset(self) -> None:
+        """Drop the last request's timeout and health check, which refers to the session."""
         if isinstance(self.sock, WatchedSocket):
-            self.sock.allow(CONNECT_TIMEOUT_S)
+            self.sock.watch(CONNECT_TIMEOUT_S)
 
     def _with_token(self, headers: Mapping[str, str]) -> Mapping[str, str]:
         """Headers with the token that this user has for a node on this machine.
 
-        Without TLS no token goes to another one, whatever address was learnt from the cluster.
+        Without TLS no token is sent to another machine, whatever address the cluster reported.
         """
         if self._context is None and not self._is_local:
             return {name: headers[name] for name in headers if name != AUTHORIZATION}
@@ -122,7 +122,7 @@ class Connection(http.client.HTTPConnection):
     def _exchange_bytes(
         self, method: str, path: str, body: bytes, headers: Mapping[str, str]
     ) -> http.client.HTTPResponse:
-        """Head and body in one piece, which costs the node one wake-up and not two."""
+        """Send head and body in one write, which wakes the node once instead of twice."""
         assert self.sock is not None
         fields = {"Host": format_address(self.address), **headers, "Content-Length": str(len(body))}
         lines = [f"{method} {path} HTTP/1.1", *(f"{name}: {fields[name]}" for name in fields)]
@@ -152,7 +152,7 @@ def load(response: http.client.HTTPResponse) -> None:
 
 
 def length_of(file: BinaryIO) -> int:
-    """Bytes from where the file stands to its end."""
+    """The number of bytes from the current position to the end of the file."""
     start = file.tell()
     length = file.seek(0, 2) - start
     file.seek(start)

@@ -1,8 +1,8 @@
 """Resets state that a forked child must not share with its parent.
 
-`multiprocessing` forks on Linux by default. The child has a copy of every connection,
-on which both would read each other's answers, of every lock, which a thread may have held that the
-child does not have, and of the numbers by which the cluster recognises repeated changes.
+`multiprocessing` forks on Linux by default. The child inherits three things that it must not use:
+connections, on which it would read its parent's responses; locks, possibly held by threads that
+do not exist in the child; and the operation ids by which the cluster recognises retried changes.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ class Renewable(Protocol):
         """Reset to the initial state; no other thread uses the object yet."""
 
 
-_living: weakref.WeakSet[Renewable] = weakref.WeakSet()
+_registered: weakref.WeakSet[Renewable] = weakref.WeakSet()
 
 
-def renew_in_children(thing: Renewable) -> None:
+def renew_in_children(owner: Renewable) -> None:
     """Reset an object in every child that is forked during its lifetime."""
-    _living.add(thing)
+    _registered.add(owner)
 
 
 class ModuleLock:
@@ -47,8 +47,8 @@ class ModuleLock:
 
 
 def _renew_all() -> None:
-    for thing in tuple(_living):
-        thing.renew()
+    for owner in tuple(_registered):
+        owner.renew()
 
 
 if hasattr(os, "register_at_fork"):  # Windows has no fork

@@ -1,8 +1,8 @@
-"""A blob or kept output as a binary file: streamed, and resumed at another node where it broke off.
+"""A blob or kept output as a binary file: streamed, and resumed at another node after a failure.
 
-A blob is named by its content, so any copy continues where another ended, to the byte; readers of
-records above notice nothing. So does an output that its job has made again, since its URL names one
-version; if the job has made another, reading fails with that cause.
+A blob is named by its content, so reading can continue at the same byte of any copy, unnoticed by
+the caller. The same holds for a recomputed output, since its URL names one version. If the job has
+produced a different version, reading fails and says so.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 
 BUFFER_BYTES = 256 * 1024
 RESUMES_WITHOUT_PROGRESS_MAX = 8
-MADE_AGAIN_S_MAX = 3600.0
-"""How long a reader waits for a job to make a lost output again."""
+RECOMPUTE_TIMEOUT_S = 3600.0
+"""How long a reader waits for a job to recompute a lost output."""
 CHECK_TIMEOUT_S = 600.0
 """For a node to find an output, and to read all of it for its checksum."""
 PAUSE_S = 0.25
@@ -37,12 +37,9 @@ class RemoteFile(io.BufferedReader):
     """Reads one blob, or a part of it, from beginning to end.
 
     Args:
-        session: How to reach the cluster.
         path: Of the blob in the REST API.
-        url: Of the blob.
-        start: First byte of the part.
         stop: End of the part, exclusive, at most the size of the blob; None for its end.
-        find_again: Returns the path anew after a failure, for bytes that may have moved.
+        relocate: Looks up the path again after a failure, for bytes that may have moved.
 
     Attributes:
         url: The URL that tags contain.
@@ -57,15 +54,14 @@ class RemoteFile(io.BufferedReader):
         *,
         start: int = 0,
         stop: int | None = None,
-        find_again: Callable[[], str] | None = None,
+        relocate: Callable[[], str] | None = None,
     ) -> None:
-        super().__init__(_Stream(session, path, start, stop, find_again), BUFFER_BYTES)
+        super().__init__(_Stream(session, path, start, stop, relocate), BUFFER_BYTES)
         self.url = url or blob_url(path.rpartition("/")[2])
         self._name = self.url
 
     @property
     def name(self) -> str:
-        """As above."""
         return self._name
 
     @name.setter
@@ -80,7 +76,7 @@ class RemoteFile(io.BufferedReader):
 
 
 class _Stream(io.RawIOBase):
-    """The bytes of one blob, over as many answers as it takes."""
+    """The bytes of one blob, from as many responses as it takes."""
 
     def __init__(
         self,
@@ -88,15 +84,15 @@ class _Stream(io.RawIOBase):
         path: str,
         start: int,
         stop: int | None,
-        find_again: Callable[[], str] | None,
+        relocate: Callable[[], str] | None,
     ) -> None:
         self._session = session
-        self._find_again = find_again
+        self._relocate = relocate
         self._path = path
         self._position = start
         self._stop = stop
         self._size = stop
-        self._answer = ExitStack()
+        self._exit_stack = ExitStack()
         self._response: HTTPResponse | None = None
         self._resumes = 0
 
@@ -121,7 +117,7 @@ class _Stream(io.RawIOBase):
                 self._position += count
                 self._resumes = 0
                 return count
-            self._break_off()
+            self._prepare_retry()
         self._end()
         return 0
 
@@ -136,43 +132,43 @@ class _Stream(io.RawIOBase):
             whole = not self._position and self._stop is None
             headers = {} if whole else {"Range": f"bytes={self._position}-{last}"}
             try:
-                self._response = self._answer.enter_context(
+                self._response = self._exit_stack.enter_context(
                     self._session.stream("GET", self._path, headers=headers)
                 )
             except Unavailable:
-                if self._find_again is None or self._position == self._size:
+                if self._relocate is None or self._position == self._size:
                     raise
-                self._break_off()
+                self._prepare_retry()
                 continue
             length = int(self._response.headers.get("Content-Length", "0"))
             self._size = self._position + length
         return self._response
 
-    def _break_off(self) -> None:
+    def _prepare_retry(self) -> None:
         if self._position == self._size:
             return
         self._end()
         self._resumes += 1
         if self._resumes > RESUMES_WITHOUT_PROGRESS_MAX:
             raise NoCluster(f"no node of the cluster could send {self._path} completely")
-        if self._find_again is not None:
-            self._path = self._find_again()
+        if self._relocate is not None:
+            self._path = self._relocate()
 
     def _end(self) -> None:
         self._response = None
-        self._answer.close()
+        self._exit_stack.close()
 
 
 def open_kept(session: Session, url: str) -> RemoteFile:
-    """Open a `job://` URL. Raises NotFound when its bytes cannot be had again, and Unavailable."""
+    """Open a `job://` URL. Raises NotFound if it cannot be recomputed, and Unavailable."""
     has_version = "@" in url.partition("://")[2].partition("/")[0]
-    find_again = (lambda: _find(session, url)) if has_version else None
-    return RemoteFile(session, _find(session, url), url, find_again=find_again)
+    relocate = (lambda: _find(session, url)) if has_version else None
+    return RemoteFile(session, _find(session, url), url, relocate=relocate)
 
 
 def _find(session: Session, url: str) -> str:
     """The path of an output's bytes, once it can be read."""
-    query, deadline = {"url": url, "pending": 1}, time.monotonic() + MADE_AGAIN_S_MAX
+    query, deadline = {"url": url, "pending": 1}, time.monotonic() + RECOMPUTE_TIMEOUT_S
     while time.monotonic() < deadline:
         found = session.call(
             "GET", "/api/v1/outputs", OutputView, query=query, timeout_s=CHECK_TIMEOUT_S
@@ -181,6 +177,6 @@ def _find(session: Session, url: str) -> str:
             return found.path
         time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
     raise Unavailable(
-        f"{url} is lost, and its job has not made it again within {MADE_AGAIN_S_MAX:.0f} s: see "
+        f"{url} is lost, and its job has not made it again within {RECOMPUTE_TIMEOUT_S:.0f} s: see "
         "the job's events, and read it again later"
     )

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, BinaryIO
 import msgspec
 
 from peerdisco.client.transport.connection import NETWORK_ERRORS, Connection, length_of
-from peerdisco.client.transport.liveness import SILENT_S, Vanished
+from peerdisco.client.transport.liveness import DEAD_AFTER_S, NodeUnresponsive
 from peerdisco_webui.rest.messages import UPLOAD_HEADER, UploadView
 
 if TYPE_CHECKING:
@@ -30,24 +30,24 @@ if TYPE_CHECKING:
 RESUMABLE_BYTES_MIN = 4 << 20
 """Shorter bodies are simply sent again."""
 RESUMES_WITHOUT_PROGRESS_MAX = 3
-ASK_TIMEOUT_S = 5.0
-ASK_PAUSE_S = 0.5
-ASK_PATIENCE_S_MAX = 120.0
-"""How long at most a node is asked that does not answer; it keeps an upload for longer."""
+QUERY_TIMEOUT_S = 5.0
+QUERY_PAUSE_S = 0.5
+QUERY_WAIT_S_MAX = 120.0
+"""Maximum time to retry a node that does not respond; it keeps an upload for longer."""
 
 _BROKEN = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT)
-"""The node heard nothing for too long; when going on also: it gave up, or has other bytes."""
+"""The node timed out; when resuming also: it dropped the upload, or expects another offset."""
 
 Attempt = Callable[["Request"], tuple[Connection, HTTPResponse]]
 
 
 def send(attempt: Attempt, request: Request) -> tuple[Connection, HTTPResponse]:
-    """The node's answer to a put of a blob. Raises one of NETWORK_ERRORS."""
+    """Upload a blob and return the node's response. Raises one of NETWORK_ERRORS."""
     body = request.body
     with io.BytesIO(body) if isinstance(body, bytes) else body() as content:
         start, total = content.tell(), length_of(content)
 
-        def rest(offset: int) -> Callable[[], AbstractContextManager[BinaryIO]]:
+        def body_from(offset: int) -> Callable[[], AbstractContextManager[BinaryIO]]:
             """The body from an offset; it stays open for the next attempt."""
 
             def opened() -> AbstractContextManager[BinaryIO]:
@@ -57,18 +57,18 @@ def send(attempt: Attempt, request: Request) -> tuple[Connection, HTTPResponse]:
             return opened
 
         if total < RESUMABLE_BYTES_MIN:
-            small = body if isinstance(body, bytes) else rest(0)
+            small = body if isinstance(body, bytes) else body_from(0)
             return attempt(replace(request, body=small))
         name = secrets.token_hex(16)
         headers = {**request.headers, UPLOAD_HEADER: name}
-        putting = replace(request, body=rest(0), headers=headers, fresh=True)
+        put = replace(request, body=body_from(0), headers=headers, fresh=True)
         upload = replace(request, path=f"/api/v1/uploads/{name}", fresh=True)
-        began = time.monotonic()
+        started = time.monotonic()
         reached = resumes = 0
         while True:
             try:
-                connection, response = attempt(putting)
-                if response.status not in (_BROKEN if putting.method == "PUT" else _BROKEN[:1]):
+                connection, response = attempt(put)
+                if response.status not in (_BROKEN if put.method == "PUT" else _BROKEN[:1]):
                     return connection, response
                 connection.close()
                 broken: Exception = ConnectionError(
@@ -79,40 +79,40 @@ def send(attempt: Attempt, request: Request) -> tuple[Connection, HTTPResponse]:
             if content.tell() == start:
                 raise broken  # nothing was sent, so try the next node
             # Restarting the upload takes as long as it took so far: waiting longer does not pay.
-            patience_s = time.monotonic() - began
-            if isinstance(broken, Vanished):
-                patience_s -= 2 * SILENT_S  # for so long it was not sent but waited
-                if patience_s < 0:
+            wait_s = time.monotonic() - started
+            if isinstance(broken, NodeUnresponsive):
+                wait_s -= 2 * DEAD_AFTER_S  # this time was spent waiting, not sending
+                if wait_s < 0:
                     raise broken
             elif isinstance(broken, TimeoutError):
-                patience_s -= request.timeout_s
-            size = _ask(attempt, upload, patience_s)
+                wait_s -= request.timeout_s
+            size = _received_bytes(attempt, upload, wait_s)
             if size is None or resumes == RESUMES_WITHOUT_PROGRESS_MAX:
                 raise broken
-            # With all bytes there, the node makes its copies, for however long that takes.
+            # A node that has all bytes is replicating them, which may take any time.
             resumes = 0 if size > reached or size == total else resumes + 1
             reached = size
             path = f"{upload.path}?offset={size}"
-            putting = replace(upload, method="PUT", path=path, body=rest(size))
+            put = replace(upload, method="PUT", path=path, body=body_from(size))
 
 
-def _ask(attempt: Attempt, upload: Request, patience_s: float) -> int | None:
-    """How many bytes the node has; None when it does not answer, or knows nothing of them."""
-    asking = replace(upload, method="POST", body=b"", timeout_s=ASK_TIMEOUT_S)
-    deadline = time.monotonic() + min(patience_s, ASK_PATIENCE_S_MAX)
+def _received_bytes(attempt: Attempt, upload: Request, wait_s: float) -> int | None:
+    """How many bytes the node has; None if it does not respond or does not know the upload."""
+    query = replace(upload, method="POST", body=b"", timeout_s=QUERY_TIMEOUT_S)
+    deadline = time.monotonic() + min(wait_s, QUERY_WAIT_S_MAX)
     while True:
         try:
-            connection, response = attempt(asking)
+            connection, response = attempt(query)
             try:
                 data = response.read()
             finally:
                 connection.close()
         except ConnectionRefusedError:
-            return None  # the node has ended, and what it had of the body with it
+            return None  # the node has stopped, and its partial upload is lost
         except NETWORK_ERRORS:
             if time.monotonic() > deadline:
                 return None
-            threading.Event().wait(ASK_PAUSE_S)
+            threading.Event().wait(QUERY_PAUSE_S)
             continue
         if response.status != HTTPStatus.OK:
             return None

@@ -44,7 +44,7 @@ from peerdisco.client.transport.connection import (
     pinned_context,
 )
 from peerdisco.client.transport.forking import renew_in_children
-from peerdisco.client.transport.liveness import HealthCheck, Vanished
+from peerdisco.client.transport.liveness import HealthCheck, NodeUnresponsive
 from peerdisco_common.backoff import Backoff
 from peerdisco_webui.rest.messages import PROTECTED_TAG, MemberList, MemberState, Problem
 
@@ -53,43 +53,43 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-ANSWER_TIMEOUT_S = 30.0
-"""Without a byte of its answer for this long a node counts as dead, however healthy it is."""
-PATIENCE_FIRST_S = 2.0
-"""How long a cluster that never answered is tried."""
-PATIENCE_S = 30.0
-"""How long a cluster that did answer is tried, over all its nodes."""
+RESPONSE_TIMEOUT_S = 30.0
+"""Idle timeout of a response; it applies even if the node passes its health checks."""
+FIRST_CONTACT_TIMEOUT_S = 2.0
+"""How long to retry a cluster that has never responded."""
+RETRY_TIMEOUT_S = 30.0
+"""How long to retry, over all its nodes, a cluster that has responded before."""
 PAUSE_FIRST_S, PAUSE_MAX_S = 0.05, 1.0
 TIMEOUT_MIN_S = 0.1
-"""What a node has for its answer at least, however little patience is left."""
-LEARN_AGAIN_S = 30.0
-LEARN_TIMEOUT_S = 5.0
+"""Minimum timeout of an attempt, however near the request's deadline is."""
+DISCOVERY_INTERVAL_S = 30.0
+DISCOVERY_TIMEOUT_S = 5.0
 PEERS_MAX = 64
 IDLE_CONNECTIONS_MAX = 8
 STATUS_BUSY, STATUS_FULL = 503, 507
 CLUSTER_HEADER = "X-Peerdisco-Cluster"
 TEXT_BYTES_MAX = 1000
-"""Of a refusal that is no JSON."""
+"""Maximum length of an error message taken from a response that is not JSON."""
 
 
-class _Foreign(ConnectionError):
-    """Another cluster answers at this address now."""
+class _OtherCluster(ConnectionError):
+    """Another cluster responds at this address now."""
 
 
-class _Silent(TimeoutError):
-    """A kept connection is dead, which says nothing of the node: this machine may have moved."""
+class _StaleConnection(TimeoutError):
+    """A pooled connection timed out. The node may be fine: this machine may have moved networks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What is sent to one node after the other, until one answers.
+    """A request, which is sent to one node after the other until one responds.
 
     Attributes:
         resumable: Whether a node may be sent the rest of the body when the connection broke.
-        streamed: Whether the answer's body is read later; else a node that does not send all of it
-            has not answered.
-        fresh: Whether it needs a new connection: a kept one may be closed already.
-        patience_s: For all nodes together, if its caller has less than the session.
+        streamed: Whether the caller reads the response's body. Otherwise it is read at once, and a
+            truncated body counts as a failure of the node.
+        fresh: Whether it needs a new connection, since a pooled one may be dead.
+        total_timeout_s: For all attempts together; can only shorten the session's retries.
     """
 
     method: str
@@ -100,36 +100,35 @@ class Request:
     resumable: bool = False
     streamed: bool = False
     fresh: bool = False
-    patience_s: float = math.inf
+    total_timeout_s: float = math.inf
 
 
 class Session:
     """Talks to one cluster. Threads may share it.
 
     Args:
-        target: Where to start.
-        patience_s: How long to retry once the cluster has responded.
+        retry_timeout_s: How long to retry once the cluster has responded.
 
     Attributes:
-        is_replaced: Whether another cluster answered when this one was asked last.
+        is_replaced: Whether another cluster responded to the latest request.
     """
 
-    def __init__(self, target: Target, *, patience_s: float = PATIENCE_S) -> None:
+    def __init__(self, target: Target, *, retry_timeout_s: float = RETRY_TIMEOUT_S) -> None:
         self.target = target
-        self._patience_s = patience_s
+        self._retry_timeout_s = retry_timeout_s
         self._addresses = list(target.addresses)
         self._idle: list[Connection] = []
         self._context: ssl.SSLContext | None = None
         self._cluster = ""
         self.is_replaced = False
-        self._is_wait_told = False
-        self._learned_at = float("-inf")
+        self._has_warned = False
+        self._discovered_at = float("-inf")
         self.renew()
         weakref.finalize(self, _close_all, self._idle)
         renew_in_children(self)
 
     def renew(self) -> None:
-        """Let go of all connections, see `forking.py`; what is known of the cluster stays."""
+        """Drop all connections, but keep the known addresses; see `forking.py`."""
         self._lock = threading.Lock()
         self._interrupt = threading.Event()
         _close_all(self._idle)
@@ -144,19 +143,19 @@ class Session:
         self,
         method: str,
         path: str,
-        answer: type[T],
+        response_type: type[T],
         *,
         query: Mapping[str, object] | None = None,
         value: object = None,
         body: Body = b"",
         headers: Mapping[str, str] | None = None,
-        timeout_s: float = ANSWER_TIMEOUT_S,
-        patience_s: float = math.inf,
+        timeout_s: float = RESPONSE_TIMEOUT_S,
+        total_timeout_s: float = math.inf,
         resumable: bool = False,
     ) -> T:
-        """One request whose answer is a Struct; `value` is sent as JSON, `body` as it is.
+        """One request whose response is a Struct; `value` is sent as JSON, `body` as it is.
 
-        `patience_s` can shorten that of the session. A `resumable` request puts a blob,
+        `total_timeout_s` can shorten the session's retries. A `resumable` request uploads a blob,
         see `resuming.py`.
 
         Raises NoCluster, Unavailable, NotFound or Refused.
@@ -168,14 +167,14 @@ class Session:
         if query:
             path += "?" + urlencode(query)
         request = Request(
-            method, path, body, all_headers, timeout_s, resumable, patience_s=patience_s
+            method, path, body, all_headers, timeout_s, resumable, total_timeout_s=total_timeout_s
         )
-        with self._answer(request) as response:
+        with self._response(request) as response:
             status, data = response.status, response.read()
-        if answer is NoneType:
-            return answer()
+        if response_type is NoneType:
+            return response_type()
         try:
-            return msgspec.json.decode(data, type=answer)
+            return msgspec.json.decode(data, type=response_type)
         except msgspec.MsgspecError as error:
             raise Refused(
                 status, f"cannot decode the response; the node may run a newer version ({error})"
@@ -190,17 +189,17 @@ class Session:
         value: object = None,
         headers: Mapping[str, str] | None = None,
     ) -> None:
-        """One request without an answer; `value` is sent as JSON. Raises like `call`."""
+        """One request whose response has no body; `value` is sent as JSON. Raises like `call`."""
         self.call(method, path, NoneType, query=query, value=value, headers=headers)
 
     @contextmanager
     def stream(
         self, method: str, path: str, *, headers: Mapping[str, str] | None = None
     ) -> Iterator[HTTPResponse]:
-        """The successful answer to a request without a body, to be read inside the block."""
-        full = self._headers(headers)
-        request = Request(method, path, b"", full, ANSWER_TIMEOUT_S, streamed=True)
-        with self._answer(request) as response:
+        """The successful response to a request without a body, to be read inside the block."""
+        all_headers = self._headers(headers)
+        request = Request(method, path, b"", all_headers, RESPONSE_TIMEOUT_S, streamed=True)
+        with self._response(request) as response:
             yield response
 
     def close(self) -> None:
@@ -214,12 +213,12 @@ class Session:
             "Accept": "application/json",
             **(more or {}),
             "Content-Type": "application/octet-stream",
-            **self._plain_headers(),
+            **self._authorization(),
         }
 
     @contextmanager
-    def _answer(self, request: Request) -> Iterator[HTTPResponse]:
-        """The successful answer; a connection that was read to the end is kept."""
+    def _response(self, request: Request) -> Iterator[HTTPResponse]:
+        """The successful response; its connection returns to the pool if it was read to the end."""
         connection, response = self._send(request)
         complete = False
         try:
@@ -227,23 +226,23 @@ class Session:
             complete = response.isclosed()
         finally:
             if complete and not response.will_close:
-                self._give_back(connection)
+                self._release(connection)
             else:
                 connection.close()
 
     def _send(self, request: Request) -> tuple[Connection, HTTPResponse]:
-        """Try every node, again and again while there is patience."""
+        """Try each node in turn, and repeat with backoff until the timeout."""
         started = time.monotonic()
-        ends = started + request.patience_s
+        deadline = started + request.total_timeout_s
         backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S)
         last: Refused | None = None
         while True:
             failures: dict[Address, Exception] = {}
-            wrong: WrongCluster | None = None
+            wrong_cluster: WrongCluster | None = None
             busy: Refused | None = None
             full: Refused | None = None
             for address in self.addresses:
-                left = ends - time.monotonic()
+                left = deadline - time.monotonic()
                 if left <= 0 and (failures or busy):
                     break
                 timeout_s = min(request.timeout_s, max(left, TIMEOUT_MIN_S))
@@ -252,7 +251,7 @@ class Session:
                         address, replace(request, timeout_s=timeout_s)
                     )
                 except WrongCluster as error:
-                    wrong = error
+                    wrong_cluster = error
                     continue
                 except NETWORK_ERRORS as error:
                     failures[address] = error
@@ -270,60 +269,64 @@ class Session:
                 else:
                     raise refusal
             if full is not None and busy is None:
-                raise full  # the nodes that answer have no space, and waiting makes none
-            if wrong is not None and not failures and busy is None:
-                raise wrong
+                raise full  # all responding nodes are out of space; waiting will not help
+            if wrong_cluster is not None and not failures and busy is None:
+                raise wrong_cluster
             kinds = set(map(type, failures.values()))
-            words = "; ".join(map(self._words, failures, failures.values()))
-            self.is_replaced = _Foreign in kinds
-            if kinds == {_Foreign} and busy is None:
-                raise WrongCluster(f"{words}. A new Job, DDFS or connect() will use that one.")
-            known = self._cluster or busy
-            patience = self._patience_s if known else min(self._patience_s, PATIENCE_FIRST_S)
+            reason = "; ".join(map(self._describe, failures, failures.values()))
+            self.is_replaced = _OtherCluster in kinds
+            if kinds == {_OtherCluster} and busy is None:
+                raise WrongCluster(f"{reason}. A new Job, DDFS or connect() will use that one.")
+            retry_s = self._retry_timeout_s
+            if not self._cluster and busy is None:
+                retry_s = min(retry_s, FIRST_CONTACT_TIMEOUT_S)
             now = time.monotonic()
-            if now >= ends or (now - started > patience and _Silent not in kinds):
+            if now >= deadline or (now - started > retry_s and _StaleConnection not in kinds):
                 if last is not None:
                     raise Unavailable(
                         f"the cluster cannot handle the request at the moment: {last}"
                     )
-                if now >= ends and any(isinstance(e, TimeoutError) for e in failures.values()):
-                    raise Unavailable(f"no response within {request.patience_s:.3g} s ({words})")
-                raise wrong or NoCluster(
-                    f"no node responds ({words}). Start one with `peerdisco`, or set "
+                if now >= deadline and any(isinstance(e, TimeoutError) for e in failures.values()):
+                    raise Unavailable(
+                        f"no response within {request.total_timeout_s:.3g} s ({reason})"
+                    )
+                raise wrong_cluster or NoCluster(
+                    f"no node responds ({reason}). Start one with `peerdisco`, or set "
                     "PEERDISCO to the address of one."
                 )
-            if _Silent in kinds:
-                request = replace(request, fresh=True)  # other threads may keep dead ones
-            self._interrupt.wait(min(backoff.next(), ends - now))
+            if _StaleConnection in kinds:
+                # Other threads may return more dead connections to the pool.
+                request = replace(request, fresh=True)
+            self._interrupt.wait(min(backoff.next(), deadline - now))
 
-    def _words(self, address: Address, error: Exception) -> str:
-        # Without the system's number for it.
-        words = getattr(error, "strerror", None) or str(error) or type(error).__name__
+    def _describe(self, address: Address, error: Exception) -> str:
+        # `strerror` omits the error number.
+        reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
         if isinstance(error, http.client.RemoteDisconnected) and not self.target.fingerprint:
-            words = "closed the connection; if that node uses TLS, use its client string"
-        return f"{format_address(address)}: {words}"
+            reason = "closed the connection; if that node uses TLS, use its client string"
+        return f"{format_address(address)}: {reason}"
 
     def _attempt(self, address: Address, request: Request) -> tuple[Connection, HTTPResponse]:
-        """One attempt at one node. A kept connection that the node has closed gets a second."""
+        """One attempt at one node. A pooled connection that was closed is replaced."""
         if request.resumable:
             once = replace(request, resumable=False)
             return resuming.send(functools.partial(self._attempt, address), once)
-        kept = None if request.fresh else self._take(address)
-        if kept is not None:
+        pooled = None if request.fresh else self._take(address)
+        if pooled is not None:
             try:
-                return kept, self._exchange(kept, request)
-            except Vanished:
+                return pooled, self._exchange(pooled, request)
+            except NodeUnresponsive:
                 raise
             except TimeoutError as error:
                 self._close_idle(address)
-                raise _Silent(str(error)) from error
+                raise _StaleConnection(str(error)) from error
             except NETWORK_ERRORS:
                 pass
         connection = Connection(address, self._context_for(address))
         return connection, self._exchange(connection, request)
 
     def _exchange(self, connection: Connection, request: Request) -> HTTPResponse:
-        """An answer by our cluster, or its head; closes the connection on any failure."""
+        """A response from our cluster, or its head; closes the connection on any failure."""
         try:
             response = connection.exchange(
                 request.method,
@@ -342,18 +345,18 @@ class Session:
         return response
 
     def _check(self, known_as: Address, address: Address) -> HealthCheck:
-        """Begins to look after a node that leaves a call waiting."""
+        """A health check for a node that keeps a call waiting."""
         connection = Connection(address, self._context_for(known_as))
-        return HealthCheck(connection, functools.partial(self._leave, known_as))
+        return HealthCheck(connection, functools.partial(self._demote, known_as))
 
-    def _leave(self, address: Address) -> bool:
-        """Prefer all others to a node that has vanished; False when no other is known."""
+    def _demote(self, address: Address) -> bool:
+        """Move a dead node to the end of the list; False if no other node is known."""
         with self._lock:
             if others := self._others(address):
                 self._addresses = [*others, address]
                 return True
-            is_told, self._is_wait_told = self._is_wait_told, True
-        if not is_told:
+            has_warned, self._has_warned = self._has_warned, True
+        if not has_warned:
             sys.stderr.write(
                 f"peerdisco: still waiting for {format_address(address)}, which does not "
                 "respond; no other node is known\n"
@@ -364,7 +367,7 @@ class Session:
         cluster = response.headers.get(CLUSTER_HEADER, "")
         if cluster and self._cluster not in ("", cluster):
             response.close()
-            raise _Foreign("belongs to another cluster")
+            raise _OtherCluster("belongs to another cluster")
         self._cluster = self._cluster or cluster
 
     def _context_for(self, address: Address) -> ssl.SSLContext | None:
@@ -386,8 +389,8 @@ class Session:
                 self._idle.remove(connection)
         _close_all(idle)
 
-    def _give_back(self, connection: Connection) -> None:
-        connection.rest()
+    def _release(self, connection: Connection) -> None:
+        connection.reset()
         with self._lock:
             if len(self._idle) < IDLE_CONNECTIONS_MAX:
                 self._idle.append(connection)
@@ -396,20 +399,20 @@ class Session:
 
     def _succeeded(self, address: Address) -> None:
         """Prefer this node from now on, and update the list of nodes."""
-        self.is_replaced = self._is_wait_told = False
+        self.is_replaced = self._has_warned = False
         now = time.monotonic()
         with self._lock:
             moved = self._addresses[0] != address
             if moved:
                 self._addresses = [address, *self._others(address)]
-            if not moved and now < self._learned_at + LEARN_AGAIN_S:
+            if not moved and now < self._discovered_at + DISCOVERY_INTERVAL_S:
                 return
-            self._learned_at = now
-        self._learn(address)
+            self._discovered_at = now
+        self._discover(address)
 
-    def _learn(self, address: Address) -> None:
-        """Ask for the members; when that fails, the next answer is another chance."""
-        request = Request("GET", "/api/v1/members", b"", self._plain_headers(), LEARN_TIMEOUT_S)
+    def _discover(self, address: Address) -> None:
+        """Fetch the list of members. A failure is ignored: a later request tries again."""
+        request = Request("GET", "/api/v1/members", b"", self._authorization(), DISCOVERY_TIMEOUT_S)
         try:
             connection, response = self._attempt(address, request)
         except NETWORK_ERRORS:
@@ -421,16 +424,16 @@ class Session:
         except (*NETWORK_ERRORS, msgspec.MsgspecError):
             connection.close()
             return
-        self._give_back(connection)
+        self._release(connection)
 
-    def _adopt(self, address: Address, answer: MemberList) -> None:
-        """Know the nodes that are up, and try them before others; a peer's loopback is not ours.
+    def _adopt(self, address: Address, member_list: MemberList) -> None:
+        """Add the live nodes, ahead of the others; ignore a remote node's loopback addresses.
 
-        Where nodes come and go, a program may outlive all that it began with.
+        A long-running program may outlive all the nodes that it started with.
         """
         up = (MemberState.ALIVE, MemberState.SUSPECT)
-        found = [parse_http(member.http) for member in answer.members if member.state in up]
-        living = {
+        found = [parse_http(member.http) for member in member_list.members if member.state in up]
+        live = {
             other: None
             for other in found
             if other is not None and (not is_loopback(other[0]) or is_loopback(address[0]))
@@ -438,20 +441,20 @@ class Session:
         named = self.target.addresses
         with self._lock:
             known = (address, *self._addresses)
-            others = [*self._others(address), *(each for each in living if each not in known)]
-            others.sort(key=lambda each: 0 if each in living else 1 + (each not in named))
+            others = [*self._others(address), *(each for each in live if each not in known)]
+            others.sort(key=lambda each: 0 if each in live else 1 + (each not in named))
             self._addresses = [address, *others][:PEERS_MAX]
 
     def _others(self, address: Address) -> list[Address]:
         return [other for other in self._addresses if other != address]
 
-    def _plain_headers(self) -> dict[str, str]:
+    def _authorization(self) -> dict[str, str]:
         token = self.target.token
         return {"Authorization": f"Bearer {token}"} if token else {}
 
 
 def _close_all(connections: list[Connection]) -> None:
-    """Also called when a session is forgotten, and when the program ends."""
+    """Also called when a session is garbage collected, and when the program ends."""
     while connections:
         connections.pop().close()
 

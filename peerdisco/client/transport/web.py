@@ -1,4 +1,4 @@
-"""Documents of the web, as a program reads them itself: what a node does in `execution/http.py`."""
+"""Downloads `http(s)://` URLs in the client; nodes do the same in `execution/http.py`."""
 
 from __future__ import annotations
 
@@ -27,23 +27,23 @@ def download(url: str, timeout_s: float) -> tuple[IO[bytes], int]:
 
 
 def open_web(url: str, timeout_s: float) -> HTTPResponse:
-    """The answer at an `http(s)://` URL. Raises OSError and ValueError."""
-    place = parsed(url)
+    """The response from an `http(s)://` URL. Raises OSError and ValueError."""
+    target = parsed(url)
     opener = urllib.request.build_opener(_Proxies)
     try:
-        return cast("HTTPResponse", opener.open(str(place), timeout=timeout_s))
+        return cast("HTTPResponse", opener.open(str(target), timeout=timeout_s))
     except urllib.error.URLError as error:
-        if is_answer := isinstance(error, urllib.error.HTTPError):
+        if is_response := isinstance(error, urllib.error.HTTPError):
             error.close()
-        cause = error if is_answer or isinstance(error.reason, str) else error.reason
-        raise OSError(reason_of(cause) + by_way_of(proxy_for(place))) from error
+        cause = error if is_response or isinstance(error.reason, str) else error.reason
+        raise OSError(reason_of(cause) + by_way_of(proxy_for(target))) from error
 
 
 class _Download(io.RawIOBase):
-    """The body of an answer, which `http.client` itself lets end early without a word."""
+    """The body of a response. Unlike `http.client`, it raises if the body is truncated."""
 
-    def __init__(self, answer: HTTPResponse, url: str) -> None:
-        self._answer = answer
+    def __init__(self, response: HTTPResponse, url: str) -> None:
+        self._response = response
         self._url = url
 
     def readable(self) -> bool:
@@ -51,30 +51,30 @@ class _Download(io.RawIOBase):
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
         try:
-            count = self._answer.readinto(buffer)
+            count = self._response.readinto(buffer)
         except HTTPException as error:
             raise ConnectionResetError(
                 f"the transfer of {self._url} was interrupted: {error}"
             ) from error
-        if not count and self._answer.length:
+        if not count and self._response.length:
             raise ConnectionResetError(
-                f"the transfer of {self._url} ended {self._answer.length} bytes early"
+                f"the transfer of {self._url} ended {self._response.length} bytes early"
             )
         return count
 
     def close(self) -> None:
-        self._answer.close()
+        self._response.close()
         super().close()
 
 
 class _Proxies(urllib.request.ProxyHandler):
-    """Asks for each URL on the way which proxy leads there."""
+    """Chooses the proxy for each URL, including the targets of redirects."""
 
     def __init__(self) -> None:
         super().__init__(dict.fromkeys(("http", "https"), ""))
 
-    def proxy_open(self, req: urllib.request.Request, proxy: str, type: str) -> Any:  # noqa: A002 - as it is called
-        """The answer by way of a proxy, or None."""
+    def proxy_open(self, req: urllib.request.Request, proxy: str, type: str) -> Any:  # noqa: A002 - urllib's name
+        """The response through a proxy, or None."""
         del proxy  # the same for all URLs
         found = proxy_for(URL(req.full_url, encoded=True))
         return super().proxy_open(req, str(found), type) if found else None

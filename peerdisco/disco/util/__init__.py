@@ -145,7 +145,7 @@ def inputexpand(input: Any, **_: Any) -> list[Any]:  # noqa: A002 - Disco's name
 def deref(inputs: Iterable[Any], resolve: bool = False) -> Iterator[list[str]]:
     """The URLs of the replicas of each input; with `resolve`, as HTTP URLs."""
     cluster = connect()
-    for replicas in indexes.unfolded(cluster, inputlist(inputs)):
+    for replicas in indexes.expand_indexes(cluster, inputlist(inputs)):
         yield indexes.resolved(cluster, replicas) if resolve else replicas
 
 

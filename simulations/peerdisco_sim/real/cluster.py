@@ -101,7 +101,7 @@ class RealCluster:
         else:
             mark = fingerprint(self._authority.public_bytes(Encoding.DER))
             target = Target(addresses, mark, self._grant)
-        return Rest(Session(target, patience_s=RETRY_FOR_S))
+        return Rest(Session(target, retry_timeout_s=RETRY_FOR_S))
 
     def ask(self, daemon: Daemon, path: str, response_type: type[T]) -> T:
         """The response of one daemon to a GET. Raises OSError when there is none."""

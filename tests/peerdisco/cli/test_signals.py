@@ -6,7 +6,7 @@ import sys
 
 BLOCKED = """
 import os, signal, threading
-from peerdisco.cli.signals import ended_in_order
+from peerdisco.cli.signals import exit_on_signals
 
 def signalled():  # a signal that another thread gets does not interrupt the read
     reading.wait()
@@ -15,7 +15,7 @@ def signalled():  # a signal that another thread gets does not interrupt the rea
 reading = threading.Event()
 threading.Thread(target=signalled, daemon=True).start()
 try:
-    with ended_in_order():
+    with exit_on_signals():
         reading.set()
         os.read(os.pipe()[0], 1)
 finally:

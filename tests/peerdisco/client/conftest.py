@@ -34,7 +34,7 @@ def strangers(whole_node, monkeypatch):
 @pytest.fixture
 def cluster(servers):
     """Knows only the address of the first node."""
-    made = Cluster(Session(parse_target(servers.addresses[0]), patience_s=0.5))
+    made = Cluster(Session(parse_target(servers.addresses[0]), retry_timeout_s=0.5))
     yield made
     made.session.close()
 

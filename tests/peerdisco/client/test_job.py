@@ -293,7 +293,7 @@ def test_waiting_outlives_an_overload_that_began_with_the_job(cluster, monkeypat
         return await wait(api, name, since, timeout_s)
 
     monkeypatch.setattr(JobsApi, "wait", busy)
-    monkeypatch.setattr(job.cluster.session, "_patience_s", 0.0)
+    monkeypatch.setattr(job.cluster.session, "_retry_timeout_s", 0.0)
     assert len(job.wait()) == 1
     assert asked
 

@@ -99,7 +99,7 @@ def cable(servers):
 @pytest.fixture
 def both(servers, cable, monkeypatch):
     """A cluster whose first node is behind the cable."""
-    monkeypatch.setattr(session, "ANSWER_TIMEOUT_S", LONG_S)
+    monkeypatch.setattr(session, "RESPONSE_TIMEOUT_S", LONG_S)
     made = Cluster(Session(parse_target(f"{cable.address},{servers.addresses[1]}")))
     yield made
     made.session.close()
@@ -156,7 +156,7 @@ def test_a_slow_node_gets_a_request_once(both, puts):
 
 
 def test_an_unresponsive_single_node_is_named_in_the_error(cable, capsys):
-    alone = Session(parse_target(cable.address), patience_s=0.0)
+    alone = Session(parse_target(cable.address), retry_timeout_s=0.0)
     cable.plugged.clear()
     threading.Timer(6, cable.plugged.set).start()
     assert alone.call("GET", "/api/v1/members", MemberList).members

@@ -42,10 +42,10 @@ def test_a_program_may_outlive_all_nodes_it_started_with(cluster, monkeypatch):
     for number in range(200):
         gone = msgspec.structs.replace(there, http=f"10.0.0.{number}:8989")
         monkeypatch.setattr(ClusterApi, "members", lambda _, gone=gone: [here, gone])
-        cluster.session._learned_at = float("-inf")
+        cluster.session._discovered_at = float("-inf")
         cluster.status()
     monkeypatch.setattr(ClusterApi, "members", lambda _: [here, there])
-    cluster.session._learned_at = float("-inf")
+    cluster.session._discovered_at = float("-inf")
     cluster.status()
     assert cluster.session.addresses[1] == parse_target(there.http).addresses[0]
     assert len(cluster.session.addresses) <= PEERS_MAX
@@ -60,7 +60,7 @@ def test_a_dead_address_in_the_list_is_skipped(servers):
 
 def test_the_error_without_any_node_lists_the_addresses():
     port = a_free_port()
-    session = Session(parse_target(f"127.0.0.1:{port}"), patience_s=0.1)
+    session = Session(parse_target(f"127.0.0.1:{port}"), retry_timeout_s=0.1)
     with pytest.raises(NoCluster, match=f"127.0.0.1:{port}.*PEERDISCO") as caught:
         Cluster(session).status()
     assert caught.value.exit_code == 4
@@ -69,7 +69,7 @@ def test_the_error_without_any_node_lists_the_addresses():
 def test_a_node_of_another_cluster_is_skipped(nodes, servers, strangers):
     """An address may belong to another cluster by now."""
     target = parse_target(f"{servers.addresses[0]},{strangers.addresses[0]}")
-    cluster = Cluster(Session(target, patience_s=0.5))
+    cluster = Cluster(Session(target, retry_timeout_s=0.5))
     assert cluster.status().facts.cluster == nodes[0].node.identity.secret.cluster_id
     servers.stop(0)
     servers.stop(1)
@@ -147,11 +147,13 @@ class StubNode(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def session_to(stub, over, kind=Session, patience_s=0.1):
+def session_to(stub, over, kind=Session, retry_timeout_s=0.1):
     """A session with such a node; at the end `over` frees requests that wait for it."""
     with ThreadingHTTPServer(("127.0.0.1", 0), stub) as node:
         threading.Thread(target=node.serve_forever).start()
-        session = kind(parse_target(f"127.0.0.1:{node.server_port}"), patience_s=patience_s)
+        session = kind(
+            parse_target(f"127.0.0.1:{node.server_port}"), retry_timeout_s=retry_timeout_s
+        )
         try:
             yield session
         finally:
@@ -209,7 +211,7 @@ def test_a_request_with_a_truncated_response_is_repeated():
             operations.append(self.headers[OPERATION_HEADER])
             self.answer(b'{"name":"t","version":7}', cut=len(operations) < 3)
 
-    with session_to(Node, threading.Event(), patience_s=9.0) as session:
+    with session_to(Node, threading.Event(), retry_timeout_s=9.0) as session:
         assert Cluster(session).append("t", [["raw://x"]]).version == 7
         assert len(operations) == 3
         assert len(set(operations)) == 1

@@ -264,8 +264,8 @@ def test_attributes_are_read_without_the_entries(ddfs, monkeypatch):
 
 
 def test_more_entries_than_fit_into_one_request_keep_their_order(ddfs, monkeypatch):
-    assert subject.STEP_BYTES_MAX < JSON_BYTES_MAX
-    monkeypatch.setattr(subject, "STEP_BYTES_MAX", 1 << 20)
+    assert subject.BATCH_BYTES_MAX < JSON_BYTES_MAX
+    monkeypatch.setattr(subject, "BATCH_BYTES_MAX", 1 << 20)
     many = [[f"raw://{number}/{'x' * 16_000}"] for number in range(80)]
     assert ddfs.tag("many", ["raw://old"]).version == 1
     assert ddfs.tag("many", many, if_version=1).version == 3

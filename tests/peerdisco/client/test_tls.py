@@ -51,7 +51,9 @@ def test_the_right_cluster_is_trusted(address, pin):
 
 def test_an_upload_resumes_although_its_old_connection_seems_open(address, pin):
     """As after a network failure that only the client noticed."""
-    session = Session(parse_target(f"pdc1.{pin}.good@{address[0]}:{address[1]}"), patience_s=0.1)
+    session = Session(
+        parse_target(f"pdc1.{pin}.good@{address[0]}:{address[1]}"), retry_timeout_s=0.1
+    )
     old = Connection(address, unchecked_context())
     old.putrequest("POST", "/api/v1/blobs")
     headers = {"X-Peerdisco": "1", "Authorization": "Bearer good", "Content-Length": "200000"}
@@ -84,7 +86,7 @@ def test_a_bad_token_is_refused(address, pin):
 
 
 def test_a_plain_http_request_gets_a_hint_about_client_strings(address):
-    cluster = Cluster(Session(Target((address,)), patience_s=0.0))
+    cluster = Cluster(Session(Target((address,)), retry_timeout_s=0.0))
     with pytest.raises(NoCluster, match="use its client string"):
         cluster.status()
 

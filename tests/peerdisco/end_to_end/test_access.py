@@ -41,7 +41,7 @@ def printed(node, label):
 
 
 def session(client_string):
-    return Cluster(Session(parse_target(client_string), patience_s=1.0))
+    return Cluster(Session(parse_target(client_string), retry_timeout_s=1.0))
 
 
 @pytest.fixture

@@ -104,7 +104,7 @@ def test_a_full_disk_loses_no_acknowledged_data(
     DDFS(connect_to(node)).push("again", [tmp_path / "kept"])
 
     assert node.process is not None
-    impatient = DDFS(Cluster(Session(parse_target(node.http), patience_s=0.1)))
+    impatient = DDFS(Cluster(Session(parse_target(node.http), retry_timeout_s=0.1)))
     started = time.monotonic()
     while node.process.poll() is None and time.monotonic() < started + 60:
         fill(small_disk / "filler")

@@ -31,7 +31,7 @@ def total(records, params):
 
 
 def impatient(node):
-    return Cluster(Session(parse_target(node.http), patience_s=3.0))
+    return Cluster(Session(parse_target(node.http), retry_timeout_s=3.0))
 
 
 def test_a_cluster_survives_one_loss_and_reads_survive_two(tmp_path, connect_to, until):
