@@ -55,8 +55,8 @@ def show(cluster: Cluster, output: Output) -> None:
         if view.awaited:
             names = ", ".join(view.awaited)
             click.echo(
-                f"Some tags are unavailable without {names}. If these nodes are lost for "
-                "good, run `peerdisco layout give-up NODE`",
+                f"Some tags are unavailable without {names}. If these nodes are lost "
+                "permanently, run `peerdisco layout give-up NODE`",
                 err=True,
             )
 
@@ -105,7 +105,7 @@ def give_up(node: str, yes: bool, cluster: Cluster, output: Output) -> None:
             click.echo(
                 "To keep the blobs that they refer to, run `peerdisco ddfs gc --hold`.", err=True
             )
-        click.confirm(f"Is {node} lost for good?", abort=True, err=True)
+        click.confirm(f"Is {node} permanently lost?", abort=True, err=True)
     _change(change, False, cluster, output)
 
 

@@ -72,7 +72,7 @@ def recover(group: str, keep: str, yes: bool, cluster: Cluster, output: Output) 
     if not yes:
         click.echo(f"{plan.name}: {plan.kept} becomes the only member;", err=True)
         click.echo(f"{plan.consequence}.", err=True)
-        click.confirm("Are the other nodes lost for good?", abort=True, err=True)
+        click.confirm("Are the other nodes permanently lost?", abort=True, err=True)
     done = cluster.recover(group, keep, confirmed=True)
     output.value(done, f"{done.name}: {done.kept} is now the only member; {done.consequence}")
 

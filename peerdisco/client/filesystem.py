@@ -343,7 +343,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         try:
             entries = self.ddfs.blobs_of(tag, ignore_missing=False)
         except NotFound as error:
-            raise BadInput(f"{tag.name} has other tags in it, and {error}") from error
+            raise BadInput(f"{tag.name} refers to other tags, and {error}") from error
         return self._parts.of(entries)
 
     def _size(self, tag: TagView) -> int | None:

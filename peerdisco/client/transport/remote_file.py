@@ -177,6 +177,6 @@ def _find(session: Session, url: str) -> str:
             return found.path
         time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
     raise Unavailable(
-        f"{url} is lost, and its job has not made it again within {RECOMPUTE_TIMEOUT_S:.0f} s: see "
+        f"{url} is lost, and its job has not recomputed it within {RECOMPUTE_TIMEOUT_S:.0f} s: see "
         "the job's events, and read it again later"
     )

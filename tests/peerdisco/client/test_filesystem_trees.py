@@ -201,6 +201,6 @@ def test_a_new_file_system_finds_the_cluster_that_replaced_another(nodes, strang
 def test_a_missing_nested_tag_is_an_error(files):
     files.pipe_file("part", b"text")
     files.ddfs.put("t", ["tag://part", "tag://gone"])
-    with pytest.raises(BadInput, match="t has other tags in it, and tag 'gone' does not exist"):
+    with pytest.raises(BadInput, match="t refers to other tags, and tag 'gone' does not exist"):
         files.cat("t")
     assert (files.info("t")["size"], files.du("")) == (None, 4)
