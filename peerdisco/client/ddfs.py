@@ -50,6 +50,7 @@ from peerdisco_common.urls import (
     OOB_TAG,
     WEB,
     blob_id,
+    has_scheme,
 )
 from peerdisco_webui.rest.disco_urls import as_disco
 from peerdisco_webui.rest.file_names import file_name, printable_name, safe_name
@@ -661,7 +662,7 @@ def _remote(url: str, tag: str) -> str:
 
     Otherwise anyone who may change the tag could make us upload any file that we can read.
     """
-    if url.startswith(REMOTE_SCHEMES):
+    if url.startswith(REMOTE_SCHEMES) and has_scheme(url):
         return url
     raise BadInput(
         f"{tag} contains {url}, but only URLs that begin with {', '.join(REMOTE_SCHEMES)} "

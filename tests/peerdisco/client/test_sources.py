@@ -119,7 +119,9 @@ def test_a_named_pipe_stays_open_to_its_writer_until_it_is_read(ddfs, tmp_path):
 
 def test_a_tag_cannot_make_a_client_upload_a_local_file(ddfs, tmp_path, puts, monkeypatch):
     (tmp_path / "secret").write_text("secret")
-    for url in (f"file://{tmp_path}/secret", f"{tmp_path}/secret"):
+    (tmp_path / "blob:").mkdir()
+    monkeypatch.chdir(tmp_path)
+    for url in (f"file://{tmp_path}/secret", f"{tmp_path}/secret", "blob:/../secret"):
         tag = AsyncMock(return_value=TagView(name="theirs", version=1, urls=((url,),)))
         monkeypatch.setattr(TagsApi, "tag", tag)
         with pytest.raises(BadInput, match=r"tag://theirs contains .*/secret"):
