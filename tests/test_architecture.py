@@ -102,6 +102,7 @@ OUTSIDE_THE_SIMULATOR = (
     "peerdisco/host/**/*.py",
     "peerdisco/native/build.py",
     "peerdisco/worker/__main__.py",
+    "peerdisco/worker/local.py",
     "peerdisco/worker/process/*.py",
     "peerdisco/worker/foreign/*.py",
 )

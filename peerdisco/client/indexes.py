@@ -82,7 +82,7 @@ def _is_own(cluster: Cluster, url: str) -> bool:
     if output is None or urlsplit(url).port:
         return False
     try:
-        cluster.real.job(output["job"])
+        cluster.job(output["job"])
     except NotFound:
         return False
     return True

@@ -25,7 +25,7 @@ from peerdisco.client.errors import (
     StillRunning,
     Unavailable,
 )
-from peerdisco.client.jobs.future import VERSION_NEVER, Future
+from peerdisco.client.jobs.future import VERSION_NEVER, Future, JobHost
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.packing import packed, worker_pack
 from peerdisco.client.jobs.planning import planned, takes_job_options
@@ -41,6 +41,8 @@ from peerdisco_webui.rest.jobs import JobState, JobView
 if TYPE_CHECKING:
     import pstats
     from pathlib import Path
+
+    from peerdisco.client.jobs.inline import InlineJob
 
 POLL_S = 10.0
 """Longest wait for one answer; a change is answered at once."""
@@ -69,8 +71,8 @@ class Job(Future):
         peer: `host:port` of any node, or a client string; see `connect`.
     """
 
-    _inline: Cluster | None = None
-    """Knows a job that ran in this process."""
+    _inline: InlineJob | None = None
+    """Set if the job ran in this process."""
     _arguments: dict[str, Any] | None = None
     """Those of a job that this object has submitted."""
 
@@ -82,9 +84,13 @@ class Job(Future):
     def cluster(self) -> Cluster:
         """The cluster that the job belongs to."""
         if self._inline is not None:
-            return self._inline
+            return self._inline.cluster
         self._peer = connect(self._peer)
         return self._peer
+
+    @property
+    def _host(self) -> JobHost:
+        return self._inline or self.cluster
 
     @takes_job_options
     def run(  # noqa: PLR0913, RUF100 - the parameters of a Disco job
@@ -170,9 +176,9 @@ class Job(Future):
         name = unique_job_name(self.name.partition("@")[0])
         self._inline = None
         if arguments.get("runner") == "inline":
-            from peerdisco.client.jobs.inline import run_inline  # loads what runs tasks
+            from peerdisco.client.jobs.inline import InlineJob  # loads what runs tasks
 
-            self._inline, self.name = run_inline(self._peer, name, arguments), name
+            self._inline, self.name = InlineJob(self._peer, name, arguments), name
             return self
         plan = planned(arguments)
         pack, pushed = packed(self.cluster, name, plan)
@@ -219,7 +225,7 @@ class Job(Future):
             while True:
                 since = VERSION_NEVER if shown is None or job is None else job.version
                 try:
-                    job = self.cluster.job(
+                    job = self._host.job(
                         self.name, since=since, wait_s=wait_s, patience_s=patience_s
                     )
                 except (NoCluster, Unavailable) as error:
@@ -244,7 +250,7 @@ class Job(Future):
 
     def status(self) -> JobView:
         """All that the cluster knows of the job now. Raises NotFound."""
-        return self.cluster.job(self.name)
+        return self._host.job(self.name)
 
     def results(self) -> tuple[str, ResultUrls]:
         """The state in Disco's words, and the result URLs so far."""
@@ -253,7 +259,7 @@ class Job(Future):
 
     def events(self, offset: int = 0) -> Iterator[tuple[int, tuple[float, str, str]]]:
         """The history from an offset on, as (next offset, (time, node, text))."""
-        while events := self.cluster.events(self.name, after=offset):
+        while events := self._host.events(self.name, after=offset):
             for event in events:
                 offset = event.number
                 yield offset, (event.at, event.node, event.text)
@@ -286,7 +292,7 @@ class Job(Future):
             )
         if job.state is JobState.READY and stage == names[-1]:
             return ResultUrls(job.results, self.cluster)
-        urls = self.cluster.stage_outputs(self.name, names.index(stage))
+        urls = self._host.stage_outputs(self.name, names.index(stage))
         return ResultUrls([[url] for url in urls], self.cluster)
 
     def oob_list(self) -> list[str]:
@@ -332,16 +338,16 @@ class Job(Future):
 
         if not task:
             self.exception()
-        urls = run_again(self.cluster, self.name, task, self._arguments, trusted=trusted)
+        urls = run_again(self.cluster, self.status(), task, self._arguments, trusted=trusted)
         return Records.at(urls, self.cluster)
 
     def kill(self) -> None:
         """Stop the job."""
-        self.cluster.kill(self.name)
+        self._host.kill(self.name)
 
     def purge(self) -> None:
         """Stop and forget the job, its pushed inputs and its results; a saved tag stays."""
-        self.cluster.purge(self.name)
+        self._host.purge(self.name)
 
     def __repr__(self) -> str:
         """The job by its name."""
@@ -358,7 +364,7 @@ class Job(Future):
         try:
             yield
         except KeyboardInterrupt as interrupt:
-            if not self.cluster.ends_with_us:
+            if not self._host.ends_with_us:
                 interrupt.add_note(
                     f"The job continues in the cluster; `peerdisco job kill {self.name}` stops it."
                 )

@@ -164,7 +164,7 @@ class Job(client.Job):
     def results(self, timeout: float = 2000) -> tuple[str, list[Any]]:  # type: ignore[override]
         """The status and the result URLs, after waiting up to `timeout` ms for the job to end."""
         try:
-            job = self.cluster.job(self.name, since=VERSION_NEVER, wait_s=timeout / 1000)
+            job = self._host.job(self.name, since=VERSION_NEVER, wait_s=timeout / 1000)
         except NotFound:
             return UNKNOWN, []
         if job.state is JobState.READY:

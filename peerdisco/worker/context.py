@@ -28,7 +28,7 @@ PROFILED_MAX = 2000
 """Functions in a profile: those that took longest."""
 
 
-class Surroundings:
+class TaskContext:
     """Runs the steps of a task with everything that its functions may use.
 
     Attributes:

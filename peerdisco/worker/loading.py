@@ -108,7 +108,7 @@ class WorkerOptions:
     warnings: Sequence[str] = ()
 
     @classmethod
-    def from_pickled(cls, named: Mapping[str, Any]) -> WorkerOptions:
+    def from_mapping(cls, named: Mapping[str, Any]) -> WorkerOptions:
         """The options in a pack's mapping. Its other keys only matter while it is unpickled."""
         known = _fields_in(named, cls)
         if (stages := known.get(jobpack.STAGES)) is not None:
@@ -211,7 +211,7 @@ class _Pickled:
             raise type(error)(f"{error} ({versions})") from error
         if not isinstance(named, dict):
             raise BadFunctions("the job pack does not contain named functions")
-        return Functions(WorkerOptions.from_pickled(named), self.payload, loader)
+        return Functions(WorkerOptions.from_mapping(named), self.payload, loader)
 
 
 def _read(files: Files, path: str) -> _Pickled:

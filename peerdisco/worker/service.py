@@ -13,7 +13,7 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment
 from peerdisco.messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco.output_index import INDEX, Checksum, Contents, digest_of, encode_index
-from peerdisco.worker.context import Surroundings
+from peerdisco.worker.context import TaskContext
 from peerdisco.worker.failure import explain
 from peerdisco.worker.loading import FunctionCache, Functions
 from peerdisco.worker.messages import (
@@ -142,7 +142,7 @@ class _Attempt:
         self._files = files
         self._loaded: Functions | None = None
         self._task: Task | None = None
-        self._surroundings: Surroundings | None = None
+        self._context: TaskContext | None = None
         self._steps: Generator[None, None, list[Segment]] | None = None
 
     def step(self) -> list[Segment] | None:
@@ -151,8 +151,8 @@ class _Attempt:
             request = self._request
             self._loaded = self._functions.load(request.assignment.pack, request.pack_path)
             self._task = task_for(request, self._loaded, self._files, self._foreign)
-            self._surroundings = Surroundings(request, self._loaded, self._files)
-            self._steps = self._surroundings.steps(self._task)
+            self._context = TaskContext(request, self._loaded, self._files)
+            self._steps = self._context.steps(self._task)
         try:
             next(self._steps)
         except StopIteration as end:
@@ -179,8 +179,8 @@ class _Attempt:
         return self._task
 
     def bring(self, brought: InputsBrought) -> None:
-        assert self._surroundings is not None
-        self._surroundings.bring(brought.inputs)
+        assert self._context is not None
+        self._context.bring(brought.inputs)
         self.task.bring(brought)
 
     def progress(self) -> Progress:
@@ -210,7 +210,7 @@ class _Attempt:
     def finished(
         self, segments: list[Segment], digest: str, cpu_s: float, warnings: tuple[str, ...]
     ) -> Finished:
-        assert self._surroundings is not None
+        assert self._context is not None
         outputs = tuple(
             Output(part.label, part.path, part.size, part.records, part.by_url) for part in segments
         )
@@ -220,7 +220,7 @@ class _Attempt:
             self.task.records_out,
             cpu_s,
             warnings=(*warnings, *self.task.entries.warnings),
-            side_results=self._surroundings.side_results,
+            side_results=self._context.side_results,
             bytes_in=self.task.entries.bytes_in,
             digest=digest,
         )

@@ -16,7 +16,7 @@ from concurrent import futures
 from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from types import GetSetDescriptorType, MemberDescriptorType
-from typing import Any, Self, TypeVar
+from typing import Any, Protocol, Self, TypeVar
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import JobError, NoCluster, PeerdiscoError, StillRunning, Unavailable
@@ -26,7 +26,7 @@ from peerdisco.client.jobs.waiting import Waitable
 from peerdisco.client.opening import Reader
 from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.client.transport.forking import renew_in_children
-from peerdisco_webui.rest.jobs import JobState, JobView
+from peerdisco_webui.rest.jobs import EventView, JobState, JobView
 
 logger = logging.getLogger(__name__)
 
@@ -52,6 +52,26 @@ _NODE = re.compile(r"^(job://(?:[^/@]*@)?)[^/]*")
 J = TypeVar("J", bound="Future")
 
 
+class JobHost(Protocol):
+    """What knows and controls a job: its `Cluster`, or the `InlineJob` that ran it here."""
+
+    ends_with_us: bool
+
+    def job(
+        self, name: str, *, since: int = 0, wait_s: float = 0.0, patience_s: float = math.inf
+    ) -> JobView: ...
+
+    def events(self, name: str, *, after: int = 0) -> tuple[EventView, ...]: ...
+
+    def stage_outputs(self, name: str, stage: int) -> tuple[str, ...]: ...
+
+    def ready_outputs(self, name: str, stage: int) -> tuple[str, ...]: ...
+
+    def kill(self, name: str) -> None: ...
+
+    def purge(self, name: str) -> None: ...
+
+
 class Future(Waitable):
     """The end of a job, by the names that `concurrent.futures.Future` has."""
 
@@ -59,11 +79,13 @@ class Future(Waitable):
 
     @property
     def cluster(self) -> Cluster:
-        """See Job."""
+        raise NotImplementedError
+
+    @property
+    def _host(self) -> JobHost:
         raise NotImplementedError
 
     def wait(self, show: Show = None, timeout: float | None = None) -> ResultUrls:
-        """See Job."""
         raise NotImplementedError
 
     def result(self, timeout: float | None = None, *, show: Show = None) -> Records:
@@ -100,7 +122,7 @@ class Future(Waitable):
 
     def done(self) -> bool:
         """Whether the job has ended, in whatever way."""
-        return self.cluster.job(self.name).state.is_final
+        return self._host.job(self.name).state.is_final
 
     def running(self) -> bool:
         """Whether the job has not ended."""
@@ -108,12 +130,12 @@ class Future(Waitable):
 
     def cancel(self) -> bool:
         """Stop the job; whether it ended by that, and not before."""
-        self.cluster.kill(self.name)
+        self._host.kill(self.name)
         return self.cancelled()
 
     def cancelled(self) -> bool:
         """Whether the job was stopped before its end."""
-        job = self.cluster.job(self.name)
+        job = self._host.job(self.name)
         return job.state is JobState.DEAD and job.error is None
 
     def add_done_callback(self, function: Callable[[Self], object]) -> None:
@@ -152,7 +174,7 @@ class Future(Waitable):
         seen, version = Counter[str](), 0
         while True:
             try:
-                job = self.cluster.job(self.name, since=version, wait_s=QUESTION_S)
+                job = self._host.job(self.name, since=version, wait_s=QUESTION_S)
             except (NoCluster, Unavailable):
                 if not version:
                     raise
@@ -181,7 +203,7 @@ class Future(Waitable):
             return [replicas[0] for replicas in job.results]
         if not job.stages or not job.stages[-1].done:
             return []
-        return list(self.cluster.ready_outputs(self.name, len(job.stages) - 1))
+        return list(self._host.ready_outputs(self.name, len(job.stages) - 1))
 
 
 def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]:
@@ -224,7 +246,8 @@ class _Watched:
         A cluster that has answered before may come back.
         """
         try:
-            view = self.job.cluster.job(self.job.name, since=VERSION_NEVER, wait_s=wait_s)
+            host = self.job._host  # noqa: SLF001 - the watcher is a part of the future
+            view = host.job(self.job.name, since=VERSION_NEVER, wait_s=wait_s)
         except (NoCluster, Unavailable):
             time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
             return not self.is_known

@@ -117,7 +117,7 @@ def _store(cluster: Cluster, tag: str, path: Path) -> None:
     from peerdisco.client.storage.chunk_contents import Chunking
     from peerdisco.client.storage.chunking import store
 
-    cluster, ref = cluster.real, parse_tag(tag)
+    ref = parse_tag(tag)
     if path.suffix == ".parquet":
         [blob] = upload(cluster, [whole(path)], tag=ref.name)
         urls = [entry_of(blob, path.name)]

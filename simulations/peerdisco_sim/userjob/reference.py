@@ -9,38 +9,30 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import functools
+import itertools
 import math
 import pickle
 import tempfile
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
-from urllib.parse import unquote
 
 from peerdisco import jobpack
 from peerdisco.client.errors import JobError
 from peerdisco.dataflow import read_records
-from peerdisco.messages import WIRE, Assignment, Finished, Grouping, Input, Output
+from peerdisco.messages import Grouping, Input
+from peerdisco.worker.failure import explain
+from peerdisco.worker.loading import FunctionCache
+from peerdisco.worker.local import LocalRunner
 from peerdisco.worker.local_files import LocalFiles
-from peerdisco.worker.messages import (
-    Completed,
-    InputKind,
-    LocalInput,
-    RunTask,
-    decode_response,
-    encode,
-)
-from peerdisco.worker.service import Service
-from peerdisco_sim.userjob.load import RAW_SCHEME, Program
+from peerdisco_common.urls import file_path
+from peerdisco_sim.userjob.load import Piece, Program
 
-MEMORY_BYTES = 256 << 20
 PACK = "pack"
 PLAIN = frozenset((str, int, bytes, bool, type(None)))
 """What most records are made of: these have a hash and are equal by value."""
-
-Parts = list[tuple[int, LocalInput]]
-"""Inputs of a stage with their labels."""
 
 Records = collections.Counter[object]
 """What came out, as a multiset: the order across partitions is undefined."""
@@ -106,85 +98,57 @@ def _state(value: Any) -> object:
 def run_alone(program: Program) -> Records:
     """The records that the job produces in one process. Raises JobError when its code fails."""
     with tempfile.TemporaryDirectory(prefix="peerdisco-alone-") as directory:
-        return _Alone(program, Path(directory)).run()
+        root = Path(directory)
+        runner = _runner(program, root)
+        inputs = [_input(one, root / f"input-{at}") for at, one in enumerate(program.pieces)]
+        numbers = itertools.count(1)
+        for index, stage in enumerate(program.plan.stages):
+            groups, inputs = _grouped(stage.grouping, inputs), []
+            for label, group in groups:
+                try:
+                    inputs += runner.run(index, next(numbers), label, group)
+                except (Exception, SystemExit) as error:
+                    raise JobError(program.name, _describe(error)) from None
+        return count_records(record for output in inputs for record in _records(output))
 
 
-class _Alone:
-    """One run in one directory."""
-
-    def __init__(self, program: Program, root: Path) -> None:
-        self._program = program
-        self._root = root
-        self._service = Service(LocalFiles(root), name="alone")
-        spec = jobpack.new_spec("alone", program.plan.stages, program.plan.values)
-        (root / PACK).write_bytes(jobpack.build(spec, program.plan.functions))
-        self._tasks = 0
-
-    def run(self) -> Records:
-        """All stages; what the last one wrote."""
-        parts = [(0, self._input(number)) for number in range(len(self._program.pieces))]
-        outputs: list[Output] = []
-        for index, stage in enumerate(self._program.plan.stages):
-            outputs = []
-            for label, group in _grouped(stage.grouping, parts):
-                outputs += self._task(index, label, group)
-            parts = [(output.label, _records_of(output)) for output in outputs]
-        return count_records(record for output in outputs for record in self._records(output.url))
-
-    def _input(self, number: int) -> LocalInput:
-        piece = self._program.pieces[number]
-        if piece.is_raw:
-            text = unquote(piece.name.removeprefix(RAW_SCHEME))
-            return LocalInput(piece.name, InputKind.TEXT, text=text)
-        path = f"input-{number}"
-        (self._root / path).write_bytes(piece.data)
-        return LocalInput(f"file:{path}", InputKind.LINES, path, size=len(piece.data))
-
-    def _task(self, index: int, label: int, group: Parts) -> Sequence[Output]:
-        program = self._program
-        stage = program.plan.stages[index]
-        self._tasks += 1
-        assignment = Assignment(
-            job="alone",
-            pack=PACK,
-            stage=index,
-            stage_name=stage.name,
-            task=self._tasks,
-            attempt=self._tasks,
-            label=label,
-            inputs=tuple(Input((local.url,), own) for own, local in group),
-            partitions=program.plan.partitions,
-            final=index == len(program.plan.stages) - 1,
-            wire=WIRE,
-        )
-        inputs = tuple(local for _, local in group)
-        request = RunTask(assignment, PACK, inputs, f"out-{self._tasks}", MEMORY_BYTES)
-        *_, last = map(decode_response, self._service.handle(encode(request)))
-        assert isinstance(last, Completed)
-        if not isinstance(last.outcome, Finished):
-            error = last.outcome.error
-            raise JobError(program.name, f"alone, without any cluster: {error.traceback or error}")
-        return last.outcome.outputs
-
-    def _records(self, path: str) -> Iterable[object]:
-        with (self._root / path).open("rb") as file:
-            yield from read_records(file, trusted=True)
+def _runner(program: Program, root: Path) -> LocalRunner:
+    """Its tasks each unpickle the functions, as on a cluster, so they share no globals."""
+    spec = jobpack.new_spec("alone", program.plan.stages, program.plan.values, owner="alone")
+    (root / PACK).write_bytes(jobpack.build(spec, program.plan.functions))
+    load = functools.partial(FunctionCache(LocalFiles(root)).load, PACK, PACK)
+    return LocalRunner(spec, load, root, set_up_process=False)
 
 
-def _records_of(output: Output) -> LocalInput:
-    return LocalInput(f"file:{output.url}", InputKind.RECORDS, output.url)
+def _input(piece: Piece, path: Path) -> Input:
+    if piece.is_raw:
+        return Input((piece.name,))
+    path.write_bytes(piece.data)
+    return Input((path.as_uri(),))
 
 
-def _grouped(grouping: Grouping, parts: Parts) -> list[tuple[int, Parts]]:
-    """What each task of a stage works on: one part, those with one label, or all.
+def _grouped(grouping: Grouping, inputs: list[Input]) -> list[tuple[int, list[Input]]]:
+    """The label and the inputs of each task of a stage, with all inputs on one node.
 
-    All of it is on one node.
+    It does not use the coordinator's grouping, because that is part of what is being tested.
     """
     if grouping is Grouping.SPLIT:
-        return [(label, [(label, local)]) for label, local in parts]
+        return [(one.label, [one]) for one in inputs]
     if grouping in (Grouping.GROUP_ALL, Grouping.GROUP_NODE):
-        return [(0, parts)]
-    groups: dict[int, Parts] = {}
-    for label, local in parts:
-        groups.setdefault(label, []).append((label, local))
+        return [(0, inputs)]
+    groups: dict[int, list[Input]] = {}
+    for one in inputs:
+        groups.setdefault(one.label, []).append(one)
     return sorted(groups.items())
+
+
+def _describe(error: BaseException) -> str:
+    assert error.__traceback__ is not None
+    error.with_traceback(error.__traceback__.tb_next)  # without the frame of `run_alone`
+    explained = explain(error, url="", record=-1, place="alone")
+    return f"alone, without any cluster: {explained.traceback or explained.message}"
+
+
+def _records(output: Input) -> Iterator[object]:
+    with Path(file_path(output.urls[0])).open("rb") as file:
+        yield from read_records(file, trusted=True)

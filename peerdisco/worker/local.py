@@ -1,0 +1,186 @@
+"""Runs a job's tasks in the calling process, with the same task code as a node's worker.
+
+Inline jobs, `Job.debug` and the simulator's reference run use it. Unlike `Service`, it lets the
+exceptions of the job's functions propagate, so that a debugger can catch them. The caller decides
+which tasks there are.
+"""
+
+from __future__ import annotations
+
+import builtins
+import copy
+import shutil
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import chdir, closing, contextmanager, nullcontext, suppress
+from pathlib import Path
+from typing import IO, Any
+
+from peerdisco import functions as ready
+from peerdisco.dataflow.records import read_records
+from peerdisco.dataflow.segments import Segment
+from peerdisco.jobpack import Payload
+from peerdisco.messages import WIRE, Assignment, Input, JobSpec
+from peerdisco.worker.context import TaskContext
+from peerdisco.worker.entries import Entries
+from peerdisco.worker.loading import Functions, WorkerOptions
+from peerdisco.worker.local_files import LocalFiles
+from peerdisco.worker.messages import InputKind, LocalInput, RunTask
+from peerdisco.worker.process.subprocesses import pipe
+from peerdisco.worker.stages import no_foreign_task, task_for
+from peerdisco_common.urls import FILE, RAW, file_path, is_foreign, raw_text
+
+MEMORY_BYTES_MAX = 256 << 20
+"""Maximum size of the records that a task keeps in memory; the rest is spilled to files."""
+HERE = "this process"
+
+
+class LocalRunner:
+    """Runs tasks of one job, one at a time.
+
+    Args:
+        load: Returns the job's functions; it is called for each task.
+        folder: Gets all files, and must be absolute.
+        fetch: Opens an input that is not on this machine, given the URLs of its replicas.
+        warn: Gets each warning of a task.
+        set_up_process: Whether a task finds what it finds in a worker process: its own working
+            directory, the ready-made functions as builtins, `get`, and shell commands. Tasks in
+            the simulator have none of these.
+
+    Attributes:
+        side_results: What the tasks have `put`.
+    """
+
+    def __init__(
+        self,
+        spec: JobSpec,
+        load: Callable[[], Functions],
+        folder: Path,
+        *,
+        fetch: Callable[[Sequence[str]], IO[bytes]] | None = None,
+        warn: Callable[[str], None] = lambda _: None,
+        set_up_process: bool = True,
+    ) -> None:
+        self._spec = spec
+        self._load = load
+        self._folder = folder
+        self._fetch = fetch
+        self._warn = warn
+        self._sets_up_process = set_up_process
+        self._files = LocalFiles(folder)
+        self._attempts = 0
+        self.side_results: dict[str, bytes] = {}
+
+    def run(self, stage: int, number: int, label: int, inputs: Sequence[Input]) -> list[Input]:
+        """Run a task; its outputs, as inputs of the next stage. Raises what its functions raise."""
+        self._attempts += 1
+        spec, home = self._spec, f"task-{self._attempts}"
+        assignment = Assignment(
+            job=spec.name,
+            pack="",
+            stage=stage,
+            stage_name=spec.stages[stage].name,
+            task=number,
+            attempt=self._attempts,
+            label=label,
+            inputs=tuple(inputs),
+            partitions=spec.partitions,
+            final=stage == len(spec.stages) - 1,
+            wire=WIRE,
+        )
+        staged = tuple(
+            self._staged(one, self._folder / f"{home}-input-{place}")
+            for place, one in enumerate(inputs)
+        )
+        work = self._folder / home / "work"
+        work.mkdir(parents=True)
+        request = RunTask(
+            assignment, "", staged, f"{home}/out", MEMORY_BYTES_MAX, f"{home}/work", HERE
+        )
+        with self._as_in_a_worker(work) if self._sets_up_process else nullcontext():
+            segments = self._run(request)
+        return [
+            Input(((self._folder / one.path).as_uri(),), one.label, one.size, number, one.records)
+            for one in segments
+        ]
+
+    def _run(self, request: RunTask) -> list[Segment]:
+        functions = self._load()
+        task = task_for(request, functions, self._files, no_foreign_task)
+        context = TaskContext(request, functions, self._files)
+        with closing(context.steps(task)) as steps:
+            try:
+                while True:
+                    next(steps)
+            except StopIteration as end:
+                segments: list[Segment] = end.value
+            except Exception as error:
+                error.add_note(_position(request, task.entries))
+                raise
+            finally:
+                task.entries.close()
+        for warning in task.entries.warnings:
+            self._warn(warning)
+        if context.side_results is not None:
+            with self._files.open_read(context.side_results.url) as file:
+                self.side_results.update(read_records(file, trusted=True))
+        return segments
+
+    @contextmanager
+    def _as_in_a_worker(self, work: Path) -> Iterator[None]:
+        known = vars(builtins)
+        added = {name: getattr(ready, name) for name in ready.__all__ if name not in known}
+        known.update(added)
+        ready.Task.ask, ready.Task.pipe = self.side_results.get, pipe
+        try:
+            with chdir(work):
+                yield
+        finally:
+            for name in added:
+                del known[name]
+
+    def _staged(self, one: Input, copy_path: Path) -> LocalInput:
+        """Make an input readable for the task, as `execution/staging.py` does on a node."""
+        url = one.urls[0]
+        if url.startswith(RAW):
+            return LocalInput(url, InputKind.TEXT, text=raw_text(url), origin=one.origin)
+        if is_foreign(url):
+            return LocalInput(url, InputKind.LINES, origin=one.origin)
+        kind = InputKind.RECORDS if one.producer >= 0 else InputKind.LINES
+        if not (url.startswith(FILE) and (path := Path(file_path(url))).exists()):
+            assert self._fetch is not None
+            path = copy_path
+            with self._fetch(one.urls) as source, path.open("wb") as target:
+                shutil.copyfileobj(source, target)
+        return LocalInput(url, kind, str(path), size=path.stat().st_size, origin=one.origin)
+
+
+def live_functions(functions: Mapping[str, Any]) -> Functions:
+    """Wraps the program's own function objects and options, which never went through a pack."""
+    options = WorkerOptions.from_mapping(functions)
+    return Functions(options, Payload(b"", b""), _ParamsCopier(functions.get("params")))
+
+
+def _position(request: RunTask, entries: Entries) -> str:
+    """The task and the record that it is reading, for a note on an exception."""
+    assignment = request.assignment
+    place = f"in {assignment.stage_name} task {assignment.task}"
+    if not entries.url:
+        return place
+    names = {
+        local.url: given.described or local.origin or local.url
+        for given, local in zip(assignment.inputs, request.inputs, strict=True)
+    }
+    return f"{place}, at record {entries.position + 1} of {names[entries.url]}"
+
+
+class _ParamsCopier:
+    """Gives each task a copy of the job's parameters."""
+
+    def __init__(self, params: Any) -> None:
+        self._params = params
+
+    def load(self, data: bytes, modules: tuple[str, ...], /) -> Any:
+        del data, modules
+        with suppress(TypeError):  # what cannot be copied, such as a lock, is shared
+            return copy.deepcopy(self._params)
+        return self._params
