@@ -20,8 +20,8 @@ from types import CodeType, FunctionType, ModuleType
 OURS = {f"peerdisco{part}" for part in ("", "_dht", "_election", "_gossip", "_sim", "_webui")}
 """Packages that every node has."""
 
-ARGUMENTS = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT")
-"""Load the level of an import, and then the names after `import`."""
+LOAD_OPCODES = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT")
+"""These load the operands of IMPORT_NAME: its level, and then the names after `import`."""
 
 MODULES_REMEMBERED_MAX = 10_000
 
@@ -83,22 +83,29 @@ def _is_own_package(top: str, libraries: tuple[str, ...]) -> bool:
 def _inner_imports(function: FunctionType) -> Iterator[str]:
     """Names that may be those of modules: of `from a import b`, `a` and `a.b`."""
     package = function.__globals__.get("__package__") or ""
+    for written, names in import_statements(function):
+        try:
+            module = resolve_name(written, package)
+        except ImportError:  # the function raises it when it runs
+            continue
+        yield module
+        yield from (f"{module}.{name}" for name in names if name != "*")
+
+
+def import_statements(function: FunctionType) -> Iterator[tuple[str, tuple[str, ...]]]:
+    """The imports in a function's byte code, as (module, names after `from module import`).
+
+    The module of a relative import has its leading dots.
+    """
     for code in codes(function.__code__):
         loaded: list[object] = []
         for step in dis.get_instructions(code):
-            if step.opname in ARGUMENTS:
+            if step.opname in LOAD_OPCODES:
                 loaded = [*loaded[-1:], step.argval]
             elif step.opname == "IMPORT_NAME" and len(loaded) == 2:
                 level, names = loaded
-                if not isinstance(level, int):  # loaded in a way that is not known here
-                    continue
-                try:
-                    module = resolve_name("." * level + step.argval, package)
-                except ImportError:  # it will say so when it runs
-                    continue
-                yield module
-                if isinstance(names, tuple):
-                    yield from (f"{module}.{name}" for name in names if name != "*")
+                if isinstance(level, int):  # else an unknown opcode has loaded it
+                    yield "." * level + step.argval, names if isinstance(names, tuple) else ()
 
 
 def codes(code: CodeType) -> Iterator[CodeType]:

@@ -9,19 +9,22 @@ or they hold a GPU. Then the template says so and ends; the job's tasks start in
 from __future__ import annotations
 
 import gc
+import importlib
 import os
 import socket
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from types import FunctionType
 from typing import NoReturn
 
+from peerdisco.program_modules import codes, import_statements
 from peerdisco.worker.definitions import Definitions
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.handover import Descriptors, Request, receive, tell
-from peerdisco.worker.process.imports import import_ahead
 from peerdisco.worker.process.task import print_to, run_tasks
 
 IDLE_S = 20.0
@@ -34,6 +37,11 @@ jemalloc starts its own again, and that of polars removes files of processes tha
 
 ACCELERATORS = ("/dev/nvidia", "/dev/kfd", "/dev/dri/")
 
+ENVIRONMENT_NAMES = frozenset({"environ", "environb", "putenv", "unsetenv"})
+
+IMPORTED_AT_FIRST_USE = {"pyarrow.compute": "pyarrow.acero"}
+"""Libraries whose first use imports another one, which is slow to load."""
+
 
 def run_template(root: Path, control: socket.socket, request: Request) -> NoReturn:
     """Load the functions of the request's job and fork a task process for each that comes."""
@@ -45,7 +53,7 @@ def run_template(root: Path, control: socket.socket, request: Request) -> NoRetu
     print_to(os.dup(first[1].output))
     prepared = functions.prepare(request.pack, request.path)
     if prepared is not None and isinstance(prepared.loader, Definitions):
-        import_ahead(prepared.loader.functions)
+        _preload_imports(prepared.loader.functions)
     if reason := why_not_forked():
         tell(first[1].status, f"fresh {reason}")
         os._exit(0)
@@ -72,6 +80,27 @@ def _start(root: Path, tasks: Children, functions: FunctionCache, descriptors: D
         run_tasks(root, functions, descriptors.frames, descriptors.output)
     os.close(descriptors.frames)
     os.close(descriptors.output)
+
+
+def _preload_imports(functions: Iterable[FunctionType]) -> None:
+    """Do the imports inside the job's functions once, instead of in every task.
+
+    Disco's programs import modules, such as pandas, in the function that needs them. Functions that
+    touch the environment are skipped: they may set a variable that a module reads when it loads.
+    """
+    modules = [
+        module
+        for function in functions
+        if all(ENVIRONMENT_NAMES.isdisjoint(code.co_names) for code in codes(function.__code__))
+        for module, _ in import_statements(function)
+        if not module.startswith(".")
+    ]
+    modules += [later for name, later in IMPORTED_AT_FIRST_USE.items() if name in sys.modules]
+    for name in dict.fromkeys(modules):
+        try:
+            importlib.import_module(name)
+        except BaseException:  # noqa: S112 - the task raises it again, where the user can see it
+            continue
 
 
 def why_not_forked() -> str:
