@@ -10,7 +10,6 @@ from aiohttp import web
 from peerdisco import jobpack
 from peerdisco.api.failures import translated
 from peerdisco.api.jobs import translated_jobs
-from peerdisco.api.submissions import PREFIX_CHARACTERS_MAX
 from peerdisco.coordination import Coordination
 from peerdisco.coordination.archive import AMBIGUOUS, INPUT_TAG, JOB_TAG
 from peerdisco.coordination.inputs.resolving import (
@@ -21,6 +20,7 @@ from peerdisco.coordination.inputs.resolving import (
     resolve,
 )
 from peerdisco.coordination.state.kept_outputs import SCHEME, output_address
+from peerdisco.job_names import PREFIX_CHARACTERS_MAX
 from peerdisco.messages import JobSpec
 from peerdisco_dht import Caller, Storage, StorageError
 from peerdisco_webui.http.routes import Route

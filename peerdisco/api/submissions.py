@@ -14,17 +14,16 @@ from peerdisco.api.failures import translated
 from peerdisco.coordination.inputs.resolving import Unresolvable, names_tag, resolve
 from peerdisco.foreign.packs import DiscoPack, PackInput
 from peerdisco.functions.commands import Command, command_functions
+from peerdisco.job_names import PREFIX_CHARACTERS_MAX, job_name
 from peerdisco.job_options import Destination, sent_to
 from peerdisco.messages import INPUTS_MAX, Input, JobSpec, RunOptions
 from peerdisco_common.urls import TAG, split_token
 from peerdisco_dht import Caller as TagCaller
 from peerdisco_dht import Storage, StorageError
 from peerdisco_webui.http.wire import Caller, checked_json
-from peerdisco_webui.rest.disco_urls import stamp
 from peerdisco_webui.rest.errors import BadRequest
 from peerdisco_webui.rest.file_names import readable
 
-PREFIX_CHARACTERS_MAX = 100
 FILES_MAX = 10_000
 URLS_MAX = 5 * INPUTS_MAX
 """Of all replicas of a job's inputs."""
@@ -184,8 +183,7 @@ class Submissions:
                 f"invalid job name {prefix[:PREFIX_CHARACTERS_MAX]!r}: use "
                 f"1-{PREFIX_CHARACTERS_MAX} characters from A-Z a-z 0-9 _ - @ :"
             )
-        now = stamp(self._wall_time()).replace("-", ":")
-        return f"{prefix}@{now}{self._entropy(4).hex()}"
+        return job_name(prefix, self._wall_time(), self._entropy)
 
 
 def _check_count(inputs: int, urls: int) -> None:

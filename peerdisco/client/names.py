@@ -9,6 +9,7 @@ import socket
 import time
 
 from peerdisco.client.errors import BadJob
+from peerdisco.job_names import job_name
 from peerdisco_common import urls
 
 _PREFIX = re.compile(r"[A-Za-z0-9_\-]{1,100}")
@@ -21,9 +22,7 @@ def unique_job_name(prefix: str) -> str:
     """
     if _PREFIX.fullmatch(prefix) is None:
         raise BadJob(f"invalid job name {prefix!r}: use 1-100 characters from A-Z a-z 0-9 _ -")
-    seconds, fraction = divmod(time.time_ns(), 10**9)
-    mega, seconds = divmod(seconds, 10**6)
-    return f"{prefix}@{mega:x}:{seconds:x}:{fraction // 1000:x}{secrets.token_hex(4)}"
+    return job_name(prefix, time.time_ns() / 1e9, secrets.token_bytes)
 
 
 def owner() -> str:

@@ -21,12 +21,13 @@ from peerdisco.api.disco.wire import read_value
 from peerdisco.api.failures import translated
 from peerdisco.api.jobs import STATES, JobsApi
 from peerdisco.api.outputs import OutputsApi
-from peerdisco.api.submissions import PREFIX_CHARACTERS_MAX, Submissions
+from peerdisco.api.submissions import Submissions
 from peerdisco.coordination import JobRefused, JobStatus, JobUnreachable, NoSuchJob
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.foreign.packs import BadDiscoPack, DiscoPack, parse_disco
+from peerdisco.job_names import PREFIX_CHARACTERS_MAX
 from peerdisco.messages import LOGGED, Grouping, JobSpec, RunOptions, Stage
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import CLEANED_TAG
