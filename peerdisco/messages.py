@@ -241,7 +241,7 @@ class TaskError(Message, frozen=True, array_like=True):
         task: Number of the task, likewise; -1 when no task is to blame.
         origin: What people call the input.
         out_of_memory: Whether the attempt ended because memory ran out.
-        exception: The exception of the user's code as data, see `peerdisco/worker/exceptions.py`.
+        exception: The exception of the user's code as data, see `peerdisco/worker/failure.py`.
         may_pass: Whether the failure may be over soon, as that of a server or of an input's node.
     """
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import io
+import pickle
 import sysconfig
 import traceback
 from collections.abc import Iterator
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import cloudpickle
 
@@ -15,12 +17,16 @@ from peerdisco.jobpack import BadPack, PythonMismatch
 from peerdisco.limits import OverLimit
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.worker.entries import InputError
-from peerdisco.worker.exceptions import as_data
 from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
 from peerdisco.worker.messages import spelt_out
 
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer as Buffer
+
 MESSAGE_CHARACTERS_MAX = 500
 TRACEBACK_CHARACTERS_MAX = 20_000
+EXCEPTION_BYTES_MAX = 16 << 10
+"""A larger exception is reported as text only."""
 
 LASTING = (FileNotFoundError, PermissionError, io.UnsupportedOperation)
 """Errors of the system that another try does not change."""
@@ -134,3 +140,37 @@ def _chain(
     while summary is not None:
         yield summary
         summary = summary.__cause__ or summary.__context__
+
+
+def as_data(error: BaseException) -> bytes:
+    """A pickle of (module, name, arguments, attributes); empty when there can be none.
+
+    What cannot be sent, such as an open connection, is left out; the text of the error stays.
+    """
+    kind = type(error)
+    base: Any = next(one for one in kind.__mro__ if one.__module__ == "builtins")
+    try:
+        # The class of the user may have a way of its own to be pickled, which is code.
+        _, arguments, *rest = base.__reduce__(error)
+        text = (str(error),)
+    except Exception:
+        return b""
+    attributes = next(iter(rest), None) or {}
+    contents: tuple[tuple[Any, Any], ...] = (arguments, attributes), (arguments, {}), (text, {})
+    for content in contents:
+        data = _LimitedBuffer()
+        try:
+            pickle.Pickler(data, 5).dump((kind.__module__, kind.__qualname__, *content))
+        except Exception:  # noqa: S112 - the next one holds less
+            continue
+        return data.getvalue()
+    return b""
+
+
+class _LimitedBuffer(io.BytesIO):
+    """Refuses what is too large, before all of it is copied: it may be most of the memory."""
+
+    def write(self, data: Buffer, /) -> int:
+        if self.tell() + memoryview(data).nbytes > EXCEPTION_BYTES_MAX:
+            raise ValueError("too large")
+        return super().write(data)

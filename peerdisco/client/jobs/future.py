@@ -13,6 +13,8 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent import futures
+from concurrent.futures._base import FINISHED, RUNNING
+from contextlib import suppress
 from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from types import GetSetDescriptorType, MemberDescriptorType
@@ -22,7 +24,6 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import JobError, NoCluster, PeerdiscoError, StillRunning, Unavailable
 from peerdisco.client.jobs.progress import Show
 from peerdisco.client.jobs.records import Records
-from peerdisco.client.jobs.waiting import Waitable
 from peerdisco.client.opening import Reader
 from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.client.transport.forking import renew_in_children
@@ -49,6 +50,8 @@ VERSION_NEVER = 1 << 53
 
 _NODE = re.compile(r"^(job://(?:[^/@]*@)?)[^/]*")
 
+_creating = threading.Lock()
+
 J = TypeVar("J", bound="Future")
 
 
@@ -72,10 +75,11 @@ class JobHost(Protocol):
     def purge(self, name: str) -> None: ...
 
 
-class Future(Waitable):
+class Future:
     """The end of a job, by the names that `concurrent.futures.Future` has."""
 
     name: str
+    _end: _Completion | None = None
 
     @property
     def cluster(self) -> Cluster:
@@ -155,6 +159,24 @@ class Future(Waitable):
         """Wait as `result` does. Ending the wait, as a timeout does, does not end the job."""
         return self._awaited().__await__()
 
+    # `wait` and `as_completed` of `concurrent.futures` lock the `_condition` of all futures, read
+    # each `_state`, and add themselves to its `_waiters`. These names are unchanged since Python 3.2.
+
+    @property
+    def _condition(self) -> _Completion:
+        with _creating:
+            if self._end is None or self._end.name != self.name:  # it has been submitted again
+                self._end = _Completion(self)
+            return self._end
+
+    @property
+    def _state(self) -> str:
+        return self._condition.state
+
+    @property
+    def _waiters(self) -> list[Any]:
+        return self._condition.waiters
+
     async def _awaited(self) -> Records:
         import asyncio  # slow to import, and already loaded where this is called
 
@@ -230,6 +252,55 @@ def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]
 def _lasting(url: str) -> str:
     """What names an output wherever it is: one that is lost is made again on another node."""
     return _NODE.sub(r"\1", url, count=1)
+
+
+class _Completion:
+    """The lock of a future, its state as far as others have been told, and who waits for it."""
+
+    def __init__(self, future: Future) -> None:
+        self.name = future.name
+        self.state = RUNNING
+        self.waiters: list[Any] = []
+        self._future = future
+        self._lock = threading.RLock()
+        self._is_watched = False
+
+    def acquire(self) -> None:
+        """Lock the state, after a look whether it has changed."""
+        self._lock.acquire()
+        if self.state != FINISHED:
+            with suppress(PeerdiscoError):
+                if self._future.done():
+                    self._finish()
+        if self.state != FINISHED and not self._is_watched:
+            self._is_watched = True
+            self._future.add_done_callback(lambda _: self._on_end())
+
+    def release(self) -> None:
+        """Let the state change again."""
+        self._lock.release()
+
+    def __enter__(self) -> None:
+        self._lock.acquire()
+
+    def __exit__(self, *_: object) -> None:
+        self._lock.release()
+
+    def _on_end(self) -> None:
+        with self._lock:
+            if self.state != FINISHED:
+                self._finish()
+
+    def _finish(self) -> None:
+        self.state = FINISHED
+        if not self.waiters:
+            return
+        try:
+            has_failed = self._future.exception() is not None
+        except PeerdiscoError:
+            has_failed = True
+        for waiter in self.waiters:
+            (waiter.add_exception if has_failed else waiter.add_result)(self._future)
 
 
 @dataclass(slots=True)

@@ -12,7 +12,7 @@ import pytest
 
 from peerdisco import BadJob, Job, JobError, NoCluster, NotFound, Stage, TimedOut, as_completed
 from peerdisco.client.jobs.future import original
-from peerdisco.worker.exceptions import as_data
+from peerdisco.worker.failure import as_data
 from peerdisco_webui.rest.jobs import ErrorView
 
 

@@ -12,7 +12,7 @@ from peerdisco import disk_space
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.functions import csv_reader, json_reader
 from peerdisco.messages import ErrorKind
-from peerdisco.worker.exceptions import as_data
+from peerdisco.worker.failure import as_data
 from peerdisco.worker.messages import InputKind, LocalInput
 
 
