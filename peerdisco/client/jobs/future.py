@@ -160,7 +160,7 @@ class Future:
         return self._awaited().__await__()
 
     # `wait` and `as_completed` of `concurrent.futures` lock the `_condition` of all futures, read
-    # each `_state`, and add themselves to its `_waiters`. These names are unchanged since Python 3.2.
+    # each `_state`, and add themselves to its `_waiters`. The names date from Python 3.2.
 
     @property
     def _condition(self) -> _Completion:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from peerdisco.client.errors import BadInput
 from peerdisco.client.opening import Reader
 from peerdisco.client.results import ResultUrls, result_iterator
 
@@ -95,19 +97,20 @@ class Records:
 
         Raises BadInput for another format, and for records that do not fit the columns.
         """
-        from peerdisco.client.jobs.saving import save
+        from peerdisco.client.jobs.saving import Content, save
 
         if (table := self.table(columns)) is not None:
-            save(_TableRecords(self.cluster, table), target, format, table.column_names)
+            content = Content(table.column_names, _table_rows(table), tuple, lambda: table)
         else:
-            save(self, target, format, columns)
+            row = partial(_row_of, columns=columns)
+            content = Content(columns, self, row, partial(self.to_arrow, columns))
+        save(self.cluster, content, target, format)
 
     def table(self, columns: Sequence[str] = COLUMNS) -> pa.Table | None:
         """What functions have yielded as `Columns`, as one table; None if they yielded pairs.
 
         Raises BadInput if some did and others did not, and for another number of columns.
         """
-        from peerdisco.client.errors import BadInput
         from peerdisco.dataflow.records import result_tables
 
         stored = chain.from_iterable(self._parts(result_tables))
@@ -130,34 +133,21 @@ class Records:
 
     def rows(self, columns: Sequence[str] = COLUMNS) -> Iterator[tuple[Any, ...]]:
         """The records as rows of a table with these columns. Raises BadInput."""
-        return (row_of(record, columns) for record in self)
+        return (_row_of(record, columns) for record in self)
 
 
-class _TableRecords(Records):
-    """Records that have been read as one table."""
-
-    def __init__(self, cluster: Cluster, table: pa.Table) -> None:
-        super().__init__(cluster, lambda _: iter(()))
-        self._table = table
-
-    def table(self, columns: Sequence[str] = COLUMNS) -> pa.Table:
-        del columns
-        return self._table
-
-    def __iter__(self) -> Iterator[Any]:
-        for batch in self._table.to_batches(max_chunksize=FETCHED_RECORDS):
-            yield from zip(*(column.to_pylist() for column in batch.columns), strict=True)
+def _table_rows(table: pa.Table) -> Iterator[tuple[Any, ...]]:
+    for batch in table.to_batches(max_chunksize=FETCHED_RECORDS):
+        yield from zip(*(column.to_pylist() for column in batch.columns), strict=True)
 
 
-def row_of(record: Any, columns: Sequence[str]) -> tuple[Any, ...]:
+def _row_of(record: Any, columns: Sequence[str]) -> tuple[Any, ...]:
     """A record as a row of a table with these columns. Raises BadInput."""
     if isinstance(record, str):
         fields = record.removesuffix("\n").split("\t", len(columns) - 1)
         return (*fields, *[None] * (len(columns) - len(fields)))
     row = record if len(columns) == len(record) else tuple(chain(*map(_fields, record)))
     if len(row) != len(columns):
-        from peerdisco.client.errors import BadInput
-
         raise BadInput(
             f"the record {record!r:.100} has {len(row)} fields, but there are "
             f"{len(columns)} columns: {', '.join(columns)}"
@@ -167,8 +157,6 @@ def row_of(record: Any, columns: Sequence[str]) -> tuple[Any, ...]:
 
 def _array(column: str, values: Sequence[Any]) -> pa.Array:
     import pyarrow as pa
-
-    from peerdisco.client.errors import BadInput
 
     try:
         return pa.array(list(values))

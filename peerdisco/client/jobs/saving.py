@@ -16,14 +16,13 @@ import os
 import re
 import shutil
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TextIO, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, TextIO, cast
 from urllib.parse import unquote, urlsplit
 
 from peerdisco.client.errors import BadInput
-from peerdisco.client.jobs.records import Records, row_of
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.sources import sources_of
@@ -32,6 +31,8 @@ from peerdisco.client.tagging.tagnames import istag, parse_tag
 from peerdisco_common.urls import has_scheme
 
 if TYPE_CHECKING:
+    import pyarrow as pa
+
     from peerdisco.client.cluster import Cluster
 
 GZIP_LEVEL = 6
@@ -47,8 +48,22 @@ ENDINGS = {
 _JSON = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
 
 
-def save(records: Records, target: str | Path, form: str | None, columns: Sequence[str]) -> None:
-    """See `Records.save`."""
+class Content(NamedTuple):
+    """What is to be saved; each format reads it once, as records or as a table.
+
+    Attributes:
+        row: Turns a record into the fields of the columns. Raises BadInput.
+    """
+
+    columns: Sequence[str]
+    records: Iterable[Any]
+    row: Callable[[Any], tuple[Any, ...]]
+    to_arrow: Callable[[], pa.Table]
+
+
+def save(cluster: Cluster, content: Content, target: str | Path, form: str | None) -> None:
+    """Write a file as `Records.save` describes. The cluster is used only if the target is a tag."""
+    columns = content.columns
     name = os.fspath(target)
     if name.startswith("file://"):
         name = unquote(urlsplit(name).path)
@@ -62,13 +77,13 @@ def save(records: Records, target: str | Path, form: str | None, columns: Sequen
         )
     if form == "jsonl" and len(set(columns)) < len(columns):
         raise BadInput(f"cannot save to {name}: the columns {', '.join(columns)} need unique names")
-    with _delivered(records.cluster, name, form) as path:
+    with _delivered(cluster, name, form) as path:
         if form == "parquet":
-            WRITERS[form](records, str(path), columns)
+            WRITERS[form](content, str(path))
             return
         with gzip.open(path, "wb", GZIP_LEVEL) if is_packed else path.open("wb") as file:
             text = io.TextIOWrapper(cast("Any", file), "utf-8", "surrogateescape", newline="")
-            WRITERS[form](records, text, columns)
+            WRITERS[form](content, text)
             text.flush()
             text.detach()
 
@@ -127,9 +142,9 @@ def _store(cluster: Cluster, tag: str, path: Path) -> None:
     DDFS(cluster).put(tag, urls)
 
 
-def _text(records: Records, file: TextIO, columns: Sequence[str]) -> None:
-    for record in records:
-        fields = (record,) if isinstance(record, str) else row_of(record, columns)
+def _text(content: Content, file: TextIO) -> None:
+    for record in content.records:
+        fields = (record,) if isinstance(record, str) else content.row(record)
         line = "\t".join(map(_as_text, fields)).removesuffix("\n")
         if "\n" in line:
             raise BadInput(
@@ -139,10 +154,10 @@ def _text(records: Records, file: TextIO, columns: Sequence[str]) -> None:
         file.write(line + "\n")
 
 
-def _csv(records: Records, file: TextIO, columns: Sequence[str]) -> None:
+def _csv(content: Content, file: TextIO) -> None:
     table = csv.writer(_PlainEnds(file))
-    table.writerow(columns)
-    table.writerows(map(_as_cell, row) for row in records.rows(columns))
+    table.writerow(content.columns)
+    table.writerows(map(_as_cell, row) for row in map(content.row, content.records))
 
 
 class _PlainEnds:
@@ -159,9 +174,9 @@ class _PlainEnds:
         return self._file.write(row.removesuffix("\r\n") + "\n")
 
 
-def _json_lines(records: Records, file: TextIO, columns: Sequence[str]) -> None:
-    for row in records.rows(columns):
-        fields = dict(zip(columns, row, strict=True))
+def _json_lines(content: Content, file: TextIO) -> None:
+    for row in map(content.row, content.records):
+        fields = dict(zip(content.columns, row, strict=True))
         try:
             line = _JSON.encode(fields)
         except (TypeError, ValueError):  # few records need the slower way
@@ -169,10 +184,10 @@ def _json_lines(records: Records, file: TextIO, columns: Sequence[str]) -> None:
         file.write(line + "\n")
 
 
-def _parquet(records: Records, path: str, columns: Sequence[str]) -> None:
+def _parquet(content: Content, path: str) -> None:
     from pyarrow import parquet
 
-    parquet.write_table(records.to_arrow(columns), path)
+    parquet.write_table(content.to_arrow(), path)
 
 
 def _as_cell(value: object) -> str:
@@ -209,7 +224,7 @@ def _as_name(key: object) -> object:
     return key if key is None or isinstance(key, str | int) else _as_text(key)
 
 
-WRITERS: dict[str, Callable[[Records, Any, Sequence[str]], None]] = {
+WRITERS: dict[str, Callable[[Content, Any], None]] = {
     "text": _text,
     "csv": _csv,
     "jsonl": _json_lines,
