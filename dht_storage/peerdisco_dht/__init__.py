@@ -1,7 +1,7 @@
 """DDFS: replicated blobs and tags in a Kademlia key space, under an agreed layout.
 
 `Storage` is the storage of one node; `LayoutMachine` is the state that the Raft group
-"layout" replicates, and `plan` says which changes it is due for. This package does no gossip, no
+"layout" replicates, and `plan` says which changes are due. This package does no gossip, no
 elections and no jobs; what it needs of them is declared in `ports.py`. Start with `storage.py`.
 """
 

@@ -1,4 +1,4 @@
-"""Methods that nodes call on each other, with the types of their requests and answers."""
+"""Methods that nodes call on each other, with the types of their requests and responses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 class Nothing(Message, frozen=True, array_like=True):
-    """A request or an answer without content; no bytes on the wire."""
+    """A request or a response without content; no bytes on the wire."""
 
 
 NOTHING = Nothing()
@@ -30,17 +30,17 @@ class Method(Generic[Q, A]):
 
 
 def pack(message: object) -> bytes:
-    """The bytes of a request or an answer."""
+    """The bytes of a request or a response."""
     return b"" if message is NOTHING else encode(message)
 
 
 def unpack(data: bytes, kind: type[T]) -> T:
-    """The request or answer in its bytes; raises BadMessage."""
+    """The request or response in its bytes; raises BadMessage."""
     return NOTHING if kind is Nothing else decode(data, kind)  # type: ignore[return-value]  # T is Nothing
 
 
 def complete(peer: str, responses: Sequence[T], requests: Sized) -> Sequence[T]:
-    """The answers, if there is one for each request; raises BadMessage."""
+    """The responses, if there is one for each request; raises BadMessage."""
     if len(responses) != len(requests):
         raise BadMessage(
             f"incomplete response from {peer}: {len(responses)} of {len(requests)} items"

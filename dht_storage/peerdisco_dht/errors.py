@@ -8,11 +8,11 @@ from __future__ import annotations
 
 
 class StorageError(Exception):
-    """Base of everything that the storage raises on purpose."""
+    """Base class of all errors that the storage raises to its callers."""
 
 
 class BadName(StorageError, ValueError):
-    """A tag, attribute or blob name breaks the rules. Nothing was changed."""
+    """A tag, attribute or blob name is invalid. Nothing was changed."""
 
 
 class NoSuchTag(StorageError, LookupError):
@@ -20,7 +20,7 @@ class NoSuchTag(StorageError, LookupError):
 
 
 class NoSuchBlob(StorageError, LookupError):
-    """Every node that can be asked answered that it does not hold the blob."""
+    """All nodes responded that they do not hold the blob."""
 
 
 class Conflict(StorageError):
@@ -32,11 +32,11 @@ class Limit(StorageError, ValueError):
 
 
 class StorageFull(StorageError):
-    """This node has no room for a blob; another one may. Nothing was stored."""
+    """This node has no free space for a blob; another one may. Nothing was stored."""
 
 
 class OverQuota(StorageError):
-    """A quota does not allow so much; the message names it, what is used, and the limit."""
+    """A quota would be exceeded; the message names it, its usage and its limit."""
 
 
 class Unavailable(StorageError):

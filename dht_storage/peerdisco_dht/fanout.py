@@ -1,4 +1,4 @@
-"""Asking several peers the same thing at once, with their failures as values."""
+"""Sends a request to several peers at once, and returns their failures as values."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 async def ask_all(
     peers: Sequence[NodeId], ask: Callable[[NodeId], Awaitable[T]]
 ) -> dict[NodeId, T | Exception]:
-    """The answer of each peer, or the OSError, StaleEpoch or BadMessage instead, in peer order.
+    """The response of each peer, or the OSError, StaleEpoch or BadMessage instead, in peer order.
 
     Waits for the slowest; every call has its own deadline.
     """

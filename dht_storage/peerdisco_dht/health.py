@@ -1,6 +1,6 @@
-"""The health of the storage: what nodes hold, how full they are, what they are busy with.
+"""The health of the storage: what nodes hold, how full they are, their background work.
 
-An inventory counts rows on request. A condition counts nothing: each node answers from memory, so
+An inventory counts rows on request. A condition counts nothing: each node responds from memory, so
 it may be requested often.
 """
 
@@ -25,13 +25,7 @@ from peerdisco_dht.site import Site
 
 
 class Condition(Message, frozen=True, array_like=True):
-    """The state of one node's storage.
-
-    Attributes:
-        repair: How far its share of the repair is.
-        scrub: Where its scrub is.
-        space: How full its disk is.
-    """
+    """The state of one node's storage: its repair, its scrub and its disk."""
 
     repair: RepairProgress = RepairProgress()
     scrub: ScrubState = ScrubState(0.0)
@@ -44,13 +38,6 @@ SCRUB = Method("dht/scrub/now", Nothing, Nothing)
 
 class Health:
     """Maintains this node's copies besides repair, and collects the condition of all nodes.
-
-    Args:
-        blob_store: Its copies.
-        disk_space: How full the disk is.
-        repair: For its progress.
-        traffic: When background work must yield.
-        replica_sets: Which nodes should have copies.
 
     Attributes:
         news: Set when the condition has suddenly become worse; the waiting task clears it.
@@ -84,7 +71,7 @@ class Health:
         site.serve(SCRUB, self._begin_scrub)
 
     async def run(self) -> None:
-        """Scrub, and make room when it is needed, until cancelled."""
+        """Scrub, and evict caches when space is low, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._scrub.run())
             group.create_task(self._evictor.run())
@@ -94,15 +81,15 @@ class Health:
         return await self._counter.inventory()
 
     def condition(self) -> Condition:
-        """How this node is."""
+        """The condition of this node."""
         return Condition(self._repair.progress(), self._scrub.state, self._disk_space.space)
 
     async def space(self) -> Space:
-        """How full this node's disk is, or was a moment ago."""
+        """How full this node's disk is, as measured a moment ago."""
         return await self._disk_space.measure()
 
     async def conditions(self) -> Mapping[NodeId, Condition]:
-        """How each node of the layout is that answers."""
+        """The condition of each node of the layout that responds."""
         alive = self._site.members.alive()
         nodes = [node.id for node in self._site.layouts.layout.nodes if node.id in alive]
         responses = await ask_all(nodes, lambda node: self._site.call(node, CONDITION, NOTHING))
@@ -114,7 +101,7 @@ class Health:
         return any(each.space.state is not SpaceState.OK for each in conditions.values())
 
     async def scrub(self) -> tuple[NodeId, ...]:
-        """Let every node begin to scrub now; returns those that do not answer."""
+        """Let every node begin to scrub now; returns those that do not respond."""
         nodes = [node.id for node in self._site.layouts.layout.nodes]
         responses = await ask_all(nodes, lambda node: self._site.call(node, SCRUB, NOTHING))
         return tuple(

@@ -1,6 +1,6 @@
 """The 160-bit key space that nodes, blobs and names share, and its 4096 partitions.
 
-Pure functions. Which nodes a partition lives on is the business of `placement.py`.
+Pure functions. `layout/placement.py` assigns the partitions to nodes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ KEY_BYTES = 20
 PARTITION_BITS = 12
 PARTITIONS = 1 << PARTITION_BITS
 NAMES_CACHED_MAX = 4096
-"""Names whose partition need not be computed again: each operation asks for it several times."""
+"""Names whose partition is cached: each operation needs it several times."""
 
 
 def key_of_name(name: str) -> bytes:
@@ -36,7 +36,7 @@ def partition_of_name(name: str) -> int:
 
 
 def key_of_node(node: str) -> bytes:
-    """The 160 bits of a printed node id; raises BadMessage when it is none."""
+    """The 160 bits of a printed node id; raises BadMessage when it is invalid."""
     try:
         key = base64.b32decode(node.upper())
     except (binascii.Error, ValueError):

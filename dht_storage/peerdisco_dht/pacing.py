@@ -19,7 +19,7 @@ T = TypeVar("T")
 STEP = 1000
 """Items that a loop may handle before other tasks have their turn."""
 QUIET_S = 1.0
-"""So long after its last operation the foreground counts as busy."""
+"""How long the foreground counts as busy after its last operation."""
 WAIT_S_MAX = 5.0
 """The longest wait for the next piece: a transfer without progress would time out."""
 
@@ -46,11 +46,7 @@ class Pace:
 
 
 class Traffic:
-    """Knows whether there is foreground work on this node.
-
-    Args:
-        also: Whether there is foreground work other than for blobs.
-    """
+    """Knows whether this node has foreground work; `also` reports work other than for blobs."""
 
     def __init__(self, also: Callable[[], bool] = lambda: False) -> None:
         self._also = also
@@ -59,7 +55,7 @@ class Traffic:
 
     @contextmanager
     def foreground(self) -> Iterator[None]:
-        """Count as foreground work within."""
+        """Count the block as foreground work."""
         self._running += 1
         try:
             yield
@@ -76,7 +72,6 @@ class Throttle:
     """Limits one kind of background work on this node.
 
     Args:
-        traffic: When to yield.
         bytes_per_s: The limit without foreground work.
         busy_bytes_per_s: The limit with it.
     """
@@ -88,7 +83,7 @@ class Throttle:
         self._pace = Pace()
 
     async def take(self, size: int, *, hurry: bool = False) -> None:
-        """Return when this many bytes may move; those in a hurry do not yield."""
+        """Return when this many bytes may move; with `hurry` the full rate always applies."""
         now = asyncio.get_running_loop().time()
         rate = self._busy if self._traffic.busy(now) and not hurry else self._full
         wait_s = self._pace.reserve(size, rate, now)

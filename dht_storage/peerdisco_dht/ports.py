@@ -29,12 +29,12 @@ class Rpc(Protocol):
     """
 
     async def call(self, peer: NodeId, method: str, body: bytes, *, timeout: float) -> bytes:
-        """One request, one answer."""
+        """Send a request and return the response."""
 
     def fetch(
         self, peer: NodeId, method: str, body: bytes, *, timeout: float
     ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """One request, a stream of pieces as the answer; a short stream raises."""
+        """Send a request; the response is a stream of pieces, and a truncated one raises."""
 
     async def push(
         self,
@@ -48,20 +48,20 @@ class Rpc(Protocol):
     ) -> bytes: ...
 
     def serve(self, method: str, handler: CallHandler) -> None:
-        """Answer calls of a method."""
+        """Serve calls of a method."""
 
     def serve_fetch(self, method: str, handler: FetchHandler) -> None:
-        """Answer fetches of a method with an async generator function."""
+        """Serve fetches of a method with an async generator function."""
 
     def serve_push(self, method: str, handler: PushHandler) -> None:
-        """Answer pushes of a method."""
+        """Serve pushes of a method."""
 
 
 class Members(Protocol):
     """The nodes that seem to be alive. A hint: it routes, and never decides a quorum."""
 
     def alive(self) -> list[NodeId]:
-        """Sorted ids of the nodes that answer or are only suspected, oneself included."""
+        """Sorted ids of the nodes that respond or are only suspected, oneself included."""
 
     def address_of(self, node: NodeId) -> Address | None:
         """Where a member receives datagrams, when known."""
@@ -103,7 +103,7 @@ class FileSystemSpace(Protocol):
 
     @property
     def total_bytes(self) -> int:
-        """What there is."""
+        """The size of the file system."""
 
     @property
     def where(self) -> str:
@@ -135,7 +135,7 @@ class Disk(Protocol):
         """Sorted names in a directory; empty when there is no such directory."""
 
     async def space(self) -> FileSystemSpace:
-        """Of the file system."""
+        """How full the file system is."""
 
     async def remove(self, path: str) -> None:
         """Delete a file; a missing one is no error."""
@@ -153,7 +153,7 @@ class Store(Protocol):
     def scan(
         self, start: bytes, end: bytes, *, limit: int = 1000, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        """Up to `limit` pairs with start <= key < end, in key order or against it."""
+        """Up to `limit` pairs with start <= key < end, in key order or in reverse."""
 
     async def commit(self, writes: Sequence[Write]) -> None:
         """Apply all writes or none, durably, in the order in which `commit` was called."""

@@ -22,18 +22,14 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Site:
-    """One for each start of a node.
+    """The shared state of one node's storage; there is one for each start of the node.
 
     Attributes:
-        me: This node's id.
         log: Store whose every commit is synced: register rows and the layout.
         index: Store of the local blobs.
-        disk: Files.
         rpc: Calls to and from peers; methods are registered under "dht/".
-        members: The nodes that seem to be alive.
         rng: Random stream of this package, for pauses; never for names.
         entropy: Unpredictable bytes, for names that must be unique.
-        config: Limits and timeouts.
         wall_time: The wall clock, for the times of tags and the leases of blobs.
         token_key: The cluster's key for tokens of tags, of 32 bytes; without it they can be
             checked, but not read back.
@@ -74,13 +70,13 @@ class Site:
     async def call(
         self, peer: NodeId, method: Method[Q, A], request: Q, *, timeout_s: float | None = None
     ) -> A:
-        """A peer's answer; raises OSError or BadMessage."""
+        """A peer's response; raises OSError or BadMessage."""
         timeout_s = self.config.call_timeout_s if timeout_s is None else timeout_s
         data = await self.rpc.call(peer, method.name, pack(request), timeout=timeout_s)
         return unpack(data, method.response)
 
     def serve(self, method: Method[Q, A], handler: Callable[[NodeId, Q], Awaitable[A]]) -> None:
-        """Answer a method. The answer to a malformed request is malformed too."""
+        """Serve a method. A malformed request gets a malformed response."""
 
         async def guarded(peer: NodeId, data: bytes) -> bytes:
             try:

@@ -73,14 +73,13 @@ class Storage:
     """The storage of one node.
 
     Args:
-        site: The node, its machine and its peers.
         datagrams: For Kademlia; None for a node without it.
         owner_of: The owner that a plain register keeps alive, by key and value, if any: the garbage
-            collection keeps what a living owner has put.
+            collection keeps what a live owner has put.
         busy: Whether the node has other foreground work, so that repair must yield.
 
     Attributes:
-        single_copies: The tags on this node that asked for one copy.
+        single_copies: The tags on this node that request only one copy.
     """
 
     def __init__(
@@ -140,7 +139,7 @@ class Storage:
         )
 
     def _make_registers(self, site: Site) -> Router:
-        """This node's part in all registers; the way to reach them from here."""
+        """Create this node's part of all registers; returns the router that reaches them."""
         self._rows = AcceptorRows(site.log, site.layouts)
         acceptors = Acceptors(site, self._rows)
         proposer = Proposer(site, acceptors, self._rows, self._kind_of, self._observe)
@@ -149,7 +148,7 @@ class Storage:
         return Router(site, proposer, acceptors)
 
     async def run(self) -> None:
-        """Serve and look after the data until cancelled."""
+        """Serve and maintain the data until cancelled."""
         await self._blob_store.clean()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._background.run())
@@ -172,11 +171,11 @@ class Storage:
         return self._layouts.layout
 
     def adopt(self, layout: Layout) -> bool:
-        """Take over a newer layout, from whatever source; False when it is not newer."""
+        """Adopt a newer layout, from any source; False when it is not newer."""
         return self._layouts.adopt(layout)
 
     def subscribe(self, listener: Callable[[Layout], None]) -> None:
-        """Be called with every layout that is adopted from now on, from whatever source."""
+        """Call the listener with every layout that is adopted from now on, from any source."""
         self._layouts.subscribe(listener)
 
     def replica_set(self, key: bytes) -> tuple[NodeId, ...]:
@@ -196,7 +195,7 @@ class Storage:
     ) -> BlobInfo:
         """Store a blob that the tag is to name, within the quotas of the tag and of the user.
 
-        They refuse it by its size, if that is known, before the first byte. Without `durability`
+        If `size` is known, the quotas are checked before the first byte. Without `durability`
         the tag's attribute counts.
         """
         if replicas is not None:
@@ -211,7 +210,7 @@ class Storage:
         return info
 
     async def admit(self, tag: str, user: str, urls: Iterable[Sequence[str]] = ()) -> None:
-        """Refuse a new tag, or one that is to name more, where a quota is used up."""
+        """Raise OverQuota if creating the tag, or adding these URLs to it, exceeds a quota."""
         quotas = await self.quotas.covering(tag, user)
         if quotas:
             is_new = not await self.tags.exists(tag)
@@ -227,11 +226,11 @@ class Storage:
         return shares_of([self._layouts.replica_set(partition) for partition in range(PARTITIONS)])
 
     async def handed_over(self, since: int | None = None) -> bool:
-        """Whether all registers are handed over to the present placement.
+        """Whether all registers are handed over to the current placement.
 
-        The leader of the layout asks this before it proposes FinishHandover; see `upkeep.plan`.
-        With `since` the answer is False unless that epoch began the placement meant here, so that
-        a leader whose state machine is ahead of this node cannot finish the wrong one.
+        The leader of the layout asks this before it proposes FinishHandover; see `planner.plan`.
+        With `since` the result is False unless the current placement began in that epoch, so that a
+        leader whose state machine is ahead of this node cannot finish the wrong handover.
         """
         if since is not None and since != self.layout.since:
             return False
@@ -242,7 +241,7 @@ class Storage:
         return self._handover.left_s()
 
     def awaited(self) -> tuple[NodeId, ...]:
-        """Silent nodes that the handover waits for; when they are gone for good, see `GiveUp`."""
+        """Silent nodes that the handover waits for; if they never return, see `GiveUp`."""
         return self._handover.awaited()
 
     def _kind_of(self, name: str) -> Kind:

@@ -26,10 +26,10 @@ if TYPE_CHECKING:
     from peerdisco_election.core import Core
 
 URGENT_CAUSES = (Cause.FAILURE_HINT, Cause.DISOWNED)
-"""Causes that show that there is no leader to wait for."""
+"""Causes that show that the leader is gone, so that there is no reason to wait."""
 
 TIMEOUT_DOUBLINGS_MAX = 4
-"""So slow disks get up to half a minute, and an election after a partition waits no longer."""
+"""Slow disks get up to half a minute, and an election after a partition waits no longer."""
 
 
 class Candidate:
@@ -69,7 +69,7 @@ class Candidate:
         return min(self._give_up_at, self._ask_again_at)
 
     def open(self, now: float) -> None:
-        """Vote for this node and ask the others, unless they know already."""
+        """Vote for this node and ask the others, unless they vote without a request."""
         core = self._core
         if self._pre or self._first_and_alone:
             self._votes[core.me] = True
@@ -90,21 +90,21 @@ class Candidate:
             self._ask()
 
     def persisted(self, number: int, now: float) -> None:
-        """One's own vote counts when it is durable."""
+        """This node's own vote counts when it is durable."""
         if self._own_vote and number >= self._own_vote:
             self._own_vote = 0
             self._votes[self._core.me] = True
             self._count(now)
 
     def protects_leader(self, now: float) -> bool:  # noqa: ARG002 - part of a role's interface
-        """A candidate believes that there is none."""
+        """Never: a candidate believes that there is no leader."""
         return False
 
     def reconfigured(self, now: float) -> None:
-        """The ballot is counted by the new rules when the next vote arrives."""
+        """Nothing to do: the votes are counted by the new configuration when the next arrives."""
 
     def settle(self, now: float) -> None:
-        """Stop when the vote was taken away meanwhile."""
+        """Step down if this node is no longer a voter."""
         if not self._core.is_voter:
             self._core.become_follower(self._core.term, None, now)
 
@@ -121,19 +121,19 @@ class Candidate:
                 if message.term == expected and core.is_voter:
                     self._votes[sender] = message.granted
                     if not (message.granted or self._pre):
-                        # Then others stand too, and what is awaited may never come.
+                        # There are other candidates, and the missing votes may never arrive.
                         self._give_up_at = min(self._give_up_at, now + core.election_timeout())
                     self._count(now)
             case _:
-                # Answers to a role that this member no longer has.
+                # Responses for a role that this member no longer has.
                 pass
 
     def _vote_timeout(self) -> float:
         """How long to wait for votes.
 
-        When the leader is known to be gone, a split vote is likelier than a slow voter: start over
-        soon. Real votes are waited for longer each time: a vote takes two syncs, and slow disks
-        would outlive every attempt.
+        When the leader is known to be gone, a split vote is likelier than a slow voter, so the
+        timeout is short. For real votes it doubles with each attempt: a vote takes two syncs, and
+        with slow disks every attempt would time out.
         """
         core, config = self._core, self._core.config
         longer = 1.0 if self._pre else 2.0 ** min(self._attempt, TIMEOUT_DOUBLINGS_MAX)

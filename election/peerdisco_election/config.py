@@ -26,7 +26,8 @@ class RaftConfig:
             respond; it doubles, up to an election timeout.
         first_entry_delay: How long the first leader of a new group waits for a command before it
             writes an empty entry instead; 0 for not at all.
-        notice_delay: How long news of a commit waits for entries to travel with; 0 for not at all.
+        notice_delay: How long the notice of a commit waits to share a message with entries; 0 for
+            not at all.
         append_bytes_max: Maximum size of the entries in one Append; a single larger entry is sent
             alone.
         append_entries_max: Maximum number of entries in one Append.
@@ -44,7 +45,7 @@ class RaftConfig:
         snapshot_bytes_max: A larger snapshot is neither taken nor accepted.
         frame_bytes_max: A frame is closed when it has grown to about this size.
         inbox_frames_max: Frames that wait for the next turn; more are dropped and counted.
-        pre_vote: Ask before standing. Off in tests only.
+        pre_vote: Ask the voters before starting an election. Off in tests only.
         check_quorum: A leader that hears no quorum steps down. Off in tests only.
     """
 

@@ -45,7 +45,7 @@ from peerdisco_election.status import Cause, CoreStatus, Election
 
 @dataclass(slots=True)
 class _PendingPersist:
-    """A persist in flight: up to which entry its completion makes the log durable."""
+    """A persist in flight; its completion makes the log durable up to `last`."""
 
     number: int
     last: int
@@ -56,17 +56,12 @@ class Core:
     """A member of one group.
 
     Attributes:
-        me: This node.
-        salt: Differs between groups, and so does the voter that starts the first election.
-        term: The latest term seen.
-        vote: The candidate that it voted for in that term.
-        leader: The leader of that term, as far as known.
-        log: Its entries.
+        salt: Differs between groups, so that different voters start their first elections.
+        vote: The candidate that it voted for in the current term.
         configuration: The latest committed one; a change takes effect when it is committed.
         snapshot: The latest one, for followers that lag too far.
-        role: The object of the present role.
-        refused: Messages that no correct peer would have sent, dropped.
-        election: The latest one that this node stood in.
+        refused: Number of dropped messages that no correct peer would have sent.
+        election: The latest one that this node started.
     """
 
     def __init__(
@@ -158,7 +153,7 @@ class Core:
         return self.finish(now)
 
     def transfer(self, to: str, now: float) -> list[Effect]:
-        """Hand the leadership to a voter (dissertation, 3.10). Raises NotLeader or Dropped."""
+        """Transfer the leadership to a voter (dissertation, 3.10). Raises NotLeader or Dropped."""
         self.as_leader().transfer(to, now)
         return self.finish(now)
 
@@ -181,12 +176,12 @@ class Core:
         return self.finish(now)
 
     def writing(self, now: float) -> None:
-        """All persists so far are being written now: the time for a slow disk starts here."""
+        """The driver starts to write all persists: the timeout for a slow disk starts now."""
         for writing in self._writing:
             writing.since = max(writing.since, now)
 
     def stalled(self, seconds: float) -> None:
-        """This node itself was stalled for so long, which does not count for a slow disk."""
+        """This node itself was stalled; do not count that time against the disk."""
         for writing in self._writing:
             writing.since += seconds
 
@@ -203,13 +198,13 @@ class Core:
         return self.finish(now)
 
     def forget_leader(self, now: float) -> list[Effect]:
-        """As if no leader of this term were known: votes are free again."""
+        """Forget the leader of this term, so that this node may vote again."""
         if isinstance(self.role, Follower) and self.leader is not None:
             self.become_follower(self.term, None, now)
         return self.finish(now)
 
     def unreachable(self, peer: str, now: float) -> list[Effect]:
-        """Messages to the peer were lost: send carefully until it answers."""
+        """Messages to the peer were lost: only probe it until it responds."""
         if isinstance(self.role, Leader):
             self.role.unreachable(peer)
         return self.finish(now)
@@ -221,13 +216,13 @@ class Core:
         return self.finish(now)
 
     def audible(self, peer: str, now: float) -> list[Effect]:
-        """The peer is heard again: take up sending where it stopped."""
+        """The peer is heard again: resume sending where it stopped."""
         if isinstance(self.role, Leader):
             self.role.audible(peer, now)
         return self.finish(now)
 
     def compact(self, data: bytes, now: float) -> list[Effect]:
-        """Fold the log away into a snapshot of the state machine, all Apply effects performed."""
+        """Compact the log into a snapshot of the state machine, taken after all Apply effects."""
         index = self.log.committed
         term = self.log.term(index)
         assert term is not None
@@ -273,7 +268,7 @@ class Core:
     def may_stand(self) -> bool:
         """Whether this node may stand for election: only if it would vote for itself.
 
-        Until it has the log, a member that joins again may still take itself for the only voter.
+        Until it has the log, a member that joins again may still believe itself the only voter.
         """
         return self.is_voter and self.log.reaches_floor
 
@@ -285,12 +280,12 @@ class Core:
 
     @property
     def writing_since(self) -> float | None:
-        """Since when the disk has owed a completion; None while it owes none."""
+        """When the oldest incomplete persist began; None while there is none."""
         return self._writing[0].since if self._writing else None
 
     @property
     def next_persist(self) -> int:
-        """The number that this input's Persist will bear, if it makes one."""
+        """The number that this input's Persist will have, if it makes one."""
         return self._issued + 1
 
     def election_timeout(self) -> float:
@@ -370,7 +365,7 @@ class Core:
     def commit_to(self, index: int, now: float) -> int:
         """Everything up to `index` is committed: apply it, configurations included.
 
-        Returns how many bytes of commands that were.
+        Returns the size of the applied entries in bytes.
         """
         index, size = min(index, self.log.last), 0
         while self.log.committed < index:
@@ -417,14 +412,14 @@ class Core:
     # The core's own parts.
 
     def _admit_term(self, sender: str, message: GroupMessage, now: float) -> bool:
-        """Apply the rules that compare terms; whether the message needs more."""
+        """Apply the rules that compare terms; whether the message needs further handling."""
         if message.term > self.term:
             return self._meet_newer_term(sender, message, now)
         if message.term == self.term:
             return True
         if isinstance(message, Append | Heartbeat | SnapshotChunk):
-            # An old leader, or one that this node outran while it was cut off: it must learn of
-            # our term from us, since pre-vote and stickiness keep us from disturbing it otherwise.
+            # An old leader, or one whose term this node passed while it was cut off. Only this
+            # response shows it the newer term: pre-vote and leader stickiness prevent elections.
             self.promise(sender, AppendResponse(self.term, 0, commit=self.log.committed))
         elif isinstance(message, VoteRequest):
             response = VoteResponse(self.term, False, message.pre, *self.known_commit)
@@ -433,7 +428,7 @@ class Core:
 
     def _meet_newer_term(self, sender: str, message: GroupMessage, now: float) -> bool:
         match message:
-            # A leader that asks for votes leads no more: from itself it is not protected.
+            # A leader that asks for votes no longer leads, so it is not protected from itself.
             case VoteRequest(transfer=False) if sender != self.leader and self.role.protects_leader(
                 now
             ):
@@ -463,7 +458,7 @@ class Core:
             self.role.voted(now, pre=request.pre)
 
     def adopt(self, configuration: Configuration, now: float) -> None:
-        """Put a configuration in force."""
+        """Put a configuration into effect."""
         self.configuration = configuration
         self.role.reconfigured(now)
 
@@ -472,7 +467,7 @@ class Core:
             self.role.close()
 
     def finish(self, now: float) -> list[Effect]:
-        """Close an input: announce, persist what is new, release what had to wait for that."""
+        """End an input: announce the leader, persist changes, and queue the deferred messages."""
         self.role.settle(now)
         if (self.leader, self.term) != self._announced and (
             self.leader is not None or self._announced[0] is not None

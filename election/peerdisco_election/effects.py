@@ -24,7 +24,7 @@ class Persist:
 
     Attributes:
         number: Counts from 1 for each core.
-        hard_state: To be written every time.
+        hard_state: Written every time.
         erase: First and last index of entries to delete, before `entries` are written.
         entries: To be written under their index.
         snapshot: Replaces the stored one when present.
@@ -39,11 +39,9 @@ class Persist:
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Hand a message to the link; losing it is allowed.
+    """Send a message on the link; it may be lost.
 
     Attributes:
-        to: The peer.
-        message: The message.
         after: Number of the persist that must be durable before; 0 for at once.
     """
 

@@ -4,15 +4,11 @@ from __future__ import annotations
 
 
 class RaftError(Exception):
-    """Base of everything that this package raises to its callers."""
+    """Base class of all errors that this package raises to its callers."""
 
 
 class NotLeader(RaftError):
-    """This node does not lead the group. Nothing was proposed.
-
-    Attributes:
-        leader: The leader, as far as this node knows.
-    """
+    """This node does not lead the group; `leader` does, as far as known. Nothing was proposed."""
 
     def __init__(self, leader: str | None) -> None:
         super().__init__(f"this node is not the leader; the leader is {leader or 'unknown'}")
@@ -20,11 +16,7 @@ class NotLeader(RaftError):
 
 
 class Dropped(RaftError):
-    """The proposal will never be committed: repeating it is safe.
-
-    Attributes:
-        reason: Why, as a message for users.
-    """
+    """The proposal will never be committed: repeating it is safe."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -32,11 +24,7 @@ class Dropped(RaftError):
 
 
 class Unknown(RaftError):
-    """The proposal was sent, and it is unknown whether it is or will be committed.
-
-    Attributes:
-        reason: Why, as a message for users.
-    """
+    """The proposal was sent, and it is unknown whether it is or will be committed."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -44,11 +32,7 @@ class Unknown(RaftError):
 
 
 class CorruptLog(RaftError):
-    """The stored data of a group is damaged. Nothing was changed.
-
-    Attributes:
-        group: Name of the group.
-    """
+    """The stored data of a group is damaged. Nothing was changed."""
 
     def __init__(self, group: str, reason: str) -> None:
         super().__init__(f"group {group!r}: {reason}")

@@ -133,7 +133,7 @@ class Follower:
             self._core.stand(self._suspicion or Cause.TIMEOUT, now)
 
     def persisted(self, number: int, now: float) -> None:
-        """Nothing waits here: answers are released by their numbers."""
+        """Nothing waits here: the driver sends the held responses."""
 
     def reconfigured(self, now: float) -> None:
         """Update the timer, which only voters have."""

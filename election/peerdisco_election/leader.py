@@ -47,7 +47,7 @@ class Leader:
         self._reads = Reads()
         self._transferee: str | None = None
         self._transfer_until = 0.0
-        # An unfinished change of a predecessor may stand anywhere in the log.
+        # An unfinished change of a predecessor may be anywhere in the log.
         self._change_index = core.log.last
         self._uncommitted = sum(
             len(entry.data)
@@ -116,7 +116,7 @@ class Leader:
         self._propose_configuration(enter_joint(core.configuration, voters, learners))
 
     def transfer(self, to: str, now: float) -> None:
-        """Bring the voter up to date, then ask it to stand. Given up after an election timeout."""
+        """Bring the voter up to date, then ask it to campaign. Abort after an election timeout."""
         core = self._core
         if to not in self._progress or to not in quorum.electorate(core.configuration):
             raise Dropped("leadership can only be transferred to another voter")
@@ -137,7 +137,7 @@ class Leader:
         self._ask_quorum()
 
     def tick(self, now: float) -> None:
-        """Remind, check the quorum, give up a transfer, notice a stuck disk."""
+        """Send reminders, check the quorum, abort a transfer, detect a stuck disk."""
         core = self._core
         if self._transferee is not None and now >= self._transfer_until:
             self._transferee = None
@@ -170,7 +170,7 @@ class Leader:
         return min((time for time in times if time is not None), default=None)
 
     def persisted(self, number: int, now: float) -> None:  # noqa: ARG002 - as the other roles
-        """One's own acknowledgement."""
+        """This node's own acknowledgement."""
         self._advance(now)
 
     def protects_leader(self, now: float) -> bool:  # noqa: ARG002 - as the other roles
@@ -178,7 +178,7 @@ class Leader:
         return self._core.config.check_quorum
 
     def unreachable(self, peer: str) -> None:
-        """Messages may be lost: what is in flight will not be waited for."""
+        """Messages may have been lost: do not wait for those in flight."""
         progress = self._progress.get(peer)
         if progress is not None and progress.phase is Phase.REPLICATE:
             progress.become_probe()
@@ -200,7 +200,7 @@ class Leader:
             self._send(peer, force=True)
 
     def reconfigured(self, now: float) -> None:
-        """Members came or went, or majorities are counted by other rules."""
+        """Members were added or removed, or the quorum has changed."""
         self._left_joint = not self._core.configuration.outgoing
         for peer in self._meet_members(now):
             self._send(peer, force=True)
@@ -243,17 +243,17 @@ class Leader:
                 # An entry that we never had, or a second leader in one term.
                 self._core.refused += 1
             case _:
-                # Late votes, and requests that are answered in the core.
+                # Late votes, and requests that the core handles.
                 pass
 
-    # Answers.
+    # Responses.
 
     def _on_append_response(
         self, peer: str, progress: Progress, response: AppendResponse, now: float
     ) -> None:
         progress.commit = max(progress.commit, response.commit)
         if response.rejected:
-            # Up to hint_index the follower has no term above hint_term: skip what we have of such.
+            # Up to hint_index the follower has no term above hint_term: skip our entries that do.
             hint = response.hint_index
             if response.hint_term:
                 hint, _ = self._core.log.agree_below(response.hint_index, response.hint_term)
@@ -272,7 +272,7 @@ class Leader:
     def _on_heartbeat_response(
         self, peer: str, progress: Progress, response: HeartbeatResponse
     ) -> None:
-        # A follower that restarted may know less than before: what it knew was not written.
+        # A follower that restarted may know less than before: its commit index was not persisted.
         progress.commit = response.commit
         progress.confirmed = max(progress.confirmed, response.context)
         progress.paused = False
@@ -289,7 +289,7 @@ class Leader:
         if progress.phase is not Phase.SNAPSHOT or progress.snapshot is None:
             return
         snapshot = progress.snapshot
-        # An answer that moves nothing is a repeated one, or a refusal: the reminder tries again.
+        # A response without progress is a duplicate or a refusal: the reminder retries.
         moves = response.received != progress.snapshot_offset
         if moves and response.index == snapshot.index and response.received <= len(snapshot.data):
             progress.snapshot_offset = response.received
@@ -307,7 +307,7 @@ class Leader:
             self._fill(peer, notify=notify)
 
     def _notify_commit(self, now: float) -> None:
-        """Let the followers know of a commit: at once, or with entries that come shortly."""
+        """Notify the followers of a commit: at once, or together with the next entries."""
         delay = self._core.config.notice_delay
         if not delay:
             self._broadcast(notify=True)
@@ -320,9 +320,9 @@ class Leader:
             pass
 
     def _send(self, peer: str, *, force: bool = False, notify: bool = False) -> bool:
-        """Send the next Append; whether something left.
+        """Send the next Append; whether anything was sent.
 
-        Without entries it leaves only to `notify` a new commit index, or when forced.
+        Without entries it is sent only to `notify` of a new commit index, or when forced.
         """
         core, log, progress = self._core, self._core.log, self._progress.get(peer)
         if progress is None or not progress.active or not progress.may_send():
@@ -390,7 +390,7 @@ class Leader:
 
     @property
     def _disk_deadline(self) -> float | None:
-        """When to let a member with a quicker disk lead, if there is one."""
+        """When to step down for a member with a faster disk, if there is one."""
         core = self._core
         if core.writing_since is None or core.is_alone or not core.config.check_quorum:
             return None
@@ -461,7 +461,7 @@ class Leader:
         members = [peer for peer in quorum.everyone(core.configuration) if peer != core.me]
         fresh = [peer for peer in members if peer not in self._progress]
         for peer in [peer for peer in self._progress if peer not in members]:
-            # The last thing it hears: the commit index that removes it. Losing it is harmless.
+            # Its last message: the commit index that removes it. Losing it is harmless.
             self._send(peer, notify=True)
             del self._progress[peer]
             if self._transferee == peer:
@@ -478,7 +478,7 @@ class Leader:
             core.become_follower(core.term, None, now)
 
     def _hand_over(self, peer: str) -> bool:
-        """Ask the voter to stand, if it has everything."""
+        """Ask the voter to start an election, if it has all entries."""
         if self._progress[peer].match < self._core.log.last:
             return False
         self._core.send(peer, TimeoutNow(self._core.term))

@@ -1,10 +1,10 @@
-"""The entries of one group that are not yet folded away in a snapshot.
+"""The entries of one group that are not yet compacted into a snapshot.
 
-All of them stand in memory; the store has the same ones, late. Three marks move along:
+All of them are in memory; the store has the same ones, after a delay. Three indexes advance:
 `committed` (a quorum has it), `offered` (handed to a `Persist`) and `stable` (durable here).
 
 Invariants: first - 1 <= committed <= last; stable <= offered <= last. Nothing up to `committed`
-is ever replaced. What is written where is in `storage.py`.
+is ever replaced. `driver/storage.py` describes the rows.
 """
 
 from __future__ import annotations
@@ -24,17 +24,16 @@ from peerdisco_election.messages import (
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """What a member knew when it last wrote, or a new member's beginning.
+    """The persisted state of a member, or the initial state of a new one.
 
     Attributes:
-        hard_state: Term, vote and commit index.
         start: Index and term of the entry before the first of `entries`.
         entries: Consecutive.
         snapshot: The latest, if any; its index is not beyond the last entry.
-        configuration: In force after the snapshot, or before entry 1.
-        recoveries: How often the group was recovered by force.
+        configuration: In effect after the snapshot, or before entry 1.
+        recoveries: How often the group was force-recovered.
         floor: Index and term of an entry that was committed when this node joined.
-        recovery: The latest by force that this member was kept in.
+        recovery: The latest forced recovery that kept this member.
     """
 
     configuration: Configuration
@@ -81,7 +80,7 @@ class Log:
         return self._entries[-1].term if self._entries else self._start_term
 
     def term(self, index: int) -> int | None:
-        """The term of an entry; None when it is folded away or not there yet."""
+        """The term of an entry; None when it is compacted or does not exist yet."""
         if index == self._start_index:
             return self._start_term
         if self._start_index < index <= self.last:
@@ -123,7 +122,7 @@ class Log:
         """The greatest index up to `index` whose term is at most `term`, and its term.
 
         A log whose entry `index` has `term` cannot agree with ours beyond it. When our entries
-        there are folded away, the term is 0: unknown.
+        there are compacted, the term is 0: unknown.
         """
         index = min(index, self.last)
         while index > self._start_index and self._entries[index - self.first].term > term:

@@ -40,7 +40,7 @@ def leave_joint(current: Configuration) -> Configuration:
 
 
 def configuration_entry(index: int, term: int, value: Configuration) -> Entry:
-    """An entry that puts a configuration in force."""
+    """An entry that puts a configuration into effect."""
     return Entry(index, term, EntryKind.CONFIGURATION, encode(value))
 
 
@@ -53,7 +53,7 @@ def configuration_of(entry: Entry) -> Configuration:
 
 
 def well_formed(message: GroupMessage) -> bool:
-    """Whether a message obeys the rules that types cannot express, as all of correct peers do."""
+    """Whether a message obeys the rules that types cannot express, as those of correct peers do."""
     if not isinstance(message, Append):
         return True
     term = message.previous_term

@@ -38,8 +38,7 @@ class Entry(Message, frozen=True, array_like=True):
 
     Attributes:
         index: Its position, from 1.
-        term: Of the leader that created it; index and term together identify it.
-        kind: What `data` is.
+        term: The term of the leader that created it; index and term together identify it.
         data: The command, the encoded configuration, or nothing.
     """
 
@@ -84,8 +83,7 @@ class Snapshot(Message, frozen=True, array_like=True):
     Attributes:
         index: The last entry that it contains.
         term: That entry's term.
-        configuration: In force after that entry.
-        data: Whatever the state machine wrote.
+        data: The result of `StateMachine.snapshot`.
     """
 
     index: Count
@@ -98,7 +96,6 @@ class Descriptor(Message, frozen=True, array_like=True):
     """The state of a group when this node joined it.
 
     Attributes:
-        name: The group's.
         configuration: Before entry 1.
         recoveries: How often the group was force-recovered; see `recovery.py`.
         floor: Index and term of an entry that was committed already; zeros for a new group.
@@ -133,12 +130,10 @@ class VoteRequest(Message, frozen=True, array_like=True, tag="vote?"):
 
     Attributes:
         term: The term of the election; for a pre-vote, of the one that would follow.
-        last_index: Index of its last entry.
-        last_term: Term of its last entry.
         pre: Whether this is a pre-vote, which binds no voter.
         transfer: Whether the leader asked for the election, so that voters do not protect it.
         commit: The candidate's commit index.
-        commit_term: The term of that entry; 0 when it is folded away.
+        commit_term: The term of that entry; 0 when it is compacted.
     """
 
     term: Count
@@ -168,10 +163,7 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
     """The leader's entries after a given one (section 5.3).
 
     Attributes:
-        term: The leader's.
         previous_index: The entry before the first of `entries`.
-        previous_term: Its term.
-        commit: The leader's commit index.
         entries: Consecutive; may be empty, to probe or to send `commit`.
     """
 
@@ -186,12 +178,10 @@ class AppendResponse(Message, frozen=True, array_like=True, tag="appended"):
     """How far the follower's durable log agrees with the leader's.
 
     Attributes:
-        term: The follower's.
         index: Agreed up to here; when rejected, the `previous_index` that did not match.
         rejected: The follower has no such previous entry.
         hint_index: When rejected: the two logs cannot agree beyond this index.
         hint_term: The follower's term at `hint_index`; 0 when unknown.
-        commit: The follower's commit index.
     """
 
     term: Count
@@ -206,7 +196,6 @@ class Heartbeat(Message, frozen=True, array_like=True, tag="beat"):
     """The leader's heartbeat in one group.
 
     Attributes:
-        term: The leader's.
         commit: The commit index, as far as the follower is known to have the entries.
         context: The latest read that waits for a quorum (section 8); 0 for none.
     """
@@ -228,13 +217,10 @@ class SnapshotChunk(Message, frozen=True, array_like=True, tag="chunk"):
     """A piece of the leader's snapshot for a follower that lags too far (section 7).
 
     Attributes:
-        term: The leader's.
         index: The snapshot's last entry.
         index_term: That entry's term.
-        configuration: The snapshot's.
         size: Bytes of the whole snapshot.
         offset: Where `data` belongs.
-        data: The piece.
     """
 
     term: Count
@@ -319,7 +305,7 @@ PairMessage = NodeHeartbeat | NodeHeartbeatResponse
 
 
 class Datagram(Message, frozen=True, array_like=True):
-    """A datagram."""
+    """The content of a datagram between two nodes."""
 
     part: PairMessage
 

@@ -90,7 +90,6 @@ class View:
     """The role of this node in one group.
 
     Attributes:
-        term: The group's.
         led: The other members, when this node leads.
         followed: The leader, when another one is known to.
     """
@@ -208,7 +207,7 @@ class Pairs:
         return Due(self._due_heartbeats(now), tuple(silent), tuple(missing))
 
     def stalled(self, seconds: float) -> None:
-        """This node itself was stalled for so long, which is not counted as silence of others."""
+        """This node itself was stalled; do not count that time as silence of its peers."""
         for pair in self._pairs.values():
             pair.heard_at += seconds
             pair.heartbeat_at += seconds
@@ -219,7 +218,7 @@ class Pairs:
         return NodeHeartbeat(self._generation, self._number, pair.led.digest)
 
     def response_received(self, peer: str, response: NodeHeartbeatResponse) -> bool:
-        """A heartbeat was answered; whether the two nodes agree."""
+        """A response to a heartbeat arrived; whether the two nodes agree."""
         pair = self._pairs.get(peer)
         if pair is not None and response.number == self._number:
             pair.awaits_response = False
@@ -289,7 +288,7 @@ class Pairs:
         due = []
         for peer, pair in self._pairs.items():
             if pair.led.groups:
-                # After an unanswered one, the link is used as well, in case datagrams are lost.
+                # After a missing response the link is used too, in case datagrams are lost.
                 due.append((peer, pair.awaits_response))
                 pair.awaits_response = True
         return tuple(due)

@@ -33,8 +33,7 @@ class Progress:
         next: The next entry to send.
         heard_at: When its last message arrived.
         match: The last entry known to be durable there and equal to ours.
-        phase: How the leader sends to it.
-        paused: A probe or piece is not answered yet.
+        paused: A probe or a piece awaits its response.
         active: Whether a message arrived within an election timeout.
         commit: Its commit index, as last reported.
         confirmed: The latest read context that it acknowledged.
@@ -60,7 +59,7 @@ class Progress:
     inflight_bytes: int = 0
 
     def may_send(self) -> bool:
-        """Whether anything may be sent before earlier messages are answered."""
+        """Whether anything may be sent before earlier messages are acknowledged."""
         return self.phase is Phase.REPLICATE or not self.paused
 
     def has_window(self, config: RaftConfig) -> bool:
@@ -71,7 +70,7 @@ class Progress:
         )
 
     def sent(self, last: int, size: int) -> None:
-        """An Append left; `last` is 0 when it carried no entries."""
+        """An Append was sent; `last` is 0 when it carried no entries."""
         if self.phase is Phase.PROBE:
             self.paused = True
         elif last:
@@ -80,7 +79,7 @@ class Progress:
             self.inflight_bytes += size
 
     def acknowledge(self, index: int) -> bool:
-        """The follower agrees up to `index`. True when that is news."""
+        """The follower agrees up to `index`. True when this advances `match`."""
         while self.inflight and self.inflight[0][0] <= index:
             self.inflight_bytes -= self.inflight.popleft()[1]
         news = index > self.match
@@ -91,9 +90,9 @@ class Progress:
         return news
 
     def reject(self, rejected: int, hint: int) -> bool:
-        """The follower lacks entry `rejected`; True unless the answer is an old one."""
+        """The follower lacks entry `rejected`; True unless the response is stale."""
         if self.phase is Phase.REPLICATE:
-            # Entries up to match are certainly there: an older answer overtook a newer one.
+            # Entries up to match are certainly there: an older response overtook a newer one.
             if rejected <= self.match:
                 return False
             self.become_probe()
@@ -123,7 +122,7 @@ class Progress:
         self.snapshot = snapshot
 
     def has_snapshot(self) -> bool:
-        """Whether the snapshot that was being sent has been taken in."""
+        """Whether the snapshot that was being sent has been installed."""
         return self.snapshot is not None and self.match >= self.snapshot.index
 
     def _reset(self, phase: Phase) -> None:

@@ -60,7 +60,7 @@ def tally(configuration: Configuration, votes: Mapping[str, bool]) -> Vote:
 
 
 def present(configuration: Configuration, here: Mapping[str, bool]) -> bool:
-    """Whether a quorum is here."""
+    """Whether the members in `here` form a quorum."""
     return tally(configuration, here) is Vote.WON
 
 

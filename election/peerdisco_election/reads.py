@@ -1,8 +1,8 @@
 """Reads that wait until a quorum has confirmed the leadership (paper, section 8).
 
 A leader may not trust its own state: a newer leader may have committed more. Each read notes the
-commit index, then a heartbeat round that carries its token must be answered by a quorum. Tokens
-grow, so that one answer confirms all reads before it. No leases: elections here are started by
+commit index, then a heartbeat round that carries its token must be acknowledged by a quorum. Tokens
+grow, so that one response confirms all reads before it. No leases: elections here are started by
 failure hints, which would break a lease.
 """
 

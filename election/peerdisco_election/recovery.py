@@ -1,6 +1,6 @@
-"""Forced recovery: one member of a group that lost its majority for good becomes the whole group.
+"""Forced recovery: one member of a group that lost its majority becomes the whole group.
 
-Raft has no such operation, for good reasons: entries that only the lost members had are gone, and a
+Raft has no such operation, and with reason: entries that only the lost members had are gone, and a
 lost majority that comes back would continue on its own. So only an operator can start it
 (`Groups.recover`), it is recorded in the store, and it begins a new recovery generation of the
 group: the number of its `recoveries`. Members of different generations ignore each other's
@@ -47,11 +47,11 @@ def describe(recovery: Recovery, name_of: Callable[[str], str] = str) -> str:
 
 
 def force(core: Core, now: float) -> list[Effect]:
-    """Be the whole group from now on, with the log as it is.
+    """Make this member the whole group, with its log as it is.
 
-    Entries that may or may not have been committed are, from now on.
+    All its entries become committed, including those whose state was unknown.
     """
-    core.log.floor = (0, 0)  # what is missing is given up with those who had it
+    core.log.floor = (0, 0)  # what is missing is lost with the members that had it
     core.become_follower(core.term + 1, None, now)
     alone = configuration([core.me])
     core.write([configuration_entry(core.log.last + 1, core.term, alone)])
@@ -60,7 +60,7 @@ def force(core: Core, now: float) -> list[Effect]:
 
 
 def resign(core: Core, now: float) -> list[Effect]:
-    """Have no part in the group any more: neither vote, nor stand, nor lead."""
+    """Stop taking part in the group: do not vote, start elections or lead."""
     core.become_follower(core.term, None, now)
     core.adopt(configuration([]), now)
     return core.finish(now)

@@ -36,9 +36,7 @@ class Election:
     """The latest election that a member started.
 
     Attributes:
-        cause: Why.
-        term: The term of the election.
-        at: When, on the loop's clock.
+        at: On the loop's clock.
     """
 
     cause: Cause
@@ -51,12 +49,6 @@ class CoreStatus:
     """A member of a group, as it sees itself.
 
     Attributes:
-        me: The node.
-        role: What it does.
-        term: Its term.
-        vote: The candidate that it voted for in that term.
-        leader: The leader, as far as it knows.
-        configuration: The members.
         first: Oldest entry in its log.
         last: Newest entry.
         stable: Newest durable entry.
@@ -88,10 +80,8 @@ class GroupStatus:
     """A group on this node, for `raft list` and `raft show`.
 
     Attributes:
-        name: The group's.
-        core: The member's own view.
         applied: Last entry that the state machine has seen.
-        waiting: Proposals of this node whose outcome is open.
+        waiting: Proposals of this node whose outcome is pending.
         removed: This node was a member and is not any more.
         recoveries: How often the group was force-recovered: its recovery generation.
         superseded: The group was force-recovered without this node, which is no longer a member.

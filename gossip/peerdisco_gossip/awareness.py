@@ -1,14 +1,14 @@
-"""Lifeguard's local health (section IV.A): how well this node hears.
+"""Lifeguard's local health (section IV.A): how reliably this node receives.
 
-A node that misses answers may have the trouble itself. Its score rises, and it gives all others
-more time.
+A node that misses responses may itself be the faulty one. Its score rises, and it gives all other
+nodes more time.
 """
 
 from __future__ import annotations
 
 
 class Awareness:
-    """A score from 0 (healthy) to `limit - 1`; probes are stretched by one more."""
+    """A score from 0 (healthy) to `limit - 1`; probe times are multiplied by the score plus one."""
 
     def __init__(self, limit: int) -> None:
         assert limit >= 1
@@ -17,14 +17,14 @@ class Awareness:
 
     @property
     def multiplier(self) -> int:
-        """By how much probe intervals and timeouts are stretched."""
+        """The factor by which probe intervals and timeouts are extended."""
         return self.score + 1
 
     def improve(self) -> None:
-        """An answer arrived in time."""
+        """A response arrived in time."""
         self.score = max(0, self.score - 1)
 
     def worsen(self, by: int = 1) -> None:
-        """An answer did not arrive, or this node stalled."""
+        """A response did not arrive, or this node stalled."""
         assert by >= 0
         self.score = min(self._limit - 1, self.score + by)

@@ -19,14 +19,14 @@ from peerdisco_gossip.limits import UPDATE_OVERHEAD_BYTES
 from peerdisco_gossip.messages import Metadata, Update
 
 DELIVERIES = 6
-"""How often a member gets a rumour from all others together; but from each of them once."""
+"""How often a member gets a rumour from all others together; at least once from each of them."""
 METADATA_EXTRA_TRANSMISSIONS = 3
-"""Each node sends metadata so often more than it takes to reach all members without losses."""
+"""Transmissions of metadata by each node beyond those that reach all members without losses."""
 KNOWN = 1 << 30
-"""More than any number of tellings."""
+"""More than any number of transmissions."""
 
 _MISSES_MAX = 16
-"""A packet is full after so many rumours that do not fit."""
+"""A packet is full after this many rumours that do not fit."""
 
 
 @dataclass(slots=True)
@@ -35,9 +35,6 @@ class Rumour:
 
     Attributes:
         key: Its subject.
-        encoded: Its bytes on the wire.
-        update: The update.
-        size_bytes: Its size within a packet.
         recipients: How often this node has sent it to each member; `KNOWN` for its senders.
     """
 
@@ -68,7 +65,7 @@ class Rumours:
         return len(self.transmissions)
 
     def put(self, rumour: Rumour) -> None:
-        """Add a rumour, instead of an older one about the same subject."""
+        """Add a rumour, replacing an older one about the same subject."""
         self.withdraw(rumour.key)
         self._insert(rumour, 0)
         while self._bytes > self._bytes_max:
@@ -82,7 +79,7 @@ class Rumours:
             rumour.recipients[by] = KNOWN
 
     def has_news_for(self, member: str, times: int) -> bool:
-        """Whether there is a rumour that this member got less often."""
+        """Whether there is a rumour that this member got fewer than `times` times."""
         return any(
             rumour.recipients.get(member, 0) < times
             for bucket in self._buckets
@@ -165,7 +162,7 @@ class BroadcastQueue:
 
     @property
     def dropped(self) -> int:
-        """Rumours that the size limits cost."""
+        """The number of rumours dropped because of the size limits."""
         return self._membership.dropped + self._metadata.dropped
 
     def clear(self) -> None:
@@ -182,7 +179,7 @@ class BroadcastQueue:
         self._class_of(update).heard(_key(update), update, by)
 
     def has_news_for(self, member: str, present: int) -> bool:
-        """Whether there is a rumour that the member may lack, with `present` living members."""
+        """Whether there is a rumour that the member may lack, with `present` live members."""
         times = max(1, DELIVERIES // max(1, present - 1))
         queues = (self._membership, self._metadata)
         return any(queue.has_news_for(member, times) for queue in queues)
@@ -191,7 +188,7 @@ class BroadcastQueue:
         return self._metadata if isinstance(update, Metadata) else self._membership
 
     def take(self, free_bytes: int, present: int, to: str = "") -> list[bytes]:
-        """The rumours for one packet to a member, with `present` living members."""
+        """The rumours for one packet to a member, with `present` live members."""
         # The natural logarithm (SWIM, 4.1): with log10, one of ten nodes often stays uninformed.
         rounds = math.ceil(math.log(present + 1))
         transmissions_max = max(1, self._retransmit_mult * rounds)

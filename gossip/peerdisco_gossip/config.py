@@ -1,7 +1,7 @@
 """All times and limits of the membership protocol, in one frozen value.
 
 The default is for a local network. `local()` is for several nodes on one machine, where the network
-is instant and processor time is short.
+has no latency and CPU time is scarce.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ class GossipConfig:
         probe_timeout_s: How long a ping waits before helpers are asked. A suspect has at least as
             long to refute each confirmation.
         indirect_probes: How many helpers are asked (SWIM's k).
-        nack_share: A helper reports failure after this share of the time that the asker has left.
+        nack_share: A helper reports failure after this share of the time that the requester has
+            left.
         suspicion_mult: Shortest suspicion in probe intervals, times log10 of the members (alpha).
         suspicion_max_mult: Longest suspicion, as a multiple of the shortest (beta).
         confirmations: Independent accusers after which the shortest suspicion applies (K).

@@ -1,7 +1,7 @@
 """The membership protocol of one node, without clock, network or tasks.
 
 Inputs are methods that take `now`; each returns the effects that the driver performs in order. The
-driver calls `tick` when `deadline` has passed, and before it hands over a message that arrived
+driver calls `tick` when `deadline` has passed, and before it delivers a message that arrived
 later than the deadline. A late tick shows that this node stalled: probes and suspicions are then
 extended by the time in which it could not listen.
 
@@ -47,17 +47,14 @@ RESTORED_TRIES = 3
 """Peers from before a restart that are contacted per reconnect interval."""
 
 RETURN_COMPARISONS_PER_S = 50
-"""All members compare views with one that returns, but no more of them in a second."""
+"""All members compare views with one that returns; at most this many do so per second."""
 
 
 class Received(NamedTuple):
     """An authenticated, well-formed packet.
 
     Attributes:
-        sender: The authenticated sender.
-        address: Its source address, to which answers go.
-        body: The question or answer.
-        updates: The rumours that it carries.
+        address: Its source address, to which responses go.
     """
 
     sender: str
@@ -70,11 +67,9 @@ class Core:
     """One node's view of the cluster, and its part in the protocol.
 
     Args:
-        me: This node's id.
-        generation: The number of its starts, including this one.
+        generation: How often this node has started, including this one.
         advertise: The address (not a name) at which others reach it.
-        config: Times and limits.
-        rng: A random stream of its own.
+        rng: A random stream that is not shared.
         now: The loop's time. Nothing is due before `start`.
     """
 
@@ -102,7 +97,7 @@ class Core:
         self.detector = Detector(self.ledger, self._outbox, self.awareness, config, rng)
         self._next_gossip = self._next_push_pull = self._next_reconnect = math.inf
         self._push_pull_pause = config.probe_interval_s / 2
-        """Doubles from the start on, so that a new cluster soon has equal views."""
+        """Doubles after the start, so that the views of a new cluster converge quickly."""
         self._returned: Record | None = None
         self.deadline = self._planned = math.inf
         """When to call `tick` at the latest."""
@@ -130,8 +125,8 @@ class Core:
     def _plan(self) -> None:
         """Compute the deadline; every input ends with it.
 
-        `_planned` leaves out gossip: a rumour may arrive long after the interval has passed, and to
-        send it late is no sign of a stall.
+        `_planned` leaves out gossip: a rumour may arrive long after the interval has passed, and
+        sending it late is no sign of a stall.
         """
         self._planned = min(
             self.detector.deadline,
@@ -163,9 +158,9 @@ class Core:
         return self._finish()
 
     def _notice_stall(self, now: float) -> None:
-        """After a late tick, extend probes and suspicions: this node could not hear any answer.
+        """After a late tick, extend probes and suspicions: this node could not receive responses.
 
-        The lateness is only the part of the stall after the deadline, and answers that arrived
+        The lateness is only the part of the stall after the deadline, and responses that arrived
         meanwhile are still unread. So every deadline is at least one probe timeout away.
         """
         late = now - self._planned
@@ -182,7 +177,7 @@ class Core:
     # -- messages
 
     def receive(self, message: Received, now: float) -> list[Effect]:
-        """Process a packet: its rumours first, since they may change the answer."""
+        """Process a packet: its rumours first, since they may change the response."""
         self.ledger.hear(now)
         for update in message.updates:
             self.ledger.apply(update, now)
@@ -217,11 +212,11 @@ class Core:
     # -- push-pull: both sides of comparing two views (see `rosters.py`)
 
     def ask(self, now: float) -> Roster:
-        """The first request: which buckets differ?"""
+        """The first request of a push-pull, which asks which buckets differ."""
         return Roster(self.ledger.me.id, (), self.members.sums(), start=self._present(now))
 
     def respond(self, request: Roster, now: float) -> tuple[Roster, list[Effect]]:
-        """The answer to a request: the buckets that differ, or this node's view of some."""
+        """The response to a request: the buckets that differ, or this node's view of some."""
         self.ledger.hear(now)
         if request.sender == self.ledger.me.id:
             present = self._present(now)
@@ -235,9 +230,9 @@ class Core:
     def conclude(
         self, request: Roster, response: Roster, now: float
     ) -> tuple[Roster | None, list[Effect]]:
-        """Process the answer to a request; returns the next request, if there is one.
+        """Process the response to a request; returns the next request, if there is one.
 
-        A node of wire version 1 does not know the first request. It answers with its whole view,
+        A node of wire version 1 does not know the first request. It responds with its whole view,
         and gets ours.
         """
         self.ledger.hear(now)
@@ -273,10 +268,10 @@ class Core:
         return now - self._planned > self._config.suspicion_mult * self._config.probe_interval_s
 
     def _meet(self, mine: Start, roster: Roster, now: float) -> list[Effect]:
-        """Another node has our id: either it continues, or this one does."""
+        """Another node has this node's id: decide which of them continues."""
         theirs = roster.start
         if self.ledger.is_leaving or (theirs is not None and theirs.born == mine.born):
-            return self._finish()  # this node has asked itself
+            return self._finish()  # this node has contacted itself
         claim = theirs and theirs.claim
         address = (claim.host, claim.port) if claim else self.ledger.duplicate_at
         self.duplicate = Duplicate(address, continues(known_s(theirs), mine.known_s))
@@ -308,7 +303,7 @@ class Core:
             self._plan()
 
     def unmet(self, now: float) -> list[Row]:
-        """Restored peers that nothing was heard of since the start.
+        """Restored peers that have not been heard from since the start.
 
         They count as absent while this node runs, over all its starts, and are remembered for as
         long as dead members.
@@ -346,7 +341,7 @@ class Core:
         return self._finish()
 
     def depart(self, now: float, back_in_s: float | None) -> list[Effect]:
-        """Leave for good (None), or stop and announce a return in so many seconds.
+        """Leave permanently (None), or stop and announce a return in `back_in_s` seconds.
 
         It cannot be undone within this generation.
         """
@@ -363,13 +358,13 @@ class Core:
 
     @property
     def rumours_dropped(self) -> int:
-        """Rumours that the queue's size limits cost."""
+        """The number of rumours dropped because of the queue's size limits."""
         return self._queue.dropped
 
     # -- dissemination
 
     def _gossip(self, fanout: int, now: float) -> None:
-        """Send rumours to members that lack them. Members that died lately may refute theirs."""
+        """Send rumours to members that lack them. Members that died recently may refute theirs."""
         dead_since = now - self._config.gossip_to_dead_s
         me, present = self.ledger.me, self.members.present_count
 
@@ -387,7 +382,7 @@ class Core:
             self._outbox.send(record.address, Gossip(), record.accusation(), to=record.id)
 
     def _push_pull_interval(self) -> float:
-        """Longer in large clusters, to bound the total."""
+        """The interval grows with the cluster, to bound the total traffic."""
         count = self.members.present_count
         scale = 1 if count <= 32 else math.ceil(math.log2(count) - 5) + 1
         return self._config.push_pull_interval_s * scale
@@ -408,7 +403,7 @@ class Core:
     def _reconnect(self, now: float) -> None:
         """Retry dead members, so that partitions heal, and the unmet peers.
 
-        The living nodes together retry each dead member about once per interval.
+        The live nodes together retry each dead member about once per interval.
         """
         dead = [record for record in self.members.absent() if record.state == MemberState.DEAD]
         if dead and self._rng.random() < len(dead) / max(1, self.members.present_count):

@@ -1,8 +1,8 @@
 """The failure detector: SWIM's probes (section 3.1), with Lifeguard's corrections.
 
-In each interval one member is pinged. If it does not answer in time, helpers are asked to ping it,
-and it is called over TCP; after an interval without any answer it is suspected. Helpers report
-failure early, so that their silence shows the prober that its own network has trouble. A failure
+In each interval one member is pinged. If it does not respond in time, helpers are asked to ping it,
+and it is contacted over TCP; after an interval without any response it is suspected. Helpers report
+failure early, so that their silence shows the prober that its own network is faulty. A failure
 hint (a refused connection) starts a short probe at once. Probes are extended by the time in which
 this node stalled.
 
@@ -26,10 +26,10 @@ from peerdisco_gossip.outbox import Outbox
 from peerdisco_gossip.probe import Probe, ProbeOrder
 
 RELAYS_MAX: Final = 256
-"""Probes for other nodes at the same time."""
+"""Maximum number of concurrent probes for other nodes."""
 
 HINTED_PROBES_MAX: Final = 256
-"""Probes because of failure hints at the same time."""
+"""Maximum number of concurrent probes caused by failure hints."""
 
 STATS: Final = ("probes", "probe_failures", "unexpected", "relays_refused")
 
@@ -95,7 +95,7 @@ class Detector:
             if relay.ends_at <= now:
                 del self._relays[sequence]
             elif relay.nack_at <= now:
-                relay.nack_at = math.inf  # a late answer is still passed on
+                relay.nack_at = math.inf  # a late response is still passed on
                 self._outbox.send(relay.asker, Nack(relay.sequence))
         if self._next_round <= now:
             self._begin_round(now)
@@ -113,7 +113,7 @@ class Detector:
         self._plan()
 
     def notice(self, member: Member) -> None:
-        """Add a member that has become alive to the order of probes."""
+        """Add a member that has become alive to the probe order."""
         if member.state == MemberState.ALIVE and member.id != self._ledger.me.id:
             self._order.notice(member.id)
 
@@ -124,7 +124,7 @@ class Detector:
         self._relays.clear()
         self._plan()
 
-    # -- questions
+    # -- requests
 
     def _begin_round(self, now: float) -> None:
         self._next_round = now + self._config.probe_interval_s * self._awareness.multiplier
@@ -187,10 +187,10 @@ class Detector:
             probe.helpers[helper.id] = False
             self._outbox.send(helper.address, request)
 
-    # -- answers
+    # -- responses
 
     def hear_ack(self, sender: str, ack: Ack) -> None:
-        """The target of a probe answered, itself or through a helper."""
+        """The target of a probe responded, itself or through a helper."""
         probe = self._probes.get(ack.sequence)
         if probe is not None and probe.accepts(sender, ack.subject):
             del self._probes[ack.sequence]
@@ -206,9 +206,9 @@ class Detector:
         self.stats["unexpected"] += 1
 
     def hear_exchange(self, sender: str, now: float) -> None:
-        """A member answered over TCP. If its probe is failing, packets may have been lost.
+        """A member responded over TCP. If its probe is failing, packets may have been lost.
 
-        So it is probed once more, but not for ever: a node without UDP cannot take part.
+        So it is probed once more, but not forever: a node without UDP cannot take part.
         """
         for sequence, probe in list(self._probes.items()):
             if probe.target == sender and probe.may_repeat:
@@ -218,7 +218,7 @@ class Detector:
                     self._probe(record, now, is_repeat=True)
 
     def hear_nack(self, sender: str, nack: Nack) -> None:
-        """A helper got no answer from the target, but hears this node."""
+        """A helper got no response from the target, but can reach this node."""
         probe = self._probes.get(nack.sequence)
         if probe is not None and sender in probe.helpers:
             probe.helpers[sender] = True
@@ -226,7 +226,7 @@ class Detector:
             self.stats["unexpected"] += 1
 
     def hear_request(self, asker: Address, request: PingRequest, now: float) -> None:
-        """Ping a member for another node, which gets an answer in any case."""
+        """Ping a member for another node, which gets a response in any case."""
         if len(self._relays) >= RELAYS_MAX:
             self.stats["relays_refused"] += 1
             return
@@ -246,7 +246,7 @@ class Detector:
         self._outbox.send(address, ping, target.accusation() if target is not None else ())
 
     def hear_ping(self, sender: str, address: Address, ping: Ping, is_behind: bool) -> None:
-        """Answer, with what the sender lacks about this node, and what is claimed about it.
+        """Respond with the updates that the sender lacks about this node, and any claim against it.
 
         `is_behind`: the sender repeated a claim that this node has refuted. A sender that believes
         this node dead does not hear the refutation from others.
@@ -274,6 +274,6 @@ class Detector:
             self._ledger.suspect(record, now, due_by=now + self._config.hint_suspicion_s)
             return
         if not probe.is_stretched:
-            # Lifeguard's local health: silent helpers mean that this node hears badly.
+            # Lifeguard's local health: silent helpers mean that this node receives badly.
             self._awareness.worsen(probe.missing_nacks if probe.helpers else 1)
         self._ledger.suspect(record, now)

@@ -2,7 +2,7 @@
 
 Both would vote under one name and be asked for each other's data. They find each other when one
 hears that its id is in use at another address (`ledger.py`), and compare what `Start` says of each.
-Both see the same two numbers, so never do both continue.
+Both see the same two numbers, so at most one of them continues.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ KNOWN_S: Final = 5.0
 """A node that others have known for less than this is new."""
 UNMET_S: Final = 60.0
 """Duplicates find each other within seconds. If both have been known for this long, the older one
-was away when the other came, without having noticed: a suspended machine's clock stands still."""
+was away when the other started, without noticing: a suspended machine's clock stands still."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +25,6 @@ class Duplicate:
     """Another node with the same id.
 
     Attributes:
-        address: Where it is.
         stays: Whether it continues. If neither node does, both stop.
     """
 
@@ -36,8 +35,8 @@ class Duplicate:
 def continues(mine_s: float, theirs_s: float) -> bool:
     """Whether the node that others have known for `mine_s` without interruption continues.
 
-    A node that was away or is about to stop says 0, and yields to a new one too. Of two new nodes
-    neither is the one that the cluster knew.
+    A node that was away or is about to stop reports 0, and yields even to a new one. Of two new
+    nodes neither is the one that the cluster knew.
     """
     if min(mine_s, theirs_s) >= UNMET_S:
         return mine_s < theirs_s

@@ -2,10 +2,10 @@
 
 Every change of a member goes through here: rumours, the node's own probes, rosters. A claim that is
 newer in the order of `members.py` is believed and forwarded; an equal or older one changes nothing,
-so rumours end. A node refutes a claim against itself by raising its incarnation.
+so rumours die out. A node refutes a claim against itself by raising its incarnation.
 
-This is safe because claims are ordered, not because senders are trusted: a node can always outbid
-what others say about it. The README says what a malicious insider can still do.
+This is safe because claims are ordered, not because senders are trusted: a node can always
+supersede what others say about it. The README says what a malicious insider can still do.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from peerdisco_gossip.outbox import Outbox
 from peerdisco_gossip.suspicion import Suspicion, begin
 
 ISOLATION_PERIODS: Final = 3
-"""A node that heard nothing for so many probe intervals was cut off."""
+"""A node that received nothing for this many probe intervals was cut off."""
 
 STATS: Final = (
     "refuted",
@@ -86,7 +86,7 @@ class Ledger:
         self.duplicate_at: Address = ("", 0)
         """Where another node is said to run with this id."""
         self.next_death = math.inf
-        """No suspicion ends before this; the first one may end later."""
+        """A lower bound for the end of the first suspicion."""
         self._heard_at = me.since
         self._caught_up_at = me.since
         members.add(me)
@@ -228,7 +228,7 @@ class Ledger:
         self._queue.put(self.me.claim())
 
     def announce(self) -> None:
-        """Spread this node's own state only: a node that joins learns nothing new to others."""
+        """Spread only this node's own state: what a joining node learns is not news to others."""
         self._queue.clear()
         for update in (self.me.claim(), *self.own_metadata()):
             self._queue.put(update)
@@ -242,10 +242,10 @@ class Ledger:
         )
 
     def _raise_incarnation(self, generation: int, incarnation: int) -> None:
-        """Take numbers above these. After the last incarnation comes the next generation.
+        """Choose numbers above these. After the last incarnation comes the next generation.
 
         The next generation also follows a later start that is not known here: within that start's
-        own generation the others would go on believing its metadata.
+        own generation the others would keep believing its metadata.
         """
         is_unknown_start = self.me.generation < generation < COUNT_MAX
         if incarnation < COUNT_MAX and not is_unknown_start:
@@ -259,7 +259,7 @@ class Ledger:
     # -- claims of this node
 
     def suspect(self, record: Record, now: float, *, due_by: float = math.inf) -> None:
-        """Suspect a member that did not answer; `due_by` ends the suspicion earlier."""
+        """Suspect a member that did not respond; `due_by` ends the suspicion earlier."""
         if not record.is_present:
             return
         claim = Suspect(record.id, record.generation, record.incarnation, self.me.id)
@@ -271,7 +271,7 @@ class Ledger:
         self._watch(record.suspicion, now)
 
     def declare_overdue_dead(self, now: float) -> None:
-        """Declare the suspects dead whose time is up."""
+        """Declare suspects dead whose suspicion has timed out."""
         if now < self.next_death:
             return
         self.next_death = math.inf
@@ -307,7 +307,7 @@ class Ledger:
             record.suspicion.postpone(seconds, earliest)
 
     def depart(self, now: float, back_in_s: float | None) -> None:
-        """Announce that this node leaves for good, or stops and will return in so many seconds."""
+        """Announce that this node leaves permanently, or stops for `back_in_s` seconds."""
         self.is_leaving = True
         self._raise_incarnation(self.me.generation, self.me.incarnation)
         me = self.me
@@ -364,7 +364,7 @@ class Ledger:
     def _apply_metadata(self, update: Metadata) -> None:
         record = self.members.get(update.id)
         if record is None or update.generation != record.generation:
-            return  # the member sends it again with its next answer to a ping
+            return  # the member sends it again with its next response to a ping
         known = record.metadata.get(update.key)
         if known is not None and known[0] >= update.version:
             return
@@ -429,8 +429,8 @@ class Ledger:
     def _remember_absent(self, alive: Alive, row: Row, sender: str, now: float) -> None:
         """Add a member that died or left before this node knew it, so that it is retried.
 
-        Or one that this node has forgotten and the sender has not. Its absence counts from the same
-        day for both, or they would remind each other for ever.
+        It may also be one that this node has forgotten and the sender has not. Both count its
+        absence from the same time, or they would remind each other of it forever.
         """
         if row.absent_s > self._config.remember_s:
             return

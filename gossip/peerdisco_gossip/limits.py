@@ -12,7 +12,7 @@ PACKET_BYTES_MAX: Final = 1280 - 40 - 8
 """An encrypted packet, without the headers of IPv6 and UDP."""
 
 ACCEPTED_BYTES_MAX: Final = 1400
-"""Longest packet that is accepted: the first release sends such ones."""
+"""Longest packet that is accepted: the first release sends packets this long."""
 
 HEADER_BYTES: Final = 1 + 1 + 20 + 8 + 8
 """Version, key check, sender, boot salt, counter."""
@@ -30,7 +30,7 @@ UPDATE_OVERHEAD_BYTES: Final = 3
 """CBOR's length prefix of one update inside a packet."""
 
 EXCHANGE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A push-pull request or answer longer than this is refused undecoded."""
+"""A push-pull request or response longer than this is refused without being decoded."""
 
 BUCKETS: Final = "abcdefghijklmnopqrstuvwxyz234567"
 """Rosters are compared in parts: members whose ids begin with the same character are a bucket."""

@@ -28,13 +28,13 @@ class MemberState(enum.IntEnum):
     """The state of a member; the greater value is the more severe claim."""
 
     ALIVE = 1
-    """It answers."""
+    """It responds."""
     SUSPECT = 2
-    """It did not answer, and has a while to refute that. It still counts as a living member."""
+    """It did not respond, and has a while to refute that. It still counts as a live member."""
     DEAD = 3
     """It did not refute the suspicion in time, or announced that it stops. It is retried."""
     LEFT = 4
-    """It announced that it leaves for good."""
+    """It announced that it leaves permanently."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,9 +42,7 @@ class Member:
     """A node as the membership list sees it.
 
     Attributes:
-        id: Its id.
         address: Its host and port, for datagrams and for HTTP between nodes.
-        state: Whether it is alive.
         generation: Counts its starts.
         incarnation: Counts its refutations within this start.
         metadata: Small values that it publishes.

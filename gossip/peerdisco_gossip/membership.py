@@ -27,7 +27,7 @@ from peerdisco_gossip.messages import Roster, decode_packet, decode_roster
 from peerdisco_gossip.outbox import Effect, PushPull, Send
 
 PUSH_PULLS_MAX: Final = 4
-"""At the same time. Further ones are skipped; the next interval makes up for them."""
+"""Maximum number of concurrent push-pulls. Further ones are skipped until the next interval."""
 
 Subscriber = Callable[[MemberChanged], None]
 
@@ -48,20 +48,18 @@ class Exchange(Protocol):
     """One request over TCP to the node at an address."""
 
     async def __call__(self, address: Address, request: bytes, *, timeout: float) -> bytes:
-        """The answer; raises OSError."""
+        """The response; raises OSError."""
 
 
 class Membership:
     """The members of the cluster, as this node sees them. Create it inside a running loop.
 
     Args:
-        me: This node's id.
-        generation: The number of its starts, including this one.
+        generation: How often this node has started, including this one.
         advertise: The address (not a name) at which others reach it.
         datagrams: The encrypted socket, of which this uses the gossip channel.
         exchange: Sends a request over TCP.
-        config: Times and limits.
-        rng: A random stream of its own.
+        rng: A random stream that is not shared.
     """
 
     def __init__(
@@ -168,7 +166,7 @@ class Membership:
     def subscribe(self, callback: Subscriber) -> None:
         """Call this for every change from now on; it must not block.
 
-        Its exceptions are logged and counted. Other subscribers are called all the same.
+        Its exceptions are logged and counted. Other subscribers are called regardless.
         """
         self._subscribers.append(callback)
 
@@ -196,7 +194,7 @@ class Membership:
     def suspect(self, node_id: str, reason: str) -> None:
         """Take a failure hint, such as a refused connection: the member is probed at once.
 
-        If it does not answer, its suspicion is short. `reason` is for the log.
+        If it does not respond, its suspicion is short. `reason` is for the log.
         """
         record = self._core.members.get(node_id)
         is_news = record is not None and record.state == MemberState.ALIVE
@@ -209,7 +207,7 @@ class Membership:
         self._perform(self._core.suspect(node_id, self._loop.time()))
 
     async def join(self, addresses: Sequence[Address]) -> list[Member]:
-        """Exchange views with the first of these that answers, and return all members.
+        """Exchange views with the first of these that responds, and return all members.
 
         If none does, raises OSError with the error of every address.
         """
@@ -224,11 +222,11 @@ class Membership:
         raise OSError("no member responded: " + ("; ".join(errors) or "no address was given"))
 
     async def leave(self) -> None:
-        """Leave the cluster for good, and wait a moment until that has spread."""
+        """Leave the cluster permanently, and wait a moment until that has spread."""
         await self._depart(None)
 
     async def stopping(self, back_by_s: float) -> None:
-        """Announce that this node stops and expects to be back in so many seconds."""
+        """Announce that this node stops and expects to be back in `back_by_s` seconds."""
         await self._depart(back_by_s)
 
     async def _depart(self, back_in_s: float | None) -> None:
@@ -246,7 +244,7 @@ class Membership:
         return encode(self._core.saved(self._loop.time()))
 
     def restore(self, roster: bytes) -> None:
-        """Contact the peers in a saved roster. Raises BadMessage, and changes nothing then."""
+        """Contact the peers in a saved roster. Raises BadMessage, without changing anything."""
         self._core.restore(decode_roster(roster), self._loop.time())
         self._arm()
 

@@ -1,6 +1,6 @@
 """The wire format of gossip, and its decoders.
 
-A packet is one body (a question or an answer of the failure detector) and as many updates as fit.
+A packet is one body (a request or a response of the failure detector) and as many updates as fit.
 Updates are encoded separately, so that a rumour is encoded only once and its size is known before
 it is chosen. A roster is a view of the members, for exchanges over TCP.
 
@@ -77,7 +77,7 @@ class Alive(Message, frozen=True, array_like=True, tag=1):
 
 
 class Suspect(Message, frozen=True, array_like=True, tag=2):
-    """The node did not answer `by`, directly or through helpers."""
+    """The node did not respond `by`, directly or through helpers."""
 
     state: ClassVar[int] = 2
     id: NodeId
@@ -106,7 +106,7 @@ class Dead(Message, frozen=True, array_like=True, tag=3):
 
 
 class Left(Message, frozen=True, array_like=True, tag=4):
-    """The node left the cluster for good. Only the node itself creates this."""
+    """The node left the cluster permanently. Only the node itself creates this."""
 
     state: ClassVar[int] = 4
     id: NodeId
@@ -132,11 +132,11 @@ Update = Alive | Suspect | Dead | Left | Metadata
 
 
 class Ping(Message, frozen=True, array_like=True, tag=1):
-    """Are you alive?
+    """A direct probe.
 
     Attributes:
-        sequence: Repeated in the answer.
-        target: The node that shall answer; another one at the same address stays silent.
+        sequence: Repeated in the response.
+        target: The node that should respond; another one at the same address stays silent.
         generation: The target's generation, as the sender knows it.
         digest: Sum of the versions of the target's metadata, as the sender knows them. Versions
             only grow, so equal sums mean that nothing is missing.
@@ -149,7 +149,7 @@ class Ping(Message, frozen=True, array_like=True, tag=1):
 
 
 class Ack(Message, frozen=True, array_like=True, tag=2):
-    """The subject is alive. It says so itself, or a helper does that got its answer."""
+    """The subject is alive. Sent by the subject, or by a helper that got its response."""
 
     sequence: Count
     subject: NodeId
@@ -158,8 +158,8 @@ class Ack(Message, frozen=True, array_like=True, tag=2):
 class PingRequest(Message, frozen=True, array_like=True, tag=3):
     """Ping the target for the sender.
 
-    `timeout_s` is what remains of the sender's probe. The helper answers within a share of it with
-    `Ack` or `Nack`, so that its silence means that the *sender* has trouble receiving.
+    `timeout_s` is what remains of the sender's probe. The helper responds within a share of it with
+    `Ack` or `Nack`, so that its silence means that the *sender* fails to receive.
     """
 
     sequence: Count
@@ -175,7 +175,7 @@ class PingRequest(Message, frozen=True, array_like=True, tag=3):
 
 
 class Nack(Message, frozen=True, array_like=True, tag=4):
-    """The helper has no answer from the target so far."""
+    """The helper has no response from the target so far."""
 
     sequence: Count
 
@@ -185,7 +185,7 @@ class Gossip(Message, frozen=True, array_like=True, tag=5):
 
 
 Body = Ping | Ack | PingRequest | Nack | Gossip
-"""The question or answer in a packet."""
+"""The request or response in a packet."""
 
 
 class Packet(Message, frozen=True, array_like=True):
@@ -232,7 +232,7 @@ class Start(Message, frozen=True, array_like=True):
 
     Attributes:
         claim: Its address and numbers.
-        born: When it started, by its own clock. It tells a node that it has asked itself.
+        born: When it started, by its own clock. Lets a node detect that it contacted itself.
         known_s: How long others have known it without interruption; 0 if it was just away.
     """
 
@@ -249,11 +249,9 @@ class Roster(Message, frozen=True, array_like=True):
     """The sender's view of the members, itself included, or a part of it.
 
     Attributes:
-        sender: The node whose view it is.
-        rows: One per member.
         sums: Checksums instead of rows ask which buckets differ (see `rosters.py`).
-        buckets: The rows are those of these buckets, and the answer's shall be too; None means all.
-            Without rows, in the answer to checksums: the buckets that differ.
+        buckets: The rows are those of these buckets, and so must be the response's; None means all.
+            Without rows, in the response to checksums: the buckets that differ.
         start: The sender's start, for a node with the same id.
     """
 
@@ -281,7 +279,7 @@ def decode_packet(data: bytes) -> tuple[Body, tuple[Update, ...]]:
 
 
 def decode_roster(data: bytes) -> Roster:
-    """A roster; raises BadMessage, if it is too long before decoding it."""
+    """A roster; raises BadMessage. One that is too long is refused before decoding."""
     if len(data) > EXCHANGE_BYTES_MAX:
         raise BadMessage(f"member list too long: {len(data)} bytes")
     return decode(data, Roster)

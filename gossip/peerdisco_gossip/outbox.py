@@ -18,7 +18,7 @@ from peerdisco_gossip.messages import Body, Packet, Update
 
 
 class Send(NamedTuple):
-    """Send a packet once, without waiting for an answer."""
+    """Send a packet once, without waiting for a response."""
 
     address: Address
     packet: Packet
@@ -48,7 +48,7 @@ class Outbox:
     ) -> None:
         """Send a body, with updates for this receiver first and then as many rumours as fit.
 
-        `to` is the receiver's id, if the queue shall remember that it has got them.
+        `to` is the receiver's id, if the queue should record who got the rumours.
         """
         free_bytes = PAYLOAD_BYTES_MAX - BODY_BYTES_MAX
         updates: list[bytes] = []

@@ -6,18 +6,18 @@ are dropped and counted.
 Most of this file works around limits of aioudp 2.0. The tests use these numbers:
 
 1. `remote_address` is None on the server. The sender is in the keywords of `send_func`.
-2. Each source address gets a task and a queue for ever. Here it keeps them only after an authentic
+2. Each source address gets a task and a queue forever. Here it keeps them only after an authentic
    datagram, and sessions are capped and closed when idle.
 3. Datagrams that arrive while a handler returns are lost. A callback that runs just before aioudp
    drops the queue takes them out.
 4. A bounded queue raises QueueFull into the loop and breaks closing. So aioudp's stays unbounded,
-   and is cut here; that is enough, because the handler never awaits anything else.
+   and is trimmed here; that is enough, because the handler never awaits anything else.
 5. Exceptions of handlers are lost. Here they are counted and go to the loop's exception handler.
 6. `error_received` raises, from `send` or into the loop. Sends are guarded, and a small protocol in
    front of aioudp's catches the rest.
 7. It cannot send to a peer that has not sent anything. The transport's `sendto` can.
 8. It hides its socket and the port that it got for port 0. The port is chosen first, and the
-   transport found by a greeting to ourselves.
+   transport found by sending a greeting to the port itself.
 9. Leaving `serve()` does not wait for handlers. `aclose` does.
 """
 
@@ -139,7 +139,7 @@ class _Sender:
         except (OSError, AttributeError):
             self.stats["socket_errors"] += 1  # the system's default has to suffice
         else:
-            if 0 < given < RECEIVE_BUFFER_BYTES:  # Linux cuts it to net.core.rmem_max
+            if 0 < given < RECEIVE_BUFFER_BYTES:  # Linux limits it to net.core.rmem_max
                 wanted = RECEIVE_BUFFER_BYTES
                 _log.info("receive_buffer_short bytes=%d wanted_bytes=%d", given, wanted)
 
@@ -226,7 +226,7 @@ class _AioudpPort:
         self._handlers = 0
         self._quiet = asyncio.Event()
         self._quiet.set()
-        # By source: its queue, and when it sent last. The longest silent one is first.
+        # By source: its queue, and when it sent last. The least recently active is first.
         self._sessions: OrderedDict[Address, tuple[asyncio.Queue[bytes | None], float]] = (
             OrderedDict()
         )
@@ -244,7 +244,7 @@ class _AioudpPort:
         return self._sender.send(address, data)
 
     async def open(self, host: str, port: int) -> None:
-        """Serve, and find the transport by a greeting to ourselves (7 and 8)."""
+        """Serve, and find the transport by a greeting to this port (7 and 8)."""
         import aioudp  # here, so that a distribution may leave it out and use the other port
 
         await self._served.enter_async_context(aioudp.serve(host, port, self._handle))
@@ -325,7 +325,7 @@ class _AioudpPort:
     def _open_session(
         self, address: Address, queue: asyncio.Queue[bytes | None]
     ) -> tuple[asyncio.Queue[bytes | None], float]:
-        """Remember a source. Only here does state grow, so here it is bounded."""
+        """Remember a source. This is the only place where state grows, so it is bounded here."""
         now = asyncio.get_running_loop().time()
         while self._sessions:
             oldest, (_, heard) = next(iter(self._sessions.items()))
@@ -343,7 +343,7 @@ class _AioudpPort:
         """Drop what one source sent beyond its limit in one turn of the loop (4)."""
         while queue.qsize() > SESSION_QUEUE_MAX:
             if queue.get_nowait() is None:
-                queue.put_nowait(None)  # the end stays last
+                queue.put_nowait(None)  # the end marker stays last
                 return
             self.stats["queue_drops"] += 1
 

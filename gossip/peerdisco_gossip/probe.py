@@ -14,15 +14,14 @@ from peerdisco_gossip.members import Members, Record
 
 @dataclass(slots=True)
 class Probe:
-    """A ping that awaits its answer.
+    """A ping that awaits its response.
 
     Attributes:
-        target: The member that was pinged.
         life: Its generation and incarnation then; silence says nothing about later ones.
         indirect_at: When to ask helpers; None afterwards, or if none will be asked.
         ends_at: When silence counts as failure.
         is_hinted: Whether a failure hint started it: no helpers, and a short suspicion.
-        is_repeat: Whether it follows a failing one whose target answered over TCP.
+        is_repeat: Whether it follows a failing one whose target responded over TCP.
         helpers: The members that were asked to help, and whether each reported failure.
         is_stretched: Whether this node stalled meanwhile. Then a failure says nothing about this
             node's health beyond what the stall said.
@@ -44,12 +43,12 @@ class Probe:
 
     @property
     def may_repeat(self) -> bool:
-        """Whether the ping was not answered in time, for the first time."""
+        """Whether the ping has timed out, for the first time."""
         return self.indirect_at is None and not (self.is_hinted or self.is_repeat)
 
     @property
     def missing_nacks(self) -> int:
-        """Helpers that did not answer at all."""
+        """Helpers that did not respond at all."""
         return sum(1 for reported in self.helpers.values() if not reported)
 
     def accepts(self, sender: str, subject: str) -> bool:
@@ -79,7 +78,7 @@ class ProbeOrder:
             self._waiting.insert(self._rng.randint(0, len(self._waiting)), node_id)
 
     def next(self, members: Members, me: str) -> Record | None:
-        """The next living member, or None if there is no other."""
+        """The next live member, or None if there is no other."""
         for _ in range(2):
             while self._waiting:
                 record = members.get(self._waiting.pop())

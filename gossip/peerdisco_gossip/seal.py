@@ -39,7 +39,7 @@ WINDOW_PACKETS: Final = 1024
 """A packet that arrives after this many later ones is still accepted."""
 
 SENDERS_MAX: Final = 16_384
-"""Starts of senders that are remembered; the one that was silent longest is forgotten first."""
+"""Starts of senders that are remembered; the least recently active is evicted first."""
 
 _HEADER: Final = struct.Struct(">BB20s8sQ")
 _NONCE: Final = struct.Struct(">IQ")
@@ -84,7 +84,6 @@ class Seal:
 
     Args:
         ring: The cluster's keys; they may change while in use.
-        me: This node's id.
         salt: Eight random bytes, new for every start.
     """
 

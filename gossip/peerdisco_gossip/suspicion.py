@@ -1,7 +1,7 @@
 """How long a suspect has to refute the suspicion (Lifeguard, section IV.B).
 
 The timeout starts long and shrinks with every independent accuser, because a single accuser may
-have the trouble itself. `ledger.py` decides which members are suspected.
+itself be faulty. `ledger.py` decides which members are suspected.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ class Suspicion:
     """A running suspicion.
 
     Attributes:
-        started: When it began.
         shortest_s: Timeout after `wanted` confirmations.
         longest_s: Timeout without any.
         wanted: Confirmations that shorten it fully; 0 if no other node could confirm.
@@ -54,7 +53,7 @@ class Suspicion:
         return min(max(self.started + timeout, self.not_before), self.due_by)
 
     def hasten(self, due_by: float) -> None:
-        """End by then at the latest."""
+        """Make it end by `due_by` at the latest."""
         self.due_by = min(self.due_by, due_by)
 
     def postpone(self, seconds: float, earliest: float) -> None:
@@ -65,7 +64,7 @@ class Suspicion:
 
 
 def begin(accuser: str, present: int, config: GossipConfig, now: float) -> Suspicion:
-    """A new suspicion in a cluster with this many living members."""
+    """A new suspicion in a cluster with this many live members."""
     scale = max(1.0, math.log10(max(1, present)))
     shortest_s = config.suspicion_mult * scale * config.probe_interval_s
     wanted = max(0, min(config.confirmations, present - 2))

@@ -1,4 +1,4 @@
-"""When a put may be acknowledged, and whom to ask for copies: pure rules."""
+"""When a put may be acknowledged, and which nodes get copies: pure rules."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class Durability(enum.StrEnum):
     """What an acknowledged put promises."""
 
     LOCAL = "local"
-    """This node has a synced copy; for what can be made again."""
+    """This node has a synced copy; for data that can be recreated."""
     QUORUM = "quorum"
     """Two nodes (one, if there is only one) have synced copies, in two zones where there are two
     that can take them."""
@@ -32,8 +32,8 @@ class Targets:
         replica_set: As many nodes as replicas were requested, first choice first.
         now: Nodes to send to at once.
         spares: Nodes to try, in order, when one of those fails.
-        copies: How many must have a synced copy before the put is acknowledged.
-        zones: In how many zones, unless all nodes have failed.
+        copies: How many nodes must have a synced copy before the put is acknowledged.
+        zones: How many zones these must be in, unless no other node is left.
     """
 
     replica_set: tuple[NodeId, ...]
@@ -60,18 +60,9 @@ def choose_targets(
 ) -> Targets:
     """The nodes that should receive a new blob.
 
-    Replicas that seem dead are not waited for: living nodes replace them, and repair moves the
-    copies later.
-
-    Args:
-        blob: Id of the blob.
-        me: This node, which has the bytes already.
-        candidates: The whole replica set of the layout.
-        nodes: All nodes that store data.
-        alive: Nodes that seem to be alive.
-        zone: Zone of a node.
-        replicas: Requested number of copies.
-        durability: What the acknowledgement guarantees.
+    Replicas that seem dead are not waited for: live nodes replace them, and repair moves the
+    copies later. `me` has the bytes already. `candidates` is the blob's whole replica set in the
+    layout, `nodes` are all nodes that store data, and `replicas` is the requested number of copies.
     """
     replica_set = tuple(candidates[:replicas])
     if durability is Durability.LOCAL:

@@ -1,9 +1,9 @@
 """The blobs on this node: files, and small ones in the index; durable, and verified on every read.
 
-A blob of more than 64 KiB is a plain file that `cp` can rescue. Smaller ones are rows of the index
-store, whose group commit is their only sync. The row of a blob is written last, so a blob with a
-row is complete, synced and verified. A corrupt copy is moved aside and its row removed, so that
-repair sends a good one.
+A blob of more than 64 KiB is a plain file that can be recovered with `cp`. Smaller ones are rows of
+the index store, whose group commit is their only sync. The row of a blob is written last, so a blob
+with a row is complete, synced and verified. A corrupt copy is moved aside and its row removed, so
+that repair sends a good one.
 
 Nothing here communicates with other nodes; see `service.py`, `putting.py` and `reading.py`.
 """
@@ -41,7 +41,7 @@ logger = logging.getLogger(__name__)
 
 INLINE_BYTES_MAX = 64 << 10
 BATCH_BYTES = 2 << 20
-"""Bytes that are handed to the disk at a time: each hand-over costs a change of threads."""
+"""Bytes that are passed to the disk at a time: each write costs a thread switch."""
 ROWS = b"dht/blob/"
 CHUNKS = b"dht/chunks/"
 INLINE = b"dht/inline/"
@@ -52,11 +52,11 @@ BLOBS = "dht/blobs"
 
 
 Judgement = Callable[[str, BlobRow], tuple[Verdict, BlobRow]]
-"""Decides about a row; also says what it is to be when it stays."""
+"""Returns the verdict about a row, and its new value in case it stays."""
 
 
 class CorruptCopy(Exception):
-    """A copy on this node no longer has the bytes that it should; it was set aside."""
+    """A copy on this node does not match its hash; it was set aside."""
 
 
 class Spool:
@@ -76,7 +76,7 @@ class Spool:
             await self._flush()
 
     async def finish(self) -> None:
-        """Make it durable and finish it."""
+        """Sync and close the file."""
         await self._flush()
         await self._writer.sync()
         await self._writer.close()
@@ -92,11 +92,7 @@ class Spool:
 
 
 class BlobStore:
-    """All copies on this node.
-
-    Args:
-        leases: Stamps every copy that is put, pinned or handed over.
-    """
+    """All copies on this node. `leases` stamps each one that is put, pinned or handed over."""
 
     def __init__(self, site: Site, leases: Leases) -> None:
         self._site = site
@@ -107,7 +103,7 @@ class BlobStore:
         self._suspects: dict[str, None] = {}
 
     async def clean(self) -> None:
-        """Forget what a crash left unfinished; call before anything else."""
+        """Remove the unfinished files of a crash; call before anything else."""
         for directory in (SPOOL, INLINE_FILES):
             try:
                 await self._site.disk.remove_tree(directory)
@@ -124,7 +120,7 @@ class BlobStore:
         return self._row_of(blob, data) if data is not None else None
 
     def _row_of(self, blob: str, data: bytes) -> BlobRow:
-        """A row as it was written; where its bytes are corrupt, nothing counts as being here."""
+        """Decode a row; a corrupt one counts as having no copy."""
         try:
             return decode(data, BlobRow)
         except BadMessage as error:
@@ -139,14 +135,14 @@ class BlobStore:
         return row is not None and row.where is not Where.NOWHERE
 
     def has_good(self, blob: str) -> bool:
-        """Whether a copy is here, and nothing is known against it."""
+        """Whether a copy is here and is not suspected of being corrupt."""
         return self._is_usable(blob, self.row(blob))
 
     def _is_usable(self, blob: str, row: BlobRow | None) -> bool:
         return row is not None and row.where is not Where.NOWHERE and blob not in self._suspects
 
     def counts(self, blob: str) -> bool:
-        """Whether a copy is here that others may rely on: no cache, which may go at any time."""
+        """Whether a copy is here that others may rely on: not a cache, which may be evicted."""
         row = self.row(blob)
         return row is not None and row.role is Role.REPLICA and self._is_usable(blob, row)
 
@@ -175,7 +171,7 @@ class BlobStore:
         return Spool(path, await self._site.disk.create(path, lasting=True, cached=cached))
 
     async def discard(self, spool: Spool) -> None:
-        """Drop a spool that became no blob."""
+        """Remove a spool that did not become a blob."""
         await spool.close()
         await self._delete(spool.path)
 
@@ -201,7 +197,7 @@ class BlobStore:
             return await self._keep(blob, new, [hashes])
 
     def small_copy(self, data: bytes, pins: Pins) -> Keep:
-        """A small blob with all that a node must know to keep it."""
+        """The request that stores a small blob on another node."""
         blob = chunk_list_of(data).id
         row = self.row(blob)
         replicas = row.replicas if row is not None and row.where is not Where.NOWHERE else 0
@@ -251,7 +247,7 @@ class BlobStore:
             return Stored(Copy.HELD, merged, replicas=replicas, trashed=trashed)
 
     async def pin(self, blob: str, pin: str) -> Stored:
-        """Keep a copy that something is about to name: out of the trash, with a fresh lease."""
+        """Protect a copy that is about to be referenced: restore it, and renew its lease."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None or not self._is_usable(blob, row):
@@ -274,14 +270,14 @@ class BlobStore:
                 await self._remove(blob, row, pins)
 
     async def demote(self, blob: str) -> None:
-        """Let a copy count as a cache, since all replicas have theirs."""
+        """Let a copy count as a cache, since all replicas have the blob."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is not None and row.where is not Where.NOWHERE:
                 await self._commit(blob, row, msgspec.structs.replace(row, role=Role.CACHE))
 
     async def set_replicas(self, blob: str, replicas: int) -> bool:
-        """Note how many copies are wanted; False when that is known, or nothing is here."""
+        """Record how many copies are wanted; False if that is unchanged, or there is no copy."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None or row.where is Where.NOWHERE or row.replicas == replicas:
@@ -317,7 +313,7 @@ class BlobStore:
             return await self._delete(f"{directory}/{name}")
 
     async def evict(self, blob: str) -> bool:
-        """Drop a copy if it is only a cache; False when it counts by now, or is gone."""
+        """Drop a copy if it is only a cache; False when it has become a replica, or is gone."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None or row.role is not Role.CACHE or row.where is Where.NOWHERE:
@@ -327,7 +323,7 @@ class BlobStore:
             return True
 
     async def drop(self, blob: str) -> None:
-        """Remove a copy from a node that leaves, since all replicas have theirs."""
+        """Remove a copy from a node that leaves, since all replicas have the blob."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is not None:
@@ -392,7 +388,7 @@ class BlobStore:
 
     async def read_raw(self, blob: str, chunks: ChunkList, index: int) -> bytes:
         """A chunk without verification; the caller verifies it."""
-        if chunks.size <= INLINE_BYTES_MAX:  # for a long blob, a look at its row for each chunk
+        if chunks.size <= INLINE_BYTES_MAX:  # saves large blobs a row lookup for each chunk
             row = self.row(blob)
             if row is not None and row.where is Where.INLINE:
                 return self._site.index.get(INLINE + blob.encode()) or b""
@@ -448,7 +444,7 @@ class BlobStore:
             await self._site.index.commit([(ROWS + blob.encode(), encode(new))])
 
     async def _remove(self, blob: str, row: BlobRow, pins: Pins) -> None:
-        """Drop the bytes; the row stays as a memory of the released pins."""
+        """Drop the bytes; the row stays to remember the released pins."""
         name = blob.encode()
         new = BlobRow(row.size, Where.NOWHERE, row.role, pins, row.lease, row.touched)
         await self._site.index.commit(
@@ -480,7 +476,7 @@ class BlobStore:
     async def _delete(self, path: str) -> bool:
         """Delete a file that no row names any more.
 
-        When the disk refuses, the garbage collection or the next start tries again.
+        If that fails, the garbage collection or the next start tries again.
         """
         try:
             await self._site.disk.remove(path)

@@ -63,12 +63,12 @@ class Blobs:
         """Store a stream.
 
         When this returns, as many nodes as `durability` says have verified the hash and synced
-        their copies; the others follow. Equal content gives the same blob; each owner's claim to
-        it is kept apart, see `delete`. What is `vital` for the cluster to go on is taken by a
-        read-only node too, and copies of a small one by nodes that are low on space.
+        their copies; the others follow. Equal content gives the same blob; each owner's claim to it
+        is tracked separately, see `delete`. A blob that is `vital` for the cluster's operation is
+        accepted by a read-only node too, and copies of a small one by nodes that are low on space.
 
-        Raises StorageFull when this node has no room, Unavailable when too few nodes could store
-        it, Limit when it is too large, and whatever `source` raises.
+        Raises StorageFull when this node has no free space, Unavailable when too few nodes could
+        store it, Limit when it is too large, and whatever `source` raises.
         """
         if not vital:
             await self._admit()
@@ -123,7 +123,7 @@ class Blobs:
         """The bytes from `offset`, at most `size` of them, in verified pieces of at most 1 MiB.
 
         Raises NoSuchBlob or Unavailable on entering; in mid-stream only Unavailable, when every
-        copy has failed. A range beyond the end is cut.
+        copy has failed. A range beyond the end is truncated.
         """
         check_id(blob)
         if offset < 0 or (size is not None and size < 0):
@@ -187,16 +187,16 @@ class Blobs:
         return self._site.layouts.replica_set(partition_of_blob(check_id(blob)))
 
     async def holders(self, blob: str) -> list[NodeId]:
-        """Nodes that have a copy, replicas first; asks all living nodes."""
+        """Nodes that have a copy, replicas first; asks all live nodes."""
         check_id(blob)
         holders, _ = await self._find_holders(blob)
         replica_set = self.replica_set(blob)
         return sorted(holders, key=lambda node: (node not in replica_set, node))
 
     async def exists(self, blob: str) -> bool:
-        """Whether some node that answers holds a copy.
+        """Whether a node that responds holds a copy.
 
-        Raises Unavailable when none does but some did not answer.
+        Raises Unavailable when none does but some did not respond.
         """
         if self._blob_store.holds(check_id(blob)):
             return True
@@ -235,7 +235,7 @@ class Blobs:
         )
 
     def _sources(self, blob: str) -> list[NodeId]:
-        """Nodes to ask, best first: this one, living replicas, earlier ones, the other replicas."""
+        """Nodes to ask, best first: this one, live replicas, earlier ones, the other replicas."""
         partition = partition_of_blob(blob)
         alive = self._site.members.alive()
         replica_set = self._site.layouts.replica_set(partition)

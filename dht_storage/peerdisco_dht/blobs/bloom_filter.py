@@ -19,7 +19,7 @@ class BloomFilter:
     """Ids of blobs, as their 32 bytes.
 
     Args:
-        expected: How many different ids will be added, at least roughly.
+        expected: How many different ids will be added, approximately.
         seed: Filters with different seeds have different false positives.
     """
 
@@ -35,7 +35,7 @@ class BloomFilter:
             self._bits[bit >> 3] |= 1 << (bit & 7)
 
     def __contains__(self, digest: bytes) -> bool:
-        """Whether the id was added, or seems so."""
+        """Whether the id was added, or is a false positive."""
         return all(
             self._bits[bit >> 3] >> (bit & 7) & 1
             for word in PROBES.unpack(digest[:HASH_BYTES])

@@ -24,7 +24,7 @@ _ID = re.compile(r"b3-[0-9a-f]{64}")
 
 
 def check_id(blob: str) -> str:
-    """The id, if it is one; raises BadName."""
+    """Return the id if it is valid; raises BadName."""
     if not _ID.fullmatch(blob):
         raise BadName(f"invalid blob id: {blob!r:.80}")
     return blob
@@ -81,7 +81,7 @@ class ChunkList:
 class Chunker:
     """Cuts a stream of pieces into chunks, hashing them. Holds less than two chunks.
 
-    A chunk is given out as the pieces that it came in, and only those that cross its border are
+    A chunk is returned as the pieces in which it arrived, and only those that cross its border are
     copied: joining them would cost more than hashing them.
     """
 
@@ -109,7 +109,7 @@ class Chunker:
         return self._take() if self._parts else []
 
     def chunk_list(self) -> ChunkList:
-        """The list of all chunks given out so far."""
+        """The list of all chunks returned so far."""
         return ChunkList(self.size, b"".join(self._hashes))
 
     def _add(self, part: bytes) -> None:

@@ -1,7 +1,7 @@
 """Leases: how long the garbage collection must keep a copy, whatever it finds.
 
 Every copy that is put, pinned or handed over gets a lease by the wall clock, so that a client has
-time to name what it uploaded. Since clocks jump, the row also stores the newest generation of the
+time to tag what it uploaded. Since clocks jump, the row also stores the newest generation of the
 collection that this node knows: a generation never trashes a copy that was touched after it began
 here, whatever the clock says. The rules for both are in `collection/rules.py`.
 """
@@ -16,12 +16,7 @@ from peerdisco_dht.blobs.messages import BlobRow
 
 
 class Leases:
-    """Stamps rows.
-
-    Args:
-        wall_time: The calendar of this node.
-        lease_s: How long a fresh lease lasts.
-    """
+    """Stamps rows with leases that last `lease_s` seconds."""
 
     def __init__(self, wall_time: Callable[[], float], lease_s: float) -> None:
         self.wall_time = wall_time
@@ -38,10 +33,10 @@ class Leases:
         return self.fresh() if lease is None else lease
 
     def renewed(self, row: BlobRow) -> float:
-        """A fresh lease, unless the present one will do for a while: that spares a sync."""
+        """A fresh lease, unless half of the current one is left: that saves a sync."""
         now = self.wall_time()
         return row.lease if row.lease >= now + self._lease_s / 2 else now + self._lease_s
 
     def touch(self, row: BlobRow, lease: float) -> BlobRow:
-        """The row with a lease, out of the trash, and safe from the generation that runs now."""
+        """The row with a lease, out of the trash, and safe from the current generation."""
         return msgspec.structs.replace(row, lease=lease, touched=self.generation, trashed=None)

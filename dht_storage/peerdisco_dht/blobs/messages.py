@@ -1,4 +1,4 @@
-"""What nodes say to each other about blobs, and what they keep about them in the index."""
+"""The messages about blobs between nodes, and the rows of blobs in the index."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from peerdisco_common.codec import Message
 from peerdisco_dht.blobs.pins import Pins
 
 BATCH_MAX = 256
-"""Blobs named in one message."""
+"""Maximum number of blobs in one message."""
 
 
 class Role(enum.StrEnum):
@@ -34,12 +34,12 @@ class Verdict(enum.StrEnum):
 
     KEEP = "keep"
     RESTORE = "revive"
-    """Something names it again: out of the trash."""
+    """It is referenced again: restore it from the trash."""
     TRASH = "condemn"
-    """Nothing names it: into the trash."""
+    """It is not referenced: move it to the trash."""
     REMOVE = "remove"
     FORGET = "forget"
-    """Drop the memory of a copy that was released long ago."""
+    """Delete the row of a copy that was released long ago."""
 
 
 class Trashed(Message, frozen=True, array_like=True):
@@ -58,10 +58,6 @@ class BlobRow(Message, frozen=True, array_like=True):
     """A node's copy of a blob.
 
     Attributes:
-        size: Bytes.
-        where: Where it is stored.
-        role: Whether it counts for durability.
-        pins: Who needs it.
         lease: Wall time until which no garbage collection may trash it.
         touched: The newest generation of the collection that this node knew when the blob was last
             put, pinned or handed over; an older one may never trash it.
@@ -80,7 +76,7 @@ class BlobRow(Message, frozen=True, array_like=True):
 
 
 class Ids(Message, frozen=True, array_like=True):
-    """Which of these do you hold?"""
+    """The blobs that a request is about."""
 
     ids: tuple[str, ...]
 
@@ -89,7 +85,6 @@ class CheckRequest(Message, frozen=True, array_like=True):
     """Ask which of these blobs a node has, and let it repair them.
 
     Attributes:
-        ids: The blobs.
         report_only: Repair nothing, and report only copies that count as replicas.
     """
 
@@ -110,12 +105,12 @@ class Sizes(Message, frozen=True, array_like=True):
 
 
 class Hold(Message, frozen=True, array_like=True):
-    """Merge these pins and this lease into your copy of a blob, if you have one, as a replica.
+    """Merge pins and a lease into the receiver's copy of a blob, if any; it becomes a replica.
 
     Attributes:
         replicas: Requested number of copies, for nodes outside the replica set, which cannot know
             it.
-        read_within_s: Read the copy before you answer, unless you did within this time: the sender
+        read_within_s: The receiver first reads its copy, unless it did within this time: the sender
             is going to delete its own.
     """
 
@@ -133,28 +128,27 @@ class Holds(Message, frozen=True, array_like=True):
 
 
 class Copy(enum.StrEnum):
-    """What became of a request to hold or to store a blob."""
+    """The result of a request to hold or to store a blob."""
 
     HELD = "held"
     """Verified, durable, and counted as a replica."""
     MISSING = "missing"
     RELEASED = "released"
-    """Every pin of it was released; the pins are in the answer."""
+    """Every pin of it was released; the pins are in the response."""
     FULL = "full"
     """Missing, and there is no space for it."""
     FAILED = "failed"
 
 
 class Stored(Message, frozen=True, array_like=True):
-    """The answer to Hold, Keep and Offer.
+    """The response to Hold, Keep and Offer.
 
     Attributes:
-        copy: The result.
         pins: After merging.
         reason: Why it failed.
-        replicas: Of an existing copy: the requested number.
-        arriving: Of a missing one: another node is sending it now.
-        trashed: Of an existing copy: it is marked for deletion.
+        replicas: For an existing copy: the requested number.
+        arriving: For a missing copy: another node is sending it now.
+        trashed: For an existing copy: it is marked for deletion.
     """
 
     copy: Copy
@@ -166,12 +160,11 @@ class Stored(Message, frozen=True, array_like=True):
 
 
 class PinRequest(Message, frozen=True, array_like=True):
-    """Something is about to name these blobs: keep your copies of them, with a fresh lease.
+    """These blobs are about to be referenced: pin the receiver's copies, with a fresh lease.
 
     Attributes:
-        ids: The blobs.
         pin: The pin that each of them gets.
-        read: Read the copies first, as there are few others.
+        read: Verify the copies first, as there are few others.
     """
 
     ids: tuple[str, ...]
@@ -180,7 +173,7 @@ class PinRequest(Message, frozen=True, array_like=True):
 
 
 class StoredItems(Message, frozen=True, array_like=True):
-    """Answers to Holds or PinRequest, in order."""
+    """The responses to Holds or a PinRequest, in order."""
 
     items: tuple[Stored, ...]
 
@@ -242,7 +235,7 @@ class ReplicaRequest(Message, frozen=True, array_like=True):
 
 
 class Release(Message, frozen=True, array_like=True):
-    """The owner needs this blob no more."""
+    """The owner no longer needs this blob."""
 
     id: str
     owner: str

@@ -31,23 +31,21 @@ from peerdisco_dht.site import Site
 PIN = Method("dht/blob/pin", PinRequest, StoredItems)
 URL = "blob:"
 EPOCH_CHANGES_MAX = 4
-"""Layouts that may come in between before a pinning is given up."""
+"""Maximum number of layout changes during one pinning."""
 RECENT_MAX = 50_000
 RECENT_S = 600.0
 LONE_COPY_READ_S = 60.0
-"""What a node has read so lately it need not read again: long copies take longer than a call."""
+"""A copy that was read within this time is not read again: large ones take longer than a call."""
 REPLICATION_WAIT_S = 5.0
 """How long a change of a tag waits for repair when only one replica of a blob is left."""
 RECENT_SHARE = 4
-"""A put through this node counts as a pin for so long, at most this part of its lease."""
+"""A put through this node counts as a pin for RECENT_S, or its lease divided by this if less."""
 
 
 class Pinner:
     """Pins blobs at their replicas, and serves the same request for this node's copies.
 
     Args:
-        blob_store: The copies on this node.
-        verifier: Knows which of them are good.
         repair: Called with each blob here that has too few replicas.
     """
 
@@ -66,7 +64,7 @@ class Pinner:
         site.epochs.serve(PIN, self._serve)
 
     def note_put(self, blob: str, owner: str, began: float) -> None:
-        """A put that began then was acknowledged: a tag may name its blob without another pin."""
+        """Record an acknowledged put that started at `began`: its blob needs no further pin."""
         self._recent[blob, owner] = began
         self._recent.move_to_end((blob, owner))
         if len(self._recent) > RECENT_MAX:
@@ -84,7 +82,7 @@ class Pinner:
 
         Raises NoSuchBlob when all nodes responded and none has one of them, and Unavailable when
         too few nodes responded. With `missing_ok` a blob is skipped when no node that responds has
-        it: a silent node may be gone for good, and collects nothing meanwhile.
+        it: a silent node may be gone permanently, and collects nothing meanwhile.
         """
         recent_s = min(RECENT_S, self._site.config.lease_s / RECENT_SHARE)
         since = asyncio.get_running_loop().time() - recent_s
@@ -124,7 +122,8 @@ class Pinner:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + REPLICATION_WAIT_S
         while True:
-            # Where others were garbage and are gone, nothing replaces one that is corrupt unseen.
+            # If the other copies were collected, nothing could replace one that is silently
+            # corrupt.
             held, silent = await self._ask(asks, name, read=True)
             scarce = ""
             for blob in lacking:
@@ -151,7 +150,7 @@ class Pinner:
     ) -> tuple[dict[str, int], list[NodeId]]:
         """How many nodes have each blob and pinned it, and which nodes did not respond.
 
-        The only requested copy of a blob counts as a quorum.
+        The copy of a blob with one requested replica counts as a quorum.
         """
         asks: dict[NodeId, list[str]] = {}
         for blob, nodes in nodes_by_blob.items():

@@ -14,18 +14,13 @@ from peerdisco_common.codec import Message
 LIVE_MAX = 64
 """Owners that are distinguished; a blob with more is kept until garbage collection."""
 GONE_MAX = 64
-"""Released pins remembered; forgetting one can only bring back bytes, never lose them."""
+"""Released pins remembered; forgetting one can bring a blob back, but never lose one."""
 SHARED = "*"
 """The pin that stands for more owners than can be distinguished; never released."""
 
 
 class Pins(Message, frozen=True, array_like=True):
-    """Pins of a blob, each sorted.
-
-    Attributes:
-        live: Pins that hold the blob.
-        gone: Pins that were released.
-    """
+    """The pins of a blob, sorted: those that are `live` hold it, those `gone` were released."""
 
     live: tuple[str, ...] = ()
     gone: tuple[str, ...] = ()

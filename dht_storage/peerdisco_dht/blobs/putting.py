@@ -39,7 +39,7 @@ from peerdisco_dht.ports import Members, NodeId
 from peerdisco_dht.site import Site
 
 UPLOADS_MAX = 128
-"""Large blobs that clients send at a time; each takes up to 2 MiB of memory. Others wait."""
+"""Maximum number of concurrent large uploads; each takes up to 2 MiB of memory. Others wait."""
 
 _Results = asyncio.Queue[tuple[NodeId, Stored]]
 
@@ -49,8 +49,7 @@ class BlobInfo:
     """A blob that was stored.
 
     Attributes:
-        id: Its id; `blob:` before it makes its URL.
-        size: Bytes.
+        id: Without the scheme of its URL.
         copies: Nodes that had a synced copy when the put was acknowledged.
     """
 
@@ -65,9 +64,8 @@ class PutOptions:
 
     Attributes:
         replicas: Requested copies, at most the replica set; None for the layout's number.
-        durability: What the acknowledgement guarantees.
         owner: Whose pin holds the blob.
-        vital: Whether a small blob may take space that is held back.
+        vital: Whether a small blob may take reserved space.
     """
 
     replicas: int | None = None
@@ -132,7 +130,7 @@ class Putter:
             raise Unavailable("this node has not received the storage layout yet")
 
     async def _put_small(self, data: bytes, options: PutOptions) -> BlobInfo:
-        """Each replica keeps it in the index."""
+        """Store a small blob, which each replica keeps in its index."""
         small = replace(self._blob_store.small_copy(data, self._pins(options)), vital=options.vital)
         targets = self._targets(small.id, options)
         return await self._spread(small.id, len(data), small.pins, targets, small)
@@ -174,7 +172,7 @@ class Putter:
         return Pins((pin(options.owner, self._site.unique()),))
 
     def _role(self, targets: Targets) -> Role:
-        """What the local copy counts for."""
+        """The role of the local copy."""
         return Role.REPLICA if self._site.me in targets.now else Role.CACHE
 
     async def _write(self, spool: Spool, chunker: Chunker, piece: bytes) -> None:
@@ -227,7 +225,7 @@ class Putter:
                 )
             if not waiting and not spares:
                 if len(holders) >= targets.copies:
-                    break  # all that could take them are in one zone; repair continues
+                    break  # all available nodes are in one zone; repair continues
                 raise Unavailable(
                     f"cannot store {blob}: {len(holders)} of {targets.copies} copies written; "
                     f"{reason}"
@@ -247,7 +245,7 @@ class Putter:
         return BlobInfo(blob, size, len(holders))
 
     async def _next(self, results: _Results, *, hurry: bool) -> tuple[NodeId, Stored | None]:
-        """The next answer, or None when a spare should be asked meanwhile."""
+        """The next response, or None when a spare should be asked meanwhile."""
         try:
             async with asyncio.timeout(self._site.config.call_timeout_s if hurry else None):
                 return await results.get()

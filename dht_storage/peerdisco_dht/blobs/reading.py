@@ -2,7 +2,7 @@
 
 A *pump* is a background task that reads chunks from one source into a short queue. The reader
 starts a second pump when the first is slow to begin, takes the first that delivers a verified
-chunk, and when one fails goes on from the same chunk with the next source. Only whole verified
+chunk, and when one fails continues from the same chunk with the next source. Only whole verified
 chunks reach the caller, so no byte is ever wrong or repeated.
 """
 
@@ -26,10 +26,10 @@ AHEAD_CHUNKS = 2
 """Chunks that a pump reads ahead."""
 HEADER_BYTES_MAX = 64 << 20
 PASSES_MAX = 3
-"""How often a source that failed is tried for one read."""
+"""Maximum number of tries of one source in one read."""
 
 FindHolders = Callable[[], Awaitable[tuple[list[NodeId], bool]]]
-"""Asks all living nodes which of them have the blob; also returns whether all responded."""
+"""Asks all live nodes which of them have the blob; also returns whether all responded."""
 
 
 class NotHeld(Exception):
@@ -56,9 +56,7 @@ class BlobReader:
     """One read of one blob.
 
     Args:
-        blob: Its id.
-        blob_store: Its copies.
-        sources: Whom to ask, best first.
+        sources: The nodes to ask, best first.
         find_holders: Asked when all of them fail.
     """
 
@@ -88,7 +86,7 @@ class BlobReader:
     async def open(self, offset: int, size: int | None) -> int:
         """Find a copy; returns the size of the blob.
 
-        Raises NoSuchBlob when all answered that they do not hold it, Unavailable when some could
+        Raises NoSuchBlob when all responded that they do not hold it, Unavailable when some could
         not be reached.
         """
         self._first = offset // CHUNK_BYTES
@@ -151,7 +149,7 @@ class BlobReader:
             self._note_failure(pump, pump.error)
 
     def _note_failure(self, pump: _Pump, error: Exception | None) -> None:
-        """A source that failed by accident may be tried again when all others have failed."""
+        """A source with a transient failure may be retried when all others have failed."""
         if error is None or isinstance(error, OSError):
             self._again.append(pump.node)
 

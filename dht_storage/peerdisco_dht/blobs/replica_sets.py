@@ -7,7 +7,7 @@ ones are on the next nodes in the blob's own order. Depends on the layout and th
 
 An append may request a number, too: it becomes the attribute unless the tag has more already.
 
-The attribute `ddfs:durability` says what a put for the tag waits for.
+The attribute `ddfs:durability` sets what a put for the tag waits for.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from peerdisco_dht.layout.layout import REPLICAS_MAX, NodeState
 from peerdisco_dht.ports import NodeId
 
 RESERVED = "ddfs:"
-"""What names of attributes begin with that mean something to the storage."""
+"""The prefix of the attributes that are settings of the storage."""
 ATTRIBUTE = "ddfs:replicas"
 DURABILITY = "ddfs:durability"
 USUAL = 0
@@ -37,9 +37,9 @@ def check_replicas(value: str) -> int:
 
 
 def check_setting(key: str, value: str) -> None:
-    """Raises Limit when an attribute is one of those here, and its value makes no sense.
+    """Raises Limit when an attribute is a setting with an invalid value.
 
-    Raises BadName for one that only looks so: a misspelt setting would be kept and do nothing.
+    Raises BadName for an unknown setting: a misspelt one would be stored and have no effect.
     """
     if key.startswith(RESERVED) and key not in (ATTRIBUTE, DURABILITY):
         raise BadName(
@@ -59,7 +59,7 @@ def durability_of(attributes: Mapping[str, str]) -> Durability:
 
 
 def replicas_of(attributes: Mapping[str, str]) -> int:
-    """What the attributes of a tag ask for; USUAL when they say nothing that can be understood."""
+    """The number of copies that a tag's attributes request; USUAL without a valid one."""
     try:
         return check_replicas(attributes[ATTRIBUTE])
     except (KeyError, Limit):
@@ -77,7 +77,7 @@ def raised(attributes: Mapping[str, str] | None, replicas: int, usual: int) -> d
 
 
 class ReplicaSets:
-    """Computes it for the layout of this node."""
+    """Computes which nodes should have a blob, under this node's layout."""
 
     def __init__(self, layouts: LayoutCache) -> None:
         self._layouts = layouts
@@ -100,10 +100,10 @@ class ReplicaSets:
         )
 
     def defers(self, node: NodeId, peer: NodeId, blob: str) -> bool:
-        """Whether a node accepts the number of a blob from a peer: only replicas know it."""
+        """Whether a node accepts a blob's number of copies from a peer: only replicas know it."""
         replica_set = self._layouts.replica_set(partition_of_blob(blob))
         return node not in replica_set and peer in replica_set
 
     def count(self, replicas: int) -> int:
-        """How many copies a number means now."""
+        """The number of copies, with USUAL resolved by the current layout."""
         return replicas if replicas != USUAL else self._layouts.layout.replicas

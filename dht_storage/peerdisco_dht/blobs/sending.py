@@ -1,4 +1,4 @@
-"""Giving one copy of a blob from this node's blob store to a peer."""
+"""Sends one copy of a blob from this node's blob store to a peer."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from peerdisco_dht.ports import NodeId
 from peerdisco_dht.site import Site
 
 UNOFFERED_BYTES_MAX = 4 << 20
-"""A blob of a client that is larger, or any that repair sends, is offered before it is sent: the
-peer may have it. A smaller one is rarely there, and asking costs as much as a part of it."""
+"""A larger blob, and any that repair sends, is offered before it is sent: the peer may have it. A
+smaller one is rarely there, and the offer would be a large part of its cost."""
 
 
 class Sender:
@@ -38,10 +38,10 @@ class Sender:
         throttle: Throttle | None = None,
         hurry: bool = False,
     ) -> Stored:
-        """Let a peer hold a blob that is in this node's blob store.
+        """Replicate a blob from this node's blob store to a peer.
 
-        Background work gives its throttle, and bounds itself how much it sends at a time; what is
-        arriving there already, it does not send. Failures come back as Stored with Copy.FAILED.
+        Background work passes its throttle and limits its own concurrency; it skips blobs that the
+        peer is already receiving. Failures are returned as Stored with Copy.FAILED.
         """
         try:
             row, chunks = self._blob_store.row(blob), self._blob_store.chunk_list(blob)
@@ -70,7 +70,7 @@ class Sender:
             return Stored(Copy.FAILED, reason=f"{peer}: {error}")
 
     async def send_small(self, peer: NodeId, keep: Keep) -> Stored:
-        """Send a small blob whole; failures come back as in `send`."""
+        """Send a small blob whole; failures are returned as in `send`."""
         try:
             return await self._site.call(peer, KEEP, keep)
         except (OSError, BadMessage) as error:
@@ -93,7 +93,8 @@ class Sender:
         )
         stored = decode(data, Stored)
         if stored.copy is Copy.FAILED:
-            # The receiver verifies the bytes, so the sender need not; if the receiver complains,
+            # The receiver verifies the bytes, so the sender need not; if the receiver reports a
+            # failure,
             # our own copy may be corrupt, and reading it to the end shows this.
             async for _ in self._chunks(offer.id, chunks):
                 pass

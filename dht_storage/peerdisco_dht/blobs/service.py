@@ -1,8 +1,8 @@
 """The blob service that every node offers to its peers.
 
 Small blobs arrive whole (`keep`), large ones as a stream (`push`) after an Offer whose chunk list
-is verified first, so that a wrong chunk is noticed as it arrives. An answer of HELD means: the hash
-was verified, and file, directory and index row are synced.
+is verified first, so that a wrong chunk is noticed as it arrives. A response of HELD means: the
+hash was verified, and file, directory and index row are synced.
 """
 
 from __future__ import annotations
@@ -61,14 +61,11 @@ LENGTH = struct.Struct(">I")
 
 
 class BlobService:
-    """Answers peers for this node's blob store.
+    """Serves this node's blob store to its peers.
 
     Args:
-        blob_store: The copies on this node.
-        verifier: Knows which of them are good.
         replica_sets: Which nodes should have copies, and which know the requested number.
         refusal: Why this node accepts no new copy now, vital or not; empty when it does.
-        traffic: Records foreground work.
         throttle: Limits how fast background copies are received.
     """
 
@@ -89,7 +86,7 @@ class BlobService:
         self._refusal = refusal
         self._traffic = traffic
         self._throttle = throttle
-        # Foreground streams, and as many others; further senders wait.
+        # Separate limits for foreground and background streams; further senders wait.
         self._receiving = asyncio.Semaphore(site.config.transfers_max)
         self._rebuilding = asyncio.Semaphore(site.config.transfers_max)
         self._arriving: Counter[str] = Counter()
@@ -134,7 +131,7 @@ class BlobService:
             return Stored(Copy.FAILED, reason=str(error))
 
     async def _full(self, *, vital: bool = False) -> Stored | None:
-        """The answer to a new copy while this node must not accept any."""
+        """The response that refuses a new copy, while this node must not accept any."""
         reason = await self._refusal(vital)
         return Stored(Copy.FULL, reason=reason) if reason else None
 
@@ -265,10 +262,10 @@ def frame(header: Header) -> bytes:
 
 
 async def _next(pieces: AsyncIterator[bytes], silence_s: float) -> bytes | None:
-    """The next piece, or None at the end; raises TimeoutError when it does not come for so long.
+    """The next piece, or None at the end; raises TimeoutError after `silence_s` without one.
 
-    A machine that loses its power closes no connection: its stream would go on for ever, and with
-    it the belief that the blob is arriving.
+    A machine that loses power closes no connection: its stream would stay open forever, and the
+    blob would be reported as arriving.
     """
     try:
         async with asyncio.timeout(silence_s):

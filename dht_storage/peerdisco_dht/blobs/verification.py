@@ -21,26 +21,21 @@ from peerdisco_dht.pacing import Throttle
 
 TRUSTED_S = 86400.0
 TRUSTED_MAX = 250_000
-"""Copies that are remembered as good; those that were read first are forgotten first.
+"""Copies that are remembered as good; the least recently read are evicted first.
 
 Each takes some 200 bytes of memory, all of them 50 MB. Jobs over more copies than that on one node
 find none remembered, and read everything twice.
 """
 
 PROMOTIONS_MAX = 4
-"""Copies that are read at a time because they are to count: a drained node asks for hundreds."""
+"""Concurrent reads of copies that become replicas: a drained node requests hundreds."""
 
 DEPARTURES_MAX = 4
-"""Copies that are read at a time because another is to go; clients wait for none of them."""
+"""Concurrent reads that let another node delete its copy; no client waits for them."""
 
 
 class Verifier:
-    """Knows which copies on this node are good.
-
-    Args:
-        blob_store: The copies.
-        throttle: For background reads.
-    """
+    """Knows which copies on this node are good; `throttle` limits background reads."""
 
     def __init__(self, blob_store: BlobStore, throttle: Throttle) -> None:
         self._blob_store = blob_store
@@ -97,15 +92,15 @@ class Verifier:
     async def may_replace(self, blob: str, *, within_s: float) -> bool:
         """Whether another node may delete its copy, because the one here was read within this time.
 
-        It counts from now, not from when the read begins: a caller that timed out asks again, and
-        one read answers all of its requests.
+        The time counts from now, not from when the read begins: a caller that timed out asks again,
+        and one read serves all of its requests.
         """
         since = asyncio.get_running_loop().time() - within_s
         async with self._departures:
             return await self._is_good_since(blob, since, throttle=self._throttle)
 
     async def _read(self, blob: str, throttle: Throttle | None) -> bool:
-        """Read a copy chunk by chunk; False when it is corrupt, or the disk refuses.
+        """Read a copy chunk by chunk; False when it is corrupt, or unreadable.
 
         Either way others are asked for a good one.
         """

@@ -52,11 +52,10 @@ COUNT = Method("dht/census", Nothing, NodeInventory)
 
 @dataclass(frozen=True, slots=True)
 class Inventory:
-    """What the nodes that answered hold.
+    """What the nodes that responded store.
 
     Attributes:
-        holdings: By node.
-        silent: Nodes of the layout that did not answer, or counted by another placement.
+        silent: Nodes of the layout that did not respond, or counted by another placement.
     """
 
     holdings: Mapping[NodeId, NodeInventory]
@@ -65,7 +64,8 @@ class Inventory:
     def undrained(self, node: NodeId, entry: StorageNode | None) -> str:
         """Why removing a node would leave fewer copies for a while; empty when it would not.
 
-        `entry` is what the layout says of it. The reason goes on after the node's name.
+        `entry` is the node's entry in the layout. The reason is a sentence without its subject, the
+        node's name.
         """
         holding = self.holdings.get(node)
         if holding is None:

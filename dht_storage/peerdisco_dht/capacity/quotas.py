@@ -5,8 +5,8 @@ reading the tags (see `usage.py`), at most once a minute and only while there ar
 quota. Between two counts a node adds what it admitted itself, but does not know what others did: a
 quota may be exceeded by what the other nodes admit within about a minute. Stored blobs are admitted
 when a tag is to name them, unless they were counted or admitted before. Deleting helps after the
-next count. While usage cannot be counted, nothing is refused, and the next attempt waits; only
-while tags are unreachable, the last count remains valid.
+next count. While usage cannot be counted, nothing is refused, and the next attempt is delayed; if
+the cause is unreachable tags, the last count remains valid.
 """
 
 from __future__ import annotations
@@ -32,30 +32,29 @@ logger = logging.getLogger(__name__)
 REGISTER = "ddfs/quotas"
 QUOTAS_MAX = 500
 TABLE_AGE_S = 5.0
-"""A changed quota holds everywhere after this time."""
+"""A changed quota is in effect everywhere after this time."""
 COUNT_AGE_S = 60.0
 COUNT_SHARE = 10
 """A count is valid for at least this multiple of its duration."""
 FIRST_READ_S = 2.0
 """How long a write waits for the first read of the quotas."""
 FIRST_COUNT_S = 10.0
-"""How long a first count keeps writes waiting, from its beginning."""
+"""How long writes wait for the first count, from its start."""
 TRIES_MAX = 8
 
 
 class QuotaKind(enum.StrEnum):
-    """Whose tags a quota is about."""
+    """How a quota selects its tags."""
 
     OWNER = "owner"
     PREFIX = "prefix"
 
 
 class Quota(Message, frozen=True, array_like=True):
-    """A limit.
+    """A limit on the bytes and tags of an owner or a prefix.
 
     Attributes:
-        kind: Whether `name` is an owner or a prefix of names.
-        name: Of the owner, or the prefix.
+        name: The owner, or the prefix of tag names.
         bytes_max: Bytes, each blob once, without copies; None for no limit.
         tags_max: Tags; None for no limit.
     """
@@ -73,7 +72,7 @@ class Quota(Message, frozen=True, array_like=True):
         return UsageQuery(self.name)
 
     def refusal(self, used_bytes: int, used_tags: int, size: int, tags: int) -> str:
-        """Why so much more is too much; empty when it is not."""
+        """Why `size` more bytes and `tags` more tags exceed the quota; empty if they do not."""
         whose = f"quota of {self.kind} {self.name!r} exceeded"
         if self.bytes_max is not None and used_bytes + size > self.bytes_max:
             return f"{whose}: {used_bytes} of {self.bytes_max} bytes used, {size} more requested"
@@ -98,7 +97,7 @@ class _Count:
     blobs_since: dict[str, None] = field(default_factory=dict)
 
     def has(self, blob: str) -> bool:
-        """Whether the bytes of a blob are in it."""
+        """Whether the bytes of a blob are counted already."""
         return blob in self.blobs_since or digest_of(blob) in self.used.ids
 
 
@@ -126,11 +125,11 @@ class Quotas:
         self._uncountable_until = 0.0
 
     async def all(self) -> Sequence[Quota]:
-        """All quotas as they stand."""
+        """All current quotas."""
         return (await self._read())[1].items
 
     async def set(self, quota: Quota) -> None:
-        """Make a quota hold, in place of one of the same kind and name.
+        """Set a quota, replacing one of the same kind and name.
 
         Raises Limit, and BadName for a prefix that no tag can have.
         """
@@ -143,7 +142,7 @@ class Quotas:
         await self._change(kind, name, None)
 
     async def usage(self) -> list[tuple[Quota, Used]]:
-        """All quotas with what is used of them, counted now."""
+        """All quotas with their usage, counted now."""
         quotas = await self.all()
         if not quotas:
             return []
@@ -190,7 +189,7 @@ class Quotas:
             count.blobs_since |= dict.fromkeys(sizes)
 
     def note_put(self, quotas: Sequence[Quota], blob: str) -> None:
-        """A blob was stored whose size had been admitted: naming it is free."""
+        """A blob was stored whose size had been admitted: tagging it adds nothing."""
         for _, count in self._counted(quotas):
             count.blobs_since[blob] = None
 
@@ -242,7 +241,7 @@ class Quotas:
             key = _key(quota)
             count = counts.of[key] = _Count(one)
             if key in before:
-                # What was admitted while the count went on may not be in it.
+                # What was admitted during the count may not be in it.
                 count.bytes_since = before[key].bytes_since - admitted[key][0]
                 count.tags_since = before[key].tags_since - admitted[key][1]
                 count.blobs_since = dict.fromkeys(
@@ -280,7 +279,7 @@ class Quotas:
 
 
 def _valid_for_s(took_s: float) -> float:
-    """How long a count, or a failed one, of this duration prevents the next."""
+    """How long the next count is delayed after one of this duration, even a failed one."""
     return max(COUNT_AGE_S, COUNT_SHARE * took_s)
 
 

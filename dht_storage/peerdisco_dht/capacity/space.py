@@ -1,9 +1,10 @@
 """How full this node's disk is, and what it therefore refuses.
 
-Below the *low* mark a node accepts no new copies, but small ones that jobs need to end: writers and
-repair use the next node in the blob's order, and repair moves the copies back later. Caches are
-evicted, the oldest first. Below the *read-only* mark it accepts none, and clients cannot put blobs
-through it. Reading, deleting, tags and garbage collection always continue: space is reserved.
+Below the *low* mark a node accepts no new copies, except small ones that jobs need to finish:
+writers and repair use the next node in the blob's order, and repair moves the copies back later.
+Caches are evicted, the oldest first. Below the *read-only* mark it accepts none, and clients cannot
+put blobs through it. Reading, deleting, tags and garbage collection always continue: space is
+reserved.
 
 `state_of` is pure; `DiskSpace` asks the disk, at most once a second.
 """
@@ -25,34 +26,33 @@ from peerdisco_dht.ports import Address, Disk, Members, NodeId
 logger = logging.getLogger(__name__)
 
 AGE_S = 1.0
-"""The disk is asked again when the last answer is older."""
+"""The disk is asked again when the last measurement is older."""
 EVICTION_INTERVAL_S = 30.0
 EVICTION_PAUSE = 4
 """The pause between two scans, as a multiple of their duration: they may take minutes."""
 EVICTIONS_MAX = 20_000
-"""Caches that are dropped after one look."""
+"""Maximum number of caches that are evicted after one scan."""
 PAGE_ROWS = 500
 CACHE_IDLE_S = 600.0
 """A cache that was made or used for a put more recently is not evicted: it may be in use."""
 
 
 class SpaceState(enum.StrEnum):
-    """What a node does about the space that is left."""
+    """How a node reacts to the amount of free space."""
 
     OK = "ok"
     LOW = "low"
-    """Takes no new copies."""
+    """Accepts no new copies."""
     READ_ONLY = "read-only"
-    """Nor puts of clients."""
+    """Accepts neither new copies nor puts of clients."""
 
 
 class Space(Message, frozen=True, array_like=True):
-    """The file system below a node's data.
+    """The file system of a node's data directory.
 
     Attributes:
-        total: Bytes; 0 when it was not asked yet.
+        total: Bytes; 0 before the first measurement.
         free: Bytes.
-        state: What the node does about it.
     """
 
     total: int = 0
@@ -61,7 +61,7 @@ class Space(Message, frozen=True, array_like=True):
 
 
 def state_of(free: int, total: int, config: StorageConfig) -> SpaceState:
-    """What so much free space means."""
+    """The state of a file system with this much free space."""
     if free < min(config.read_only_bytes, int(config.read_only_share * total)):
         return SpaceState.READ_ONLY
     if free < min(config.low_bytes, int(config.low_share * total)):
@@ -80,7 +80,7 @@ class DiskSpace:
         self.space = Space()
 
     async def measure(self) -> Space:
-        """The space as it is, or was a moment ago."""
+        """The free space, measured at most AGE_S ago."""
         now = asyncio.get_running_loop().time()
         if now - self._asked_at >= AGE_S:
             self._asked_at = now
@@ -114,7 +114,7 @@ class DiskSpace:
 
 
 class WritableMembers:
-    """The members, without this node while it takes no new copies: whom a writer may choose."""
+    """The members that a writer may choose: without this node while it accepts no new copies."""
 
     def __init__(self, me: NodeId, members: Members, disk_space: DiskSpace) -> None:
         self._me = me
@@ -122,14 +122,12 @@ class WritableMembers:
         self._disk_space = disk_space
 
     def alive(self) -> list[NodeId]:
-        """See Members."""
         alive = self._members.alive()
         if self._disk_space.space.state is SpaceState.OK:
             return alive
         return [node for node in alive if node != self._me]
 
     def address_of(self, node: NodeId) -> Address | None:
-        """See Members."""
         return self._members.address_of(node)
 
 
@@ -160,7 +158,7 @@ class Evictor:
         self._lease_s = lease_s
 
     async def run(self) -> None:
-        """Look now and then until cancelled."""
+        """Check the free space periodically, until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             took_s = 0.0
@@ -178,7 +176,7 @@ class Evictor:
             await asyncio.sleep(max(EVICTION_INTERVAL_S, EVICTION_PAUSE * took_s))
 
     async def _find(self, newest: float) -> list[str]:
-        """Caches whose lease ends no later than that, the oldest first."""
+        """Caches whose lease ends no later than `newest`, the oldest first."""
         caches: list[tuple[float, str]] = []
         after = ""
         while rows := self._blob_store.scan(after, PAGE_ROWS):

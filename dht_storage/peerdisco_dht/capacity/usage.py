@@ -1,6 +1,6 @@
 """How much the tags of a prefix or of an owner use, counted by reading them.
 
-A blob counts once for each question, however many tags name it and however many copies it has; so
+A blob counts once for each query, however many tags name it and however many copies it has; so
 do the segments of long tags. Tags that a tag names are not followed. Memory is limited by the
 number of distinct blobs.
 """
@@ -26,12 +26,12 @@ from peerdisco_dht.tags.tags import Tags
 BLOBS_MAX = 2_000_000
 TAGS_AT_A_TIME = 32
 PAGE = 1000
-"""Names in a request."""
+"""Maximum number of names in a request."""
 
 
 @dataclass(frozen=True, slots=True)
 class UsageQuery:
-    """Whose tags are meant.
+    """Selects the tags to count.
 
     Attributes:
         prefix: Names begin with it.
@@ -42,18 +42,17 @@ class UsageQuery:
     owner: str | None = None
 
     def covers(self, name: str, owner: str) -> bool:
-        """Whether a tag is meant."""
+        """Whether the query selects a tag."""
         return name.startswith(self.prefix) and self.owner in (None, owner)
 
 
 @dataclass(slots=True)
 class Used:
-    """The answer to a Question.
+    """The usage of the tags that a UsageQuery selects.
 
     Attributes:
-        tags: How many there are.
-        blobs: How many blobs they name.
-        bytes: Their bytes, once each.
+        blobs: How many distinct blobs they reference.
+        bytes: The size of these blobs, without replicas.
         unknown: Blobs whose size is unknown, since too few nodes responded.
         ids: Which blobs these are; false positives are possible.
     """
@@ -81,14 +80,14 @@ class _UsageTally:
 
 
 class Usage:
-    """Counts."""
+    """Counts the usage of tags."""
 
     def __init__(self, site: Site, tags: Tags) -> None:
         self._site = site
         self._tags = tags
 
     async def count(self, queries: Sequence[UsageQuery]) -> list[Used]:
-        """Answer all questions at once, in their order.
+        """The usage for each query, in order, counted in one pass.
 
         Raises Unavailable when a part of the tags cannot be read, and Limit when there are more
         than BLOBS_MAX blobs.
@@ -135,7 +134,7 @@ class Usage:
             raise Limit(f"too many blobs to count (more than {BLOBS_MAX}): use a narrower prefix")
 
     async def sizes(self, blobs: Sequence[str]) -> dict[str, int]:
-        """Sizes, as far as known: asks the first living replica of each blob, then the next."""
+        """Sizes, as far as known: asks the first live replica of each blob, then the next."""
         sizes: dict[str, int] = {}
         alive = dict.fromkeys(self._site.members.alive())
         for turn in range(self._site.layouts.layout.replicas):
@@ -165,6 +164,6 @@ class Usage:
 
 
 def _common_prefix(texts: Sequence[str]) -> str:
-    """What all of them begin with."""
+    """The longest common prefix."""
     letters = zip(*texts, strict=False)
     return "".join(each[0] for each in takewhile(lambda each: min(each) == max(each), letters))

@@ -1,1 +1,1 @@
-"""Garbage collection: what no tag names any more goes, and never anything else."""
+"""Garbage collection: deletes blobs that no tag references, and nothing else."""

@@ -4,7 +4,7 @@ A register assigns the generation numbers and remembers whether an operator has 
 hold. The collector opens the generation on every storage node, lets all partitions be marked (by
 their replicas, or by one node while there are few registers), and then lets every node sweep its
 own copies. Any failure ends the generation early: it marks nothing for deletion, or less than it
-could. The first living node of the layout starts one when it is due.
+could. The first live node of the layout starts one when it is due.
 
 Safety does not depend on the collector: see `participant.py` and `rules.py`.
 """
@@ -47,17 +47,17 @@ logger = logging.getLogger(__name__)
 REGISTER = "ddfs/collection"
 STATUS = Method("dht/collection/status", Nothing, CollectionProgress)
 PARTITIONS_AT_A_TIME = 128
-"""Partitions that a node reads in one step; while they hold few registers, twice as many next."""
+"""Partitions that a node reads in one step; the number doubles while they hold few registers."""
 PARTITIONS_AT_A_TIME_MAX = 1024
 FEW_REGISTERS = 1000
 REGISTERS_OF_ONE = 100
 """Up to this number, one node reads all registers in one step."""
 CHANGES_MAX = 20
-"""Lost races for the register before a change gives up."""
+"""Maximum number of conflicts on the register before a change fails."""
 DUE_CHECKS_PER_INTERVAL = 6
 DUE_CHECK_MAX_S = 600.0
 RETRY_S_MIN = 60.0
-"""So soon a collection that failed is tried again; the pause doubles, up to the usual interval."""
+"""The pause before a failed collection is retried; it doubles, up to the usual interval."""
 
 
 class Aborted(Exception):
@@ -76,7 +76,7 @@ class Collector:
         self._progress = CollectionProgress()
         self._running = False
         self._began = -math.inf
-        """When the newest collection began of which this node knows, by the calendar."""
+        """The wall time at which the newest collection known to this node began."""
         site.epochs.serve(STATUS, self._serve_status)
 
     async def run(self) -> None:
@@ -113,7 +113,7 @@ class Collector:
         return self._progress
 
     async def hold(self, *, held: bool) -> CollectionState:
-        """Forbid collections, or allow them again. One that runs stops before its next step."""
+        """Forbid collections, or allow them again. A running one stops before its next step."""
         return await self._change(lambda state: msgspec.structs.replace(state, held=held))
 
     async def state(self) -> CollectionState:
@@ -137,7 +137,7 @@ class Collector:
     async def _serve_status(self, _peer: NodeId, _request: Nothing) -> CollectionProgress:
         return self._progress
 
-    # -- when
+    # -- scheduling
 
     def _is_first(self) -> bool:
         alive = dict.fromkeys(self._site.members.alive())
@@ -147,13 +147,14 @@ class Collector:
     async def _due(self) -> bool:
         """Whether the newest collection failed, or began long enough ago.
 
-        The first waits as long, too. None waits long while some node is low on space.
+        The first collection waits for a whole interval too. The interval is shorter while a node is
+        low on space.
         """
         interval_s = self._site.config.collection_interval_s
         if self._has_elapsed(self._began, TRASH_S_LOW) and await self._is_low():
             interval_s = min(interval_s, TRASH_S_LOW)
         if not self._has_elapsed(self._began, interval_s):
-            return False  # whatever began since makes it later still
+            return False  # a newer collection would only postpone it
         state = await self.state()
         if not state.began:
             now = self._site.wall_time()
@@ -165,7 +166,7 @@ class Collector:
         return not state.held and self._has_elapsed(state.began, interval_s)
 
     def _has_failed(self, state: CollectionState) -> bool:
-        """Whether the newest collection came to no good end, and no longer can."""
+        """Whether the newest collection failed, or can no longer finish."""
         if state.last is not None and state.last.finished >= state.began:
             return bool(state.last.failed)
         if not state.collector or state.dry_run or self._running:
@@ -173,10 +174,10 @@ class Collector:
         return state.collector == self._site.me or state.collector not in self._site.members.alive()
 
     def _has_elapsed(self, began: float, interval_s: float) -> bool:
-        """Whether a date is so far away.
+        """Whether the wall clock is at least `interval_s` away from `began`.
 
-        One that is as far ahead is from a clock that was wrong, and would be waited for for ever;
-        one that is a little ahead, from a clock that is not quite like ours.
+        A time that far in the future comes from a wrong clock, and must not be waited for; one that
+        is slightly ahead comes from clock skew.
         """
         return abs(self._site.wall_time() - began) >= interval_s
 
@@ -218,7 +219,7 @@ class Collector:
                 return state
         raise Unavailable("too many concurrent changes of the garbage collection's state; retry")
 
-    # -- how
+    # -- running
 
     async def _run(self, generation: int, *, dry_run: bool) -> None:
         self._progress = CollectionProgress(generation, "begin", dry_run)
@@ -275,8 +276,7 @@ class Collector:
         work = self._divide(participants)
         first_size = PARTITIONS_AT_A_TIME
         if await self._has_few_registers():
-            # Each node that reads asks all replicas and reports to all participants, so one does it
-            # best.
+            # Each marker asks all replicas and reports to all participants: one is cheapest.
             marker = self._site.me if self._site.me in participants else participants[0]
             work, first_size = {marker: list(range(PARTITIONS))}, PARTITIONS
         await self._check(generation)
@@ -350,12 +350,12 @@ class Collector:
         _abort_on_failure(await ask_all(participants, drive))
 
     async def _check(self, generation: int) -> None:
-        """Raise Stopped when there is a reason, once for all nodes that are asked next."""
+        """Raise Aborted if the collection must stop; checked once for all nodes of a phase."""
         if reason := await self._abort_reason(generation):
             raise Aborted(reason)
 
     async def _abort_reason(self, generation: int) -> str:
-        """Why not to go on: an operator says so, or a newer generation began; else empty."""
+        """Why to abort: an operator's hold, or a newer generation; empty to continue."""
         try:
             state = await self.state()
         except StorageError as error:

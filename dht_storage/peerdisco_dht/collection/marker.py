@@ -38,7 +38,7 @@ logger = logging.getLogger(__name__)
 MARK = Method("dht/collection/mark", MarkPartitions, Marked)
 PEEKS_AT_A_TIME = 64
 TRIES_MAX = 3
-"""Changes of the layout's epoch, not of its placement, that one reading survives."""
+"""Maximum number of tries when the layout's epoch changes, but not its placement."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,11 +46,10 @@ class References:
     """What a register names.
 
     Attributes:
-        blobs: Ids.
-        owners: Owners that live as long as this register says so.
+        owners: Owners that this register keeps alive.
         replicas: How many copies of the blobs it wants; 0 for the layout's number.
-        segments: Those of the blobs that are a part of the register itself, whose content can not
-            be made again: of them there shall be the layout's number at least.
+        segments: The blobs that are part of the register itself. They cannot be recreated, so they
+            get at least the layout's number of copies.
     """
 
     blobs: Sequence[str] = ()
@@ -138,7 +137,7 @@ class Marker:
         return [(name, sets) for name, sets in found if sets is not None]
 
     async def _read(self, quorum_sets: Mapping[str, QuorumSets], report: _Report) -> None:
-        """Read some registers and note what they name; each node is asked once for all of its."""
+        """Read some registers and note what they name; each node is asked once for all it has."""
         asks: dict[NodeId, list[str]] = {}
         for name, sets in quorum_sets.items():
             for node in quorum.acceptors(sets):

@@ -1,4 +1,4 @@
-"""What nodes say to each other during a garbage collection, and what its register holds."""
+"""The messages of a garbage collection, and the content of its register."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import msgspec
 from peerdisco_common.codec import Message
 
 IDS_MAX = 4096
-"""Ids of blobs in one message."""
+"""Maximum number of blob ids in one message."""
 
 
 class Begin(Message, frozen=True, array_like=True):
-    """A generation begins: from now on remember what is touched, and collect marks."""
+    """A generation begins: from now on record which blobs are accessed, and collect marks."""
 
     generation: int
 
@@ -29,12 +29,12 @@ class MarkPartitions(Message, frozen=True, array_like=True):
 
 
 class Marked(Message, frozen=True, array_like=True):
-    """How that went.
+    """The response to MarkPartitions.
 
     Attributes:
         registers: How many registers were read.
         references: How many blobs they name.
-        failed: Why it is incomplete; empty when every participant knows everything.
+        failed: Why it is incomplete; empty when every participant got all marks.
     """
 
     registers: int = 0
@@ -43,10 +43,9 @@ class Marked(Message, frozen=True, array_like=True):
 
 
 class Marks(Message, frozen=True, array_like=True):
-    """Blobs that are named, and living owners.
+    """Blobs that are named, and live owners.
 
     Attributes:
-        generation: Of the collection.
         ids: The 32 bytes of each blob's id.
         owners: Owners whose pins hold their blobs.
         partitions: Partitions of registers that are complete with this message.
@@ -61,18 +60,16 @@ class Marks(Message, frozen=True, array_like=True):
 
 
 class Ack(Message, frozen=True, array_like=True):
-    """Whether a participant took a Begin or Marks, and why not."""
+    """The response to Begin and Marks: why it was refused, or empty."""
 
     refused: str = ""
 
 
 class Sweep(Message, frozen=True, array_like=True):
-    """Judge a page of your rows.
+    """Judge a page of the receiver's rows.
 
     Attributes:
-        generation: Of the collection.
-        after: Behind this id.
-        dry_run: Change nothing.
+        after: The page starts after this id.
     """
 
     generation: int
@@ -86,7 +83,7 @@ class Swept(Message, frozen=True, array_like=True):
     Attributes:
         counts: For each verdict, copies and bytes.
         after: Continue after this id; empty at the end.
-        sample: Of a dry run: some (id, bytes, verdict, reason).
+        sample: In a dry run: some (id, bytes, verdict, reason).
         refused: Why nothing was swept.
     """
 
@@ -100,7 +97,6 @@ class CollectionResult(Message, frozen=True, array_like=True):
     """How a generation ended.
 
     Attributes:
-        generation: Its number.
         finished: Wall time.
         counts: For each verdict, copies and bytes, over all nodes.
         failed: Why it swept nothing, or not all nodes; empty when it was complete.
@@ -113,14 +109,14 @@ class CollectionResult(Message, frozen=True, array_like=True):
 
 
 class CollectionState(Message, frozen=True, array_like=True):
-    """The register of the collection.
+    """The content of the garbage collection's register.
 
     Attributes:
         generation: The newest one.
-        began: Wall time at which the newest one began that was no dry run; the next is due later.
+        began: Wall time at which the newest one began, dry runs excepted.
         collector: The node that runs it.
         held: Whether an operator has put collections on hold.
-        last: The last one that ended and was no dry run.
+        last: The last one that ended, dry runs excepted.
         dry_run: Whether the newest is a dry run.
     """
 
@@ -133,20 +129,18 @@ class CollectionState(Message, frozen=True, array_like=True):
 
 
 class CollectionProgress(Message, frozen=True, array_like=True):
-    """A collection that runs, or the last one of its collector.
+    """A running collection, or the last one of its collector.
 
     Attributes:
         generation: Its number; 0 when this node never ran one.
         phase: "begin", "mark", "sweep" or "done".
-        dry_run: Whether it changes nothing.
         partitions: Partitions of registers that were read, of 4096.
-        registers: Registers that were read.
         references: Blobs that they name.
         nodes: Nodes that were swept.
         participants: Nodes that take part.
         counts: For each verdict, copies and bytes so far.
         failed: Why it ended early.
-        sample: Of a dry run: some (id, bytes, verdict, reason).
+        sample: In a dry run: some (id, bytes, verdict, reason).
     """
 
     generation: int = 0

@@ -40,7 +40,7 @@ GENERATION_ROW = b"dht/collection/generation"
 PAGE_ROWS = BATCH_MAX
 COUNT_ROWS = 1000
 SAMPLE_MAX = 100
-"""Reasons that a page of a dry run reports."""
+"""Maximum number of verdicts that a page of a dry run reports."""
 
 
 @dataclass(slots=True)
@@ -51,10 +51,9 @@ class _OpenGeneration:
     since: int
     marks: BloomFilter
     owners: dict[str, Terms | None] = field(default_factory=dict)
-    """Those that live, each with the last generation that did not find it alive, if one is known
-    here."""
+    """The live owners, each with the last generation in which it was not alive, if known here."""
     requested: dict[bytes, int] = field(default_factory=dict)
-    """Copies wanted by tags with a number of their own; these are not in `marks`."""
+    """Copies wanted by tags with their own replication factor; these are not in `marks`."""
     reported: dict[int, None] = field(default_factory=dict)
     """The partitions that have reported everything."""
 
@@ -64,7 +63,7 @@ class _OpenGeneration:
 
 
 class Participant:
-    """Answers the collector and the markers for this node."""
+    """Serves the collector and the markers on this node."""
 
     def __init__(
         self,
@@ -137,7 +136,7 @@ class Participant:
             return Swept({}, refused=f"{missing} partitions have not reported their references")
         self._compare_owners(current)
         rows = self._blob_store.scan(request.after, PAGE_ROWS)
-        # Only a cache needs a copy elsewhere to go, and only one that would go is asked about.
+        # Only a cache needs a replica elsewhere to be deleted: ask about those that would be.
         caches = [
             blob
             for blob, row in rows
@@ -164,7 +163,7 @@ class Participant:
         return Swept(counts, after, tuple(sample[:SAMPLE_MAX]))
 
     def _compare_owners(self, current: _OpenGeneration) -> None:
-        """Note which of the living owners are new since the last generation."""
+        """Note which of the live owners are new since the last generation."""
         if self._last is not None and self._last[0] is not current.terms:
             terms, owners = self._last
             current.owners = {owner: owners.get(owner, terms) for owner in current.owners}
@@ -175,7 +174,7 @@ class Participant:
     ) -> Finding:
         """Judge a row, and unless it is a dry run do so again under its lock and act.
 
-        A lease that ends later than any could is from a clock that was wrong, and begins anew.
+        A lease that ends later than a fresh one comes from a wrong clock, and is shortened.
         """
         if not dry_run:
             row = await self._set_replicas(blob, row, current)
@@ -204,7 +203,7 @@ class Participant:
         return latest
 
     async def _set_replicas(self, blob: str, row: BlobRow, current: _OpenGeneration) -> BlobRow:
-        """Note how many copies of a blob its tags want together, and let repair see to it."""
+        """Record how many copies of a blob its tags want together, and notify repair."""
         if self._site.me not in self._site.layouts.replica_set(partition_of_blob(blob)):
             return row
         digest = digest_of(blob)

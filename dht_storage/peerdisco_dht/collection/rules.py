@@ -1,7 +1,7 @@
 """What a garbage collection may do with a copy: pure rules.
 
 A generation may mark a copy for deletion only when all of this holds: every partition has reported
-which blobs its registers name, none names this one, no living owner holds it, its lease ended
+which blobs its registers name, none names this one, no live owner holds it, its lease ended
 before the generation began here, and nothing touched it since. A marked copy stays readable in the
 trash. It is deleted only when a *later* generation, after the trash time, finds it unnamed again;
 so a single wrong finding, or a clock that jumped, does no harm.
@@ -25,7 +25,6 @@ class Terms:
     """The parameters of a generation on one node.
 
     Attributes:
-        number: Of the generation.
         began: Wall time of this node when it began here.
         trash_s: How long a copy stays in the trash.
     """
@@ -40,8 +39,7 @@ class Finding:
     """A verdict and its reason.
 
     Attributes:
-        verdict: What to do.
-        reason: For operators.
+        reason: Shown to operators.
         trashed: The new `trashed` of the row when it stays.
     """
 
@@ -53,15 +51,10 @@ class Finding:
 def judge(
     row: BlobRow, terms: Terms, *, is_replica: bool, named: bool, held: bool, spare: bool
 ) -> Finding:
-    """What to do with a row.
+    """What to do with this node's row of a blob, after all partitions have reported.
 
-    Args:
-        row: This node's row.
-        terms: Of the generation; all partitions have reported what they name.
-        is_replica: Whether this node belongs to the blob's replica set.
-        named: Whether a register names the blob.
-        held: Whether a living owner holds it.
-        spare: Whether a replica has a copy besides this one.
+    `is_replica`: this node is in the blob's replica set. `named`: a register references the blob.
+    `held`: a live owner pins it. `spare`: a replica has a copy besides this one.
     """
     if row.where is Where.NOWHERE:
         old = row.lease + MEMORY_S < terms.began
@@ -85,19 +78,16 @@ def judge(
         )
         return Finding(Verdict.REMOVE, reason)
     trashed = row.trashed
-    if in_trash_s < 0:  # by a clock that was wrong
+    if in_trash_s < 0:  # the clock was wrong
         trashed = Trashed(trashed.generation, terms.began)
     return Finding(Verdict.KEEP, "in the trash", trashed)
 
 
 def may_be_held(row: BlobRow, absences: Iterable[Terms | None]) -> bool:
-    """Whether a living owner may be among more than a row can distinguish.
+    """Whether a live owner may be among those of a row with too many to distinguish.
 
-    Args:
-        row: This node's row.
-        absences: For each living owner a generation in which it did not live yet: it cannot have
-            put a copy that was neither leased nor touched by then. None when no such generation is
-            known.
+    `absences` has, for each live owner, a generation in which it was not alive yet, or None if none
+    is known. It cannot have put a copy that was neither leased nor touched by then.
     """
     return any(
         terms is None or row.touched >= terms.number or row.lease >= terms.began

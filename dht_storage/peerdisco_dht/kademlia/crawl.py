@@ -1,11 +1,11 @@
 """An iterative lookup (Maymounkov & Mazieres 2002, section 2.3) as a pure state machine.
 
-Up to ALPHA questions are in flight, without rounds. A question unanswered for 20 ms no longer
-occupies a place, so the dead cost nearly nothing; it is repeated once, since datagrams get lost,
-and given up later. The crawl is done when the nearest `wanted` candidates that were not given up
-have all answered. Only nodes that answered are in the result.
+Up to ALPHA queries are in flight, without rounds. A query without a response for 20 ms no longer
+counts against that limit, so dead nodes cost nearly nothing; it is repeated once, since datagrams
+get lost, and abandoned later. The crawl is done when the nearest `wanted` candidates that were not
+abandoned have all responded. Only nodes that responded are in the result.
 
-The driver performs the `Query`s, feeds answers, and calls `tick` at `deadline`.
+The driver sends each `Query`, passes in the responses, and calls `tick` at `deadline`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ CANDIDATES_MAX = 2000
 
 
 class CandidateState(enum.Enum):
-    """What we know of a candidate."""
+    """The state of the query to a candidate."""
 
     KNOWN = "known"
     ASKED = "asked"
@@ -34,7 +34,7 @@ class CandidateState(enum.Enum):
     REPEATED = "repeated"
     RESPONDED = "responded"
     SILENT = "silent"
-    """Given up; an answer that comes after all still counts."""
+    """Abandoned; a late response still counts."""
 
 
 _TIMEOUTS = {
@@ -69,8 +69,7 @@ class Crawl:
 
     Args:
         me: Our own key, never asked.
-        target: The key looked for.
-        seeds: Whom to begin with.
+        seeds: The first candidates.
         wanted: How many of the nearest responders must be certain.
     """
 
@@ -102,16 +101,16 @@ class Crawl:
         )
 
     def result(self, count: int) -> list[Contact]:
-        """The nearest contacts that answered, nearest first."""
+        """The nearest contacts that responded, nearest first."""
         responded = [c for c in self._candidates.values() if c.state is CandidateState.RESPONDED]
         return [c.contact for c in sorted(responded, key=lambda c: c.distance)[:count]]
 
     def start(self, now: float) -> list[Query]:
-        """The first questions."""
+        """The first queries."""
         return self._ask(now)
 
     def responded(self, key: bytes, contacts: Sequence[Contact], now: float) -> list[Query]:
-        """A candidate answered with its neighbours of the target."""
+        """A candidate responded with its neighbours of the target."""
         candidate = self._candidates.get(key)
         if candidate is None or candidate.state is CandidateState.KNOWN:
             return []
@@ -120,7 +119,7 @@ class Crawl:
         return self._ask(now)
 
     def tick(self, now: float) -> list[Query]:
-        """Time has passed."""
+        """Advance the timeouts; returns the queries to send."""
         repeats = []
         for candidate in self._candidates.values():
             while (
@@ -140,7 +139,7 @@ class Crawl:
                 self._candidates[contact.key] = _Candidate(contact, distance)
 
     def _front(self) -> list[_Candidate]:
-        """The nearest candidates that were not given up: they decide whether we are done."""
+        """The nearest candidates that were not abandoned: they decide when the crawl ends."""
         return self._nearest(
             [c for c in self._candidates.values() if c.state is not CandidateState.SILENT]
         )

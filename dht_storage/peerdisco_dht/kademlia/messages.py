@@ -1,4 +1,4 @@
-"""What Kademlia says in its datagrams (channel 1). The transport authenticates every sender."""
+"""Kademlia's datagrams (channel 1). The transport authenticates every sender."""
 
 from __future__ import annotations
 
@@ -21,40 +21,40 @@ class Contact(NamedTuple):
 
 
 class Ping(Message, frozen=True, array_like=True, tag="ping"):
-    """Are you there?"""
+    """Checks that a node is alive."""
 
     request: int
 
 
 class Pong(Message, frozen=True, array_like=True, tag="pong"):
-    """Yes."""
+    """The response to Ping."""
 
     request: int
 
 
 class FindNode(Message, frozen=True, array_like=True, tag="find_node"):
-    """Whom do you know near this key?"""
+    """Asks for the receiver's contacts nearest to a key."""
 
     request: int
     target: bytes
 
 
 class Nodes(Message, frozen=True, array_like=True, tag="nodes"):
-    """The nearest that I know, nearest first."""
+    """The response to FindNode, nearest first."""
 
     request: int
     contacts: tuple[Contact, ...]
 
 
 class FindReplicas(Message, frozen=True, array_like=True, tag="find_home"):
-    """Where does the layout put this key?"""
+    """Asks for the replica set of a key."""
 
     request: int
     target: bytes
 
 
 class Replicas(Message, frozen=True, array_like=True, tag="home"):
-    """The replica set under my layout; epoch 0 when I know none."""
+    """The replica set under the sender's layout; epoch 0 when it has none."""
 
     request: int
     epoch: int
@@ -74,7 +74,7 @@ def encode_nodes(request: int, contacts: Sequence[Contact]) -> bytes:
 
 
 def check_key(key: bytes) -> bytes:
-    """The key, if it has 160 bits; raises BadMessage."""
+    """Return the key if it has 160 bits; raises BadMessage."""
     if len(key) != KEY_BYTES:
         raise BadMessage("invalid key: expected 160 bits")
     return key

@@ -1,4 +1,4 @@
-"""Kademlia on a node: answers its peers, keeps its table fresh, and looks keys up.
+"""Kademlia on a node: serves its peers, keeps its table fresh, and looks keys up.
 
 A node that has the layout computes replica sets and needs none of this. With a single known address
 a lookup ends at the nearest responder that has the layout, and returns the replica set as that node
@@ -44,7 +44,7 @@ PING_TIMEOUT_S = 1.0
 REPLICAS_TIMEOUT_S = 0.25
 LOOKUP_S_MAX = 5.0
 WAITING_MAX = 10_000
-"""Questions in flight; the oldest is forgotten when there are more."""
+"""Maximum number of requests in flight; beyond it the oldest is forgotten."""
 PINGS_MAX = 64
 REFRESHED_BUCKETS_MAX = 20
 
@@ -59,7 +59,7 @@ class LookupResult:
         epoch: The layout epoch of that node.
         replicas: The replica set, first choice first.
         reported_by: That node.
-        nearest: The nodes nearest to the key that answered.
+        nearest: The nodes nearest to the key that responded.
     """
 
     epoch: int
@@ -91,7 +91,7 @@ class Kademlia:
         datagrams.subscribe(CHANNEL, self._receive)
 
     async def run(self) -> None:
-        """Join, keep the table fresh and make room for newcomers, until cancelled."""
+        """Join, keep the table fresh and replace dead contacts, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._check_contacts())
             group.create_task(self._keep_fresh())
@@ -101,7 +101,7 @@ class Kademlia:
         self._send(address, encode(Ping(self._number())))
 
     async def lookup(self, key: bytes, count: int = BUCKET_SIZE) -> list[Contact]:
-        """The contacts nearest to a key that answer, nearest first; this node is left out."""
+        """The contacts nearest to a key that respond, nearest first; this node is left out."""
         crawl = Crawl(self._me, key, self._seeds(key))
         responses: asyncio.Queue[_Response] = asyncio.Queue()
         request = self._number()
@@ -116,7 +116,7 @@ class Kademlia:
         return crawl.result(count)
 
     async def find(self, key: bytes) -> LookupResult:
-        """Where a key is stored; raises Unavailable when no node that answers has a layout."""
+        """Where a key is stored; raises Unavailable when no node that responds has a layout."""
         nearest = await self.lookup(key)
         names = tuple(node_of_key(contact.key) for contact in nearest)
         for contact in nearest:
@@ -182,7 +182,7 @@ class Kademlia:
         return self._rng.sample(contacts, min(BUCKET_SIZE, len(contacts)))
 
     def _receive(self, sender: NodeId, address: Address, payload: bytes) -> None:
-        """Take a datagram; a malformed one is counted and dropped."""
+        """Handle a datagram; a malformed one is counted and dropped."""
         try:
             message: Datagram = decode(payload, Datagram)  # type: ignore[arg-type]  # mypy has no type of union types
             self._handle(key_of_node(sender), address, message)
@@ -230,7 +230,7 @@ class Kademlia:
         return self._rng.getrandbits(63)
 
     async def _check_contacts(self) -> None:
-        """Ping the oldest contact of full buckets, and drop those that do not answer."""
+        """Ping the oldest contact of full buckets, and drop those that do not respond."""
         while True:
             contact = await self._pings.get()
             responses: asyncio.Queue[_Response] = asyncio.Queue()
@@ -246,7 +246,7 @@ class Kademlia:
                 self._waiting.pop(request, None)
 
     async def _keep_fresh(self) -> None:
-        """Join by looking up our own key, and refresh the buckets (section 2.3) ever more rarely.
+        """Join by looking up our own key, and refresh the buckets (section 2.3) with backoff.
 
         With fewer members than fit into a bucket no lookup is needed: the neighbours are all of
         them.

@@ -2,7 +2,7 @@
 
 Buckets and entries are those of the `kademlia` package; the table around them is ours, because
 the package's starts tasks by itself, splits by the nodes that happen to be in a bucket instead of
-the bucket's range, and finds neighbours only approximately. Here a full bucket answers with the
+the bucket's range, and finds neighbours only approximately. Here a full bucket returns the
 contact to ping, neighbours are exact, and buckets split by their range.
 """
 
@@ -25,11 +25,7 @@ KEY_BITS = 8 * KEY_BYTES
 
 
 class RoutingTable:
-    """Contacts, many near us and few far away.
-
-    Args:
-        me: Our own key; never in the table.
-    """
+    """Contacts, many near this node and few far away; never its own key, `me`."""
 
     def __init__(self, me: bytes) -> None:
         self._me = me
@@ -45,8 +41,8 @@ class RoutingTable:
     def seen(self, contact: Contact) -> Contact | None:
         """Note that a contact was heard from.
 
-        Returns the least recently heard contact of a bucket that is full: ping it, and `lost` it
-        when it does not answer, to make room for the new one.
+        If its bucket is full, returns the least recently heard contact: ping that one, and call
+        `lost` if it does not respond, so that the new one replaces it.
         """
         if contact.key == self._me:
             return None
@@ -65,7 +61,7 @@ class RoutingTable:
                 return None
 
     def lost(self, key: bytes) -> None:
-        """Note that a contact does not answer; a replacement takes its place."""
+        """Note that a contact does not respond; a replacement takes its place."""
         node = Node(key)
         self._buckets[self._index(node.long_id)].remove_node(node)
 

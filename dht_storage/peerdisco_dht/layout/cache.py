@@ -2,7 +2,7 @@
 
 Only newer layouts are adopted. Adoption takes effect in memory at once; a promise under it is
 committed with `unsaved()` in the same batch or an earlier one, so that a restarted node never
-returns to an epoch before one in which it has answered. The tables of recent placements are kept,
+returns to an epoch before one in which it has responded. The tables of recent placements are kept,
 since blobs may still be where an older placement put them.
 """
 
@@ -26,7 +26,7 @@ QuorumSets = tuple[tuple[NodeId, ...], ...]
 """Replica sets of each of which a majority is needed; the current one comes first."""
 
 ABSENT = ""
-"""A member of a replica set that never answers."""
+"""A member of a replica set that never responds."""
 
 SETS_MAX = 8192
 """Combinations of replica sets that are cached: thousands of partitions share a few."""
@@ -34,7 +34,7 @@ SETS_MAX = 8192
 
 @functools.lru_cache(SETS_MAX)
 def distinct(replica_sets: QuorumSets, lost: tuple[NodeId, ...] = ()) -> QuorumSets:
-    """The present replica set and what is needed of older ones, without sets of equal members."""
+    """The current replica set and what is needed of older ones, without sets of equal members."""
     needed = (
         replica_sets[0],
         *(each for replica_set in replica_sets[1:] for each in remaining_of(replica_set, lost)),
@@ -58,11 +58,7 @@ def remaining_of(replica_set: tuple[NodeId, ...], lost: tuple[NodeId, ...]) -> Q
 
 
 class LayoutCache:
-    """Holds the newest layout that this node has heard of.
-
-    Args:
-        store: Where the layout survives a restart.
-    """
+    """Holds the newest layout that this node has heard of, and persists it in `store`."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -88,11 +84,11 @@ class LayoutCache:
         return self.layout.epoch
 
     def subscribe(self, listener: Callable[[Layout], None]) -> None:
-        """Be called with every layout that is adopted from now on."""
+        """Call the listener with every layout that is adopted from now on."""
         self._listeners.append(listener)
 
     def adopt(self, layout: Layout) -> bool:
-        """Take over a newer layout; False, and nothing changes, when it is not newer."""
+        """Adopt a newer layout; False, without any change, when it is not newer."""
         if layout.epoch <= self.layout.epoch:
             return False
         self.layout = layout

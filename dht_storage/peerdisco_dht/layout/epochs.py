@@ -2,7 +2,7 @@
 
 Every request carries its sender's epoch. A receiver with a newer layout refuses and attaches it,
 and the sender adopts it; a receiver with an older one asks for the sender's, adopts it and then
-answers. So no node acts on a request that was routed by another layout than its own, and layouts
+responds. So no node acts on a request that was routed by another layout than its own, and layouts
 spread with the traffic that needs them, besides gossip.
 """
 
@@ -26,13 +26,13 @@ class StaleEpoch(Exception):
 
 
 class Status(enum.StrEnum):
-    """How a receiver took a request."""
+    """How a receiver handled a request."""
 
     DONE = "done"
     STALE = "stale"
     """The sender's layout is old; the newer one is attached."""
     BEHIND = "behind"
-    """The receiver's layout is old; send yours."""
+    """The receiver's layout is old; the sender must attach its own."""
     MALFORMED = "malformed"
 
 
@@ -45,7 +45,7 @@ class EpochRequest(Message, frozen=True, array_like=True):
 
 
 class EpochResponse(Message, frozen=True, array_like=True):
-    """The answer, or why there is none."""
+    """The response, or why there is none."""
 
     status: Status
     body: bytes = b""
@@ -73,7 +73,7 @@ class EpochRpc:
         timeout_s: float,
         epoch: int | None = None,
     ) -> A:
-        """A peer's answer; raises StaleEpoch, OSError or BadMessage.
+        """A peer's response; raises StaleEpoch, OSError or BadMessage.
 
         With `epoch` the request is valid in that one even if the layout changes meanwhile.
         """
@@ -96,7 +96,7 @@ class EpochRpc:
         raise ConnectionError(f"{peer} refused {method.name}")
 
     def serve(self, method: Method[Q, A], handler: Callable[[NodeId, Q], Awaitable[A]]) -> None:
-        """Answer a method; the handler runs only when both sides are in the same epoch."""
+        """Serve a method; the handler runs only when both sides are in the same epoch."""
 
         async def guarded(peer: NodeId, data: bytes) -> bytes:
             try:
@@ -112,7 +112,7 @@ class EpochRpc:
         self._rpc.serve(method.name, guarded)
 
     def _refusal(self, request: EpochRequest) -> EpochResponse | None:
-        """The answer to a request of another epoch; adopts a newer layout that comes with it."""
+        """The response to a request of another epoch; adopts a newer layout that comes with it."""
         if request.epoch > self._layouts.epoch and request.layout:
             self._layouts.adopt(decode(request.layout, Layout))
         if request.epoch > self._layouts.epoch:

@@ -45,10 +45,8 @@ class StorageNode(Message, frozen=True, array_like=True):
     """A node as the layout sees it.
 
     Attributes:
-        id: The node.
-        zone: What fails together; empty when the node is a zone of its own.
+        zone: Its failure domain; empty when the node is a zone of its own.
         capacity: Units of space that it offers, 1 to 64.
-        state: What it is asked to do.
     """
 
     id: str
@@ -108,7 +106,7 @@ class Layout(Message, frozen=True, array_like=True):
 
     @property
     def failures_tolerated(self) -> int:
-        """How many nodes may be lost at a time, once everything is in its place."""
+        """How many nodes may be lost at a time, once all data is on its replica sets."""
         return (min(self.replicas, len(self.placement.candidates())) - 1) // 2
 
     def node(self, node: str) -> StorageNode | None:
@@ -123,13 +121,13 @@ class AddNodes(Message, frozen=True, array_like=True, tag="add"):
 
 
 class RemoveNodes(Message, frozen=True, array_like=True, tag="remove"):
-    """Forget nodes; one that comes back may be added again."""
+    """Remove nodes; one that comes back may be added again."""
 
     ids: tuple[str, ...]
 
 
 class GiveUp(Message, frozen=True, array_like=True, tag="give-up"):
-    """Forget nodes that are gone for good, with what only they know.
+    """Remove nodes that are permanently lost, accepting the loss of data that only they have.
 
     Registers of which they were the majority continue with what the other replicas have. Such a
     machine can return only as a new node, with an empty disk.
@@ -139,7 +137,7 @@ class GiveUp(Message, frozen=True, array_like=True, tag="give-up"):
 
 
 class SetState(Message, frozen=True, array_like=True, tag="state"):
-    """Ask a known node for something else."""
+    """Change the state of a node in the layout."""
 
     id: str
     state: NodeState
@@ -164,7 +162,7 @@ class FinishHandover(Message, frozen=True, array_like=True, tag="finish"):
 
 
 class Resume(Message, frozen=True, array_like=True, tag="resume"):
-    """Go on from a layout that was in force, although the log that led to it is lost."""
+    """Continue from a layout that was in effect, although the log that led to it is lost."""
 
     layout: Layout
 
@@ -176,11 +174,11 @@ Command = (
 
 @dataclass(frozen=True, slots=True)
 class LayoutChange:
-    """What became of a command.
+    """The result of a command.
 
     Attributes:
-        layout: The layout that stands now.
-        refused: Why the command changed nothing; empty when it did what it says.
+        layout: The layout after it.
+        refused: Why the command changed nothing; empty when it succeeded.
     """
 
     layout: Layout
@@ -188,7 +186,7 @@ class LayoutChange:
 
 
 def change(layout: Layout, command: Command) -> LayoutChange:
-    """The effect of a command, a pure function. A command without effect leaves the epoch."""
+    """The effect of a command, a pure function. A command without effect keeps the epoch."""
     match command:
         case AddNodes(nodes):
             if any(not 1 <= node.capacity <= CAPACITY_MAX for node in nodes):
@@ -260,7 +258,7 @@ def _placed(
 def _without(layout: Layout, ids: tuple[str, ...]) -> LayoutChange:
     """A layout that no longer waits for these nodes."""
     kept = tuple(node for node in layout.nodes if node.id not in ids)
-    # However many handovers wait: most likely it is for these.
+    # No limit on pending handovers: most likely they are waiting for these very nodes.
     result = _placed(layout, kept, layout.replicas, previous_max=sys.maxsize)
     lost = tuple(dict.fromkeys((*layout.lost, *ids)))
     if result.refused or lost == layout.lost:

@@ -24,9 +24,8 @@ class Share:
     """One node before and after a change.
 
     Attributes:
-        node: Its id.
         partitions_before: Partitions that it stores.
-        partitions_after: The same after the change.
+        partitions_after: Partitions that it stores after the change.
         blobs_in: Blobs that it has to receive.
         bytes_in: Their bytes.
     """
@@ -71,13 +70,7 @@ class Movement:
 
 
 def movement(layout: Layout, command: Command, sizes: Mapping[int, Size]) -> Movement:
-    """What a command would move.
-
-    Args:
-        layout: The layout that stands.
-        command: The change.
-        sizes: What each partition holds once, without copies.
-    """
+    """What a command would move; `sizes` has the size of each partition, without replicas."""
     changed = change(layout, command)
     if changed.refused:
         return Movement(changed.refused)
@@ -106,7 +99,7 @@ def between(before: Table, after: Table, sizes: Mapping[int, Size]) -> Movement:
 
 
 def _given_up(layout: Layout) -> tuple[int, int]:
-    """Partitions of which most replicas are gone for good, and those of which all are."""
+    """Partitions of which most replicas are gone permanently, and those of which all are."""
     tables = [place(each.candidates(), each.replicas) for each in layout.previous]
     stale = lost = 0
     for replica_sets in zip(*tables, strict=True):

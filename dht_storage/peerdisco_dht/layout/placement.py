@@ -40,8 +40,7 @@ class Candidate:
     """A node that may hold partitions.
 
     Attributes:
-        id: The node.
-        zone: What fails together; empty when the node is a zone of its own.
+        zone: Its failure domain; empty when the node is a zone of its own.
         capacity: How many units it offers, at least 1.
     """
 
@@ -89,7 +88,7 @@ class _TableBuilder:
         }
         """For each node all nodes of other zones."""
         self._open = all_nodes
-        """The nodes that have room."""
+        """The nodes that have free capacity."""
         self._apart = [all_nodes] * PARTITIONS
         """For each partition the nodes in zones of which it has none yet."""
         self._chosen: list[list[int]] = []
@@ -113,7 +112,7 @@ class _TableBuilder:
         return tuple([replica_sets[turn] for turn in _TURNS])
 
     def _choose_next(self, limits: Mapping[int, int]) -> None:
-        """Let every partition choose one more node: the nearest with room, in a new zone."""
+        """Let every partition choose one more node: the nearest that is not full, in a new zone."""
         apart, elsewhere, load = self._apart, self._elsewhere, self._load
         chosen: list[int] = []
         self._chosen.append(chosen)
@@ -141,7 +140,7 @@ class _TableBuilder:
                     return node
 
     def _fall_back(self, turn: int) -> int:
-        """Choose although no zone that is new to the partition has room."""
+        """Choose a node although all zones that are new to the partition are full."""
         if len(self._chosen) <= min(ZONES_ALWAYS, self._zones):
             return self._least_loaded(self._apart[turn])
         others = sum(self._names) - sum(chosen[turn] for chosen in self._chosen[:-1])
@@ -162,12 +161,8 @@ def fair_shares(capacities: Sequence[int], zones: Sequence[int], replicas: int) 
     """How many partitions each node should hold, by capacity.
 
     No node holds a partition twice, and no zone of several can hold all copies of one; what a
-    node or a zone cannot take is divided among the others.
-
-    Args:
-        capacities: Of each node.
-        zones: Number of the zone of each node, from 0.
-        replicas: Copies of each partition.
+    node or a zone cannot take is divided among the others. `zones` has the number of each node's
+    zone, from 0.
     """
     members: list[list[int]] = [[] for _ in range(max(zones) + 1)]
     for node, zone in enumerate(zones):
@@ -253,7 +248,7 @@ class _Ring:
 
 
 def _forks(ids: Sequence[int]) -> int:
-    """The bits of a point on which the order of sorted ids depends: where two neighbours part."""
+    """The bits of a point on which the order of sorted ids depends: where two neighbours differ."""
     forks = 0
     for one, other in pairwise(ids):
         forks |= 1 << (one ^ other).bit_length() - 1
@@ -262,5 +257,5 @@ def _forks(ids: Sequence[int]) -> int:
 
 @functools.lru_cache(NODES_CACHED_MAX)
 def _virtual_ids(node: str, capacity: int) -> tuple[int, ...]:
-    """Remembered, since most nodes of a layout were in the one before it."""
+    """Cached, since most nodes of a layout were in the one before it."""
     return tuple([_point(f"{node}/{each}") for each in range(VIRTUAL_IDS_PER_UNIT * capacity)])

@@ -1,4 +1,4 @@
-"""Which changes the layout is due for: pure decisions for the leader of the layout's group.
+"""Decides which changes of the layout are due. Pure; runs on the leader of the layout's group.
 
 `plan` returns the command to propose now, `choose_voters` the voters of the group. Neither reads a
 clock or communicates; the composition root calls them on the leader about every second and proposes
@@ -26,7 +26,7 @@ DEAD_AFTER_S = 600.0
 AUTO_REMOVED_SHARE = 5
 """At most one in this many nodes is missing at a time because it was removed automatically."""
 REBUILD_TIMEOUTS = 6
-"""For this multiple of `dead_after_s` a removed node counts: the others rebuild its data."""
+"""A removed node counts as missing for this multiple of `dead_after_s`, while it is rebuilt."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,9 +34,9 @@ class MemberView:
     """A member as the leader of the layout sees it.
 
     Attributes:
-        node: Its entry, were it added.
-        alive: Whether membership believes that it lives.
-        since: When it began to be alive, or to be dead.
+        node: Its entry for the layout.
+        alive: Whether gossip believes it alive.
+        since: Since when it has been alive, or dead.
         stores: Whether it offers storage.
     """
 
@@ -62,9 +62,9 @@ class PlannerConfig:
 
 
 class LostNodes:
-    """Which nodes went from the layout while they were silent, and when.
+    """Which nodes were removed from the layout while they were silent, and when.
 
-    Every voter watches for itself. One that has just started knows of none, but it must itself
+    Every voter tracks this separately. One that has just started knows of none, but it must itself
     have found a node silent for `dead_after_s` before it removes any.
     """
 
@@ -101,13 +101,8 @@ def plan(
 ) -> Command | None:
     """The next command that is due, or None.
 
-    Args:
-        layout: The current layout.
-        members: All members that the membership remembers.
-        now: The clock of the `since` of the members.
-        config: Timeouts.
-        lost: Nodes that were removed a short while ago, see `LostNodes`.
-        handed_over: Whether `Storage.handed_over` said that the current placement is complete.
+    `now` is on the clock of the members' `since`. `lost` are the nodes that were removed recently
+    (`LostNodes`), and `handed_over` is the result of `Storage.handed_over`.
     """
     if layout.previous and handed_over:
         return FinishHandover(layout.since)
@@ -138,7 +133,7 @@ def _joining(
 
 
 def _with_zone(layout: Layout, node: StorageNode) -> StorageNode:
-    """A node that names no zone is where it was before; a new one, where all others are.
+    """A node without a zone keeps its earlier one; a new node gets the zone that all others share.
 
     As a zone of its own it would be given a copy of everything that the others hold.
     """
@@ -182,7 +177,7 @@ def _silent(
 def _is_tolerable(lost: Sequence[StorageNode], all_nodes: Sequence[StorageNode]) -> bool:
     """Whether these may be missing at once: a fifth, or one zone where two others remain.
 
-    More silent nodes rather suggest a network failure, and the rest could not store all their data.
+    More silent nodes suggest a network failure, and the rest could not store all their data.
     """
     if len(lost) <= max(1, len(all_nodes) // AUTO_REMOVED_SHARE):
         return True
@@ -192,14 +187,14 @@ def _is_tolerable(lost: Sequence[StorageNode], all_nodes: Sequence[StorageNode])
 def choose_voters(
     present: Sequence[str], members: Sequence[MemberView], now: float, config: PlannerConfig
 ) -> tuple[str, ...]:
-    """The voters of the layout's group: one below three living nodes, else three or five.
+    """The voters of the layout's group: one below three live nodes, else three or five.
 
-    Present voters that live are kept, so that the group changes only when it must; then come nodes
-    in zones without a voter, then the longest alive. When no node lives, the present voters stay.
-    The group does not shrink for a voter that was silent for less than `dead_after_s`, since it may
-    only be restarting; and it never shrinks to one for a silent voter that is not forgotten,
-    however long: the disk of the remaining voter would be the only copy of the layout, although
-    another one lives.
+    Current voters that are alive are kept, so that the group changes only when it must; then come
+    nodes in zones without a voter, then the longest alive. When no node is alive, the current
+    voters stay. The group does not shrink for a voter that was silent for less than `dead_after_s`,
+    since it may only be restarting; and it never shrinks to one for a silent voter that is not
+    forgotten, however long: the disk of the remaining voter would be the only copy of the layout,
+    although another node is alive.
     """
     living = {member.node.id: member for member in members if member.alive}
     size = _voters_wanted(len(living), config.voters)

@@ -1,10 +1,10 @@
 """The acceptor of CASPaxos: pure rules for one register's row.
 
 An acceptor promises never to accept a ballot below the highest that it has promised (Rystsov 2018,
-section 2.2; Lamport's P2b). No I/O: `rows.py` stores the rows and commits them before an answer
+section 2.2; Lamport's P2b). No I/O: `rows.py` stores the rows and commits them before a response
 leaves the node.
 
-Round 0 spares a new register its first phase (Lamport, Fast Paxos, 2006, with all acceptors as the
+Round 0 lets a new register skip phase one (Lamport, Fast Paxos, 2006, with all acceptors as the
 fast quorum): a node that believes a register to be new may propose in it at once, and an acceptor
 accepts such a proposal only when it has neither promised nor accepted anything. It is chosen when
 *all* acceptors accepted it, so of two that compete at most one is chosen, and every majority knows

@@ -1,9 +1,9 @@
 """Sending requests to the acceptors of a register until the result is decided.
 
-Requests that are in flight when a quorum has answered continue in the background, so that the third
-acceptor receives the value too. Requests to one acceptor for many registers share calls, and so a
-sync (see `batching.py`). The replica set follows from the layout, so a request is sent in the epoch
-in which its replica set was determined, or not at all.
+Requests that are in flight when a quorum has responded continue in the background, so that the
+third acceptor receives the value too. Requests to one acceptor for many registers share calls, and
+so a sync (see `batching.py`). The replica set follows from the layout, so a request is sent in the
+epoch in which its replica set was determined, or not at all.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from peerdisco_dht.site import Site
 
 ACCEPT = Method("dht/register/accept", AcceptorRequests, AcceptorResponses)
 CALLS_MAX = 2
-"""Calls to one acceptor at the same time: one that syncs there and one on its way."""
+"""Maximum concurrent calls to one acceptor: one that is being synced, and one in transit."""
 UNANIMITY_S = 1.0
 """How long the last acceptor may delay a round that needs all of them."""
 REFUSED_S = 0.25
@@ -39,17 +39,13 @@ REFUSED_S = 0.25
 silent acceptor, and the caller's timeout is shorter than a call to one."""
 
 _EpochRequest = tuple[int, AcceptorRequest]
-"""An epoch, and what is asked in it."""
+"""An epoch, and a request that is valid in it."""
 _Collect = Callable[[NodeId, AcceptorResponse | None], bool]
-"""Takes an acceptor's answer, None for a failure; True when no more answers are needed."""
+"""Takes an acceptor's response, None for a failure; True when no more responses are needed."""
 
 
 class Acceptors:
-    """The acceptors of all registers, this node's own included.
-
-    Args:
-        rows: They.
-    """
+    """The acceptors of all registers, including this node's own `rows`."""
 
     def __init__(self, site: Site, rows: AcceptorRows) -> None:
         self._site = site
@@ -60,10 +56,10 @@ class Acceptors:
         )
 
     async def ask(self, sets: QuorumSets, ask: AcceptorRequest) -> dict[NodeId, AcceptorResponse]:
-        """Answers until a quorum granted the request or none is possible any more.
+        """Collect responses until a quorum has granted the request, or none is possible.
 
-        After a refusal, for REFUSED_S at most. Raises StaleEpoch when an acceptor knew a newer
-        layout.
+        After a refusal this waits at most REFUSED_S. Raises StaleEpoch when an acceptor knew a
+        newer layout.
         """
         held: dict[NodeId, AcceptorResponse] = {}
         granted: list[NodeId] = []
@@ -86,7 +82,7 @@ class Acceptors:
     async def ask_unanimous(
         self, sets: QuorumSets, ask: AcceptorRequest
     ) -> dict[NodeId, AcceptorResponse]:
-        """Answers until one does not grant the request, or for as long as UNANIMITY_S."""
+        """Collect responses until one does not grant the request, for at most UNANIMITY_S."""
         held: dict[NodeId, AcceptorResponse] = {}
 
         def collect(node: NodeId, response: AcceptorResponse | None) -> bool:
@@ -95,7 +91,7 @@ class Acceptors:
             return response is None or not response.granted
 
         done = self._poll(sets, ask, collect)
-        # An acceptor without an answer has not granted it. Each new register needs this timeout,
+        # An acceptor without a response has not granted it. Each new register needs this timeout,
         # and a bare timer costs a third of `asyncio.timeout`.
         timer = asyncio.get_running_loop().call_later(UNANIMITY_S, _end, done)
         try:
@@ -107,9 +103,10 @@ class Acceptors:
     async def peek(
         self, sets: QuorumSets, ask: AcceptorRequest, *, hurry: bool = False
     ) -> dict[NodeId, AcceptorResponse]:
-        """Answers until they show a settled value, or all acceptors answered or failed.
+        """Collect responses until they show a chosen value, or all have responded or failed.
 
-        With `hurry`, a quorum does not wait for dead acceptors: a lost machine refuses nothing.
+        With `hurry`, a quorum does not wait for dead acceptors: calls to a lost machine only time
+        out.
         """
         held: dict[NodeId, AcceptorResponse] = {}
 
@@ -129,7 +126,7 @@ class Acceptors:
     def _poll(
         self, sets: QuorumSets, ask: AcceptorRequest, collect: _Collect
     ) -> asyncio.Future[None]:
-        """Ask all acceptors; done when `collect` has enough, or all of them answered or failed."""
+        """Ask all acceptors; done when `collect` has enough, or all of them responded or failed."""
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         all_nodes = quorum.acceptors(sets)
         missing = len(all_nodes)

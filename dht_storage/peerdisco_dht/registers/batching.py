@@ -23,23 +23,21 @@ Q = TypeVar("Q")
 A = TypeVar("A")
 
 ITEMS_MAX = 256
-"""Questions in one call."""
+"""Maximum number of requests in one call."""
 BYTES_MAX = 8 << 20
-"""Bytes after which a call takes no further question."""
+"""Size at which a call takes no further request."""
 WAITING_MAX = 8192
-"""Questions that may wait for one peer; further ones fail at once."""
+"""Requests that may wait for one peer; further ones fail at once."""
 
 Send = Callable[[NodeId, Sequence[Q]], Awaitable[Sequence[A]]]
-"""Asks a peer many questions in one call; the answers are in the order of the questions."""
+"""Sends many requests to a peer in one call; the responses are in the same order."""
 
 
 class Batcher(Generic[Q, A]):
-    """One line to each peer.
+    """One queue of requests for each peer.
 
     Args:
-        send: One call.
-        size: Bytes of a question, roughly.
-        background: Parent of the calls.
+        size: The approximate size of a request in bytes.
         calls_max: Calls to one peer that may be under way at the same time.
     """
 
@@ -59,7 +57,7 @@ class Batcher(Generic[Q, A]):
         self._started = 0
 
     def ask(self, peer: NodeId, request: Q) -> asyncio.Future[A]:
-        """The answer to come; it fails with OSError, StaleEpoch or BadMessage.
+        """The future of the response; it fails with OSError, StaleEpoch or BadMessage.
 
         Raises Unavailable when the service does not run.
         """
@@ -134,7 +132,7 @@ class Batcher(Generic[Q, A]):
             del self._workers[peer]
 
     def _stop(self) -> None:
-        """Fail all requests at once when the service stops: workers end in no certain order."""
+        """Fail all requests at once when the service stops: workers end in no defined order."""
         for peer, workers in self._workers.items():
             for batch in (*workers.values(), self._waiting[peer]):
                 _fail(batch, ConnectionError("the storage is stopping"))

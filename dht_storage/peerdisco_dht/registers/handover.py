@@ -1,7 +1,7 @@
 """Moving registers to their new replica sets after the layout changed.
 
 While the layout is joint, every operation needs majorities of the old and new replica sets. The
-first living new replica of each moved partition asks a majority of every old replica set for its
+first live new replica of each moved partition asks a majority of every old replica set for its
 registers (their acceptors refuse older epochs from then on), and runs one round on each register:
 after this a majority of the new replica set has its newest value *and* a promise above all older
 ballots. When all partitions are complete, the leader of the layout proposes FinishHandover.
@@ -59,15 +59,15 @@ class Handover:
         self._done: dict[int, None] = {}
         self._began = 0.0
         self._left = 0
-        """Partitions that are this node's duty and not through."""
+        """Partitions that this node has yet to hand over."""
         self._settled_with: list[NodeId] | None = None
-        """While these live there is nothing left for this node to do."""
+        """While exactly these nodes are alive, this node has nothing left to do."""
         self._changed = asyncio.Event()
         site.layouts.subscribe(self._on_layout)
         site.epochs.serve(DONE, self._serve_done)
 
     async def run(self) -> None:
-        """Hand over whatever is this node's duty, for every layout, until cancelled."""
+        """Hand over this node's partitions, for every layout, until cancelled."""
         while True:
             self._changed.clear()
             left = await self._work()
@@ -126,7 +126,7 @@ class Handover:
         return HandedOver(self._since, bits.to_bytes(PARTITIONS // 8, "big"))
 
     async def _work(self) -> bool:
-        """One pass over my duties; True when something is left to try again."""
+        """One pass over this node's partitions; True when something is left to retry."""
         layout = self._site.layouts.layout
         if layout.since != self._since:
             self._since, self._done, self._settled_with = layout.since, {}, None
@@ -151,11 +151,11 @@ class Handover:
         return bool(moving)
 
     def _is_mine(self, replica_set: tuple[NodeId, ...], alive: Container[NodeId]) -> bool:
-        """Whether this node is the first living new replica; at worst two nodes believe so."""
+        """Whether this node is the first live new replica; at worst two nodes believe so."""
         return self._site.me == next((node for node in replica_set if node in alive), None)
 
     async def _hand_over(self, partitions: Sequence[int]) -> list[int]:
-        """Hand over partitions; returns those that are through, the others must be repeated."""
+        """Hand over partitions; returns those that are complete, the others must be repeated."""
         since = self._site.layouts.layout.since
         old = {partition: self._site.layouts.quorum_sets(partition)[1:] for partition in partitions}
         ask = functools.cache(self._nodes_to_ask)
@@ -170,7 +170,7 @@ class Handover:
 
         @functools.cache
         def has_quorum(sets: QuorumSets) -> bool:
-            # Others may have answered too, but about other partitions: they say nothing of these.
+            # Other nodes may have responded too, but only about other partitions.
             return quorum.reached([node for node in ask(sets) if node in named], sets)
 
         names: dict[QuorumSets, list[str]] = {sets: [] for sets in old.values() if has_quorum(sets)}
@@ -181,7 +181,7 @@ class Handover:
         return [partition for partition, sets in old.items() if is_done.get(sets)]
 
     def _nodes_to_ask(self, old: QuorumSets) -> tuple[NodeId, ...]:
-        """The old replicas; only the living ones when they suffice.
+        """The old replicas; only the live ones when they suffice.
 
         A call to a dead one takes until its timeout.
         """
@@ -229,7 +229,7 @@ async def names_at_replicas(
 async def _names_of(
     epochs: EpochRpc, node: NodeId, partitions: tuple[int, ...], timeout_s: float
 ) -> list[str]:
-    """All registers that a replica knows in partitions, complete as of the present epoch."""
+    """All registers that a replica knows in partitions, complete as of the current epoch."""
     names: list[str] = []
     after = b""
     while True:

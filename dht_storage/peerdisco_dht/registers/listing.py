@@ -52,9 +52,9 @@ async def list_names(
     *,
     hidden: bool = False,
 ) -> Page:
-    """One page of existing registers; raises Unavailable when no node answers at all.
+    """One page of existing registers; raises Unavailable when no node responds at all.
 
-    With `hidden` of those that do not exist for their users and have a content all the same.
+    With `hidden`, lists registers that are deleted for their users but still have a content.
     """
     nodes = dict.fromkeys(
         node.id
@@ -80,7 +80,7 @@ async def list_names(
 def merge(
     pages: Mapping[NodeId, NamesPage], limit: int, *, hidden: bool = False
 ) -> tuple[tuple[str, ...], str | None]:
-    """Existing names, or hidden ones, up to where every page reaches, and where to go on."""
+    """Existing or hidden names, as far as all pages reach, and the name to continue after."""
     best: dict[str, bytes] = {}
     ends: list[str] = []
     read: dict[bytes, NameEntry] = {}

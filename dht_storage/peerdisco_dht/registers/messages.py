@@ -1,4 +1,4 @@
-"""What the register service says between nodes and keeps on disk.
+"""The messages of the register service between nodes, and its rows on disk.
 
 A register is named by a string; its partition follows from the name. Requests travel inside
 `epochs.Request`, which carries the epoch. Messages hold tuples of items, so that many registers
@@ -26,7 +26,7 @@ class Ballot(Message, frozen=True, array_like=True, order=True):
 
 ZERO = Ballot()
 CORRUPT = b"\xff"
-"""Stands for a value that is corrupt: no value is encoded like that."""
+"""Marks a corrupt value: no valid one has this encoding."""
 
 
 class AcceptorRow(Message, frozen=True, array_like=True):
@@ -44,7 +44,7 @@ class AcceptorRow(Message, frozen=True, array_like=True):
 
 
 class Prepare(Message, frozen=True, array_like=True, tag="prepare"):
-    """CASPaxos phase one (Rystsov 2018, section 2.2): promise this ballot, say what you hold."""
+    """CASPaxos phase one (Rystsov 2018, section 2.2): promise this ballot, and return the value."""
 
     name: str
     ballot: Ballot
@@ -53,15 +53,13 @@ class Prepare(Message, frozen=True, array_like=True, tag="prepare"):
 class Accept(Message, frozen=True, array_like=True, tag="accept"):
     """CASPaxos phase two: accept the value, and promise `upcoming` to its proposer at once.
 
-    The promise spares the proposer phase one of its next proposal (section 2.2.1).
+    The promise lets the proposer skip phase one of its next proposal (section 2.2.1).
 
     Attributes:
-        name: The register.
-        ballot: The ballot of the value.
         value: An encoded RegisterValue.
         upcoming: The proposer's next ballot.
         listed: Whether the register exists with this value, for listings.
-        hidden: Whether it does not, and has a content all the same.
+        hidden: Whether it is deleted for its users, but still has a content.
     """
 
     name: str
@@ -73,7 +71,7 @@ class Accept(Message, frozen=True, array_like=True, tag="accept"):
 
 
 class Peek(Message, frozen=True, array_like=True, tag="peek"):
-    """Say what you hold; promises nothing."""
+    """Return what the acceptor holds, without promising anything."""
 
     name: str
 
@@ -88,13 +86,13 @@ class AcceptorRequests(Message, frozen=True, array_like=True):
 
 
 class AcceptorResponse(Message, frozen=True, array_like=True):
-    """An acceptor's answer.
+    """An acceptor's response.
 
     Attributes:
         granted: Whether the promise or the acceptance was given; for Peek, whether it can be read.
-        promised: The acceptor's present promise.
+        promised: The acceptor's current promise.
         accepted: The ballot that it has accepted.
-        value: The value of that ballot; left out in answers to Accept.
+        value: The value of that ballot; left out in responses to Accept.
     """
 
     granted: bool
@@ -104,13 +102,13 @@ class AcceptorResponse(Message, frozen=True, array_like=True):
 
 
 class AcceptorResponses(Message, frozen=True, array_like=True):
-    """Answers in the order of the requests."""
+    """Responses in the order of the requests."""
 
     items: tuple[AcceptorResponse, ...]
 
 
 class Refusal(Message, frozen=True, array_like=True):
-    """An operation that was refused, why, and the version that it met."""
+    """An operation that was refused, the reason, and the register's version at that time."""
 
     sequence: int
     reason: str
@@ -121,11 +119,10 @@ class Session(Message, frozen=True, array_like=True):
     """The operations of one client session that a register remembers.
 
     Attributes:
-        name: The session.
         floor: Operations up to this sequence number are too old to be recognised.
         sequences: The operations that succeeded and are remembered, ascending.
         versions: The version that each of them made, or found.
-        refusals: Those that were refused, oldest first. Older nodes judge them anew.
+        refusals: Those that were refused, oldest first. Older nodes evaluate them again.
         used: When its last operation was sent, as in Operation.
     """
 
@@ -145,7 +142,7 @@ class RegisterValue(Message, frozen=True, array_like=True):
         data: The content, or None when the register does not exist (any more).
         sessions: For recognising retries; the least recently used session first.
         hidden: A content that is kept although the register does not exist for its users. Nodes
-            that do not know it lose it with their next change, and nothing else.
+            that do not know this field drop it with their next change.
     """
 
     version: int = 0
@@ -160,7 +157,7 @@ class Operation(Message, frozen=True, array_like=True):
     Attributes:
         action: Encoded; which actions exist depends on the kind of register.
         session: Session of the client, or empty when repeating the action is harmless by itself,
-            which it must be when it answers something.
+            which it must be when it returns an output.
         sequence: Number within the session.
         at: Wall time in seconds at the node that sends it; 0 when that does not matter. Sessions
             are remembered longer by it.
@@ -173,20 +170,20 @@ class Operation(Message, frozen=True, array_like=True):
 
 
 class Submit(Message, frozen=True, array_like=True):
-    """Please coordinate these operations on a register, in this order."""
+    """Asks the receiver to propose these operations on a register, in this order."""
 
     name: str
     operations: tuple[Operation, ...]
 
 
 class Result(enum.StrEnum):
-    """What became of an operation."""
+    """The outcome of an operation."""
 
     APPLIED = "applied"
     KEPT = "kept"
-    """It holds without a change: a read, or nothing to do."""
+    """It succeeded without a change: a read, or nothing to do."""
     REFUSED = "refused"
-    """Its condition did not hold, or it asked for too much; see `output` for the reason."""
+    """Its condition did not hold, or it exceeded a limit; see `output` for the reason."""
     FORGOTTEN = "forgotten"
     """The retry came too late to be recognised. It was not applied now."""
 
@@ -195,7 +192,6 @@ class OperationResponse(Message, frozen=True, array_like=True):
     """The result of one operation.
 
     Attributes:
-        result: What became of it.
         version: The register's version after it (for a retry: after its first try).
         output: What the action returns.
     """
@@ -213,13 +209,13 @@ class SubmitResponse(Message, frozen=True, array_like=True):
 
 
 class Submits(Message, frozen=True, array_like=True):
-    """Operations on different registers, for which the same node is to coordinate."""
+    """Operations on different registers, that have the same proposer."""
 
     items: tuple[Submit, ...]
 
 
 class SubmitResponses(Message, frozen=True, array_like=True):
-    """Answers to Submits, in order."""
+    """Responses to Submits, in order."""
 
     items: tuple[SubmitResponse, ...]
 
@@ -230,7 +226,7 @@ class NamesRequest(Message, frozen=True, array_like=True):
     Attributes:
         prefix: What names begin with.
         after: Only names after this one.
-        limit: Rows at most.
+        limit: Maximum number of rows.
     """
 
     prefix: str
@@ -271,7 +267,7 @@ class PartitionsRequest(Message, frozen=True, array_like=True):
 
 
 class PartitionsPage(Message, frozen=True, array_like=True):
-    """Names, and where to go on; `after` is empty at the end."""
+    """Names, and where to continue; `after` is empty at the end."""
 
     names: tuple[str, ...]
     after: bytes = b""

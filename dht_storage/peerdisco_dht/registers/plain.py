@@ -9,7 +9,7 @@ VALUE_BYTES_MAX = 1 << 20
 
 
 class Create(Message, frozen=True, array_like=True, tag="create"):
-    """Write the value unless the register exists; answers with the value that stands."""
+    """Write the value unless the register exists; returns the current value."""
 
     value: bytes
 
@@ -22,14 +22,14 @@ class CompareAndSet(Message, frozen=True, array_like=True, tag="set"):
 
 
 class Delete(Message, frozen=True, array_like=True, tag="delete"):
-    """Let the register exist no more."""
+    """Delete the register."""
 
 
 Action = Create | CompareAndSet | Delete
 
 
 class PlainKind:
-    """Meaning of plain registers."""
+    """The `Kind` of plain registers."""
 
     def load(self, data: bytes) -> object:
         """The content is its bytes."""

@@ -1,7 +1,8 @@
 """What a proposer remembers of its last round on each register. Pure.
 
-It spares the next round phase one, and decoding the value; to forget it costs a round trip. So the
-oldest go when there are too many, or too many bytes: the content of a long tag takes megabytes.
+It lets the next round skip phase one and the decoding of the value; forgetting it costs a round
+trip. The oldest are evicted beyond a number and a total size: the content of a long tag takes
+megabytes.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from peerdisco_dht.registers.value import DecodedValue
 
 PROMISES_MAX = 4096
 PROMISES_BYTES_MAX = 32 << 20
-"""Encoded; in memory a value takes several times as much."""
+"""Counted in encoded bytes; a decoded value takes several times as much memory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,8 +25,7 @@ class Promise:
 
     Attributes:
         sets: A quorum of these has promised it.
-        ballot: The next one.
-        opened: The value.
+        ballot: The next ballot.
         size: Bytes of the encoded value.
     """
 

@@ -44,15 +44,15 @@ BATCH_MAX = 256
 WAITING_MAX = 4096
 """Operations that may wait for one register before more are refused."""
 ROUNDS_MAX = 12
-"""Rounds tried for a batch before it is given up as unavailable."""
+"""Rounds tried for a batch before it fails as unavailable."""
 BACKOFF_S = 0.004
 """Unit of the random pause after a lost round: about a round trip."""
 SILENCE_BACKOFF_S = 0.1
-"""Unit of the pause after a round that too few acceptors answered: no other proposer won it, and an
-immediate retry would only cost a sync here and refused connections there."""
+"""Unit of the pause after a round with too few responses: no other proposer won it, and
+an immediate retry would only cost a sync here and refused connections there."""
 SILENCE_BACKOFF_S_MAX = 0.5
 NO_UNANIMITY_S = 5.0
-"""How long nothing is proposed in round 0 after an acceptor failed to answer there."""
+"""How long nothing is proposed in round 0 after an acceptor failed to respond there."""
 TIMEOUT_SHARE = 0.75
 """The part of a caller's timeout after which an undecided operation is reported as such."""
 NEVER_WRITTEN = DecodedValue(0, None, ())
@@ -69,7 +69,7 @@ class _TooFewReachable(Exception):
 
 _Outcome = asyncio.Future[tuple[OperationResponse, ...]]
 _Waiting = tuple[tuple[Operation, ...], _Outcome]
-"""Operations and the future of their replies."""
+"""Operations and the future of their responses."""
 
 
 @dataclass(slots=True)
@@ -82,10 +82,7 @@ class Proposer:
     """Runs rounds for the registers whose operations were submitted to this node.
 
     Args:
-        acceptors: Those of all replicas.
-        rows: This node's own, to guess which registers are new.
-        kind_of: What the content of a register means.
-        observe: Called with what was chosen.
+        rows: This node's acceptor rows, to guess which registers are new.
     """
 
     def __init__(
@@ -120,10 +117,10 @@ class Proposer:
     async def respond(
         self, requests: Sequence[Submit], timeout_s: float
     ) -> tuple[SubmitResponse, ...]:
-        """The replies to each request, or why there are none.
+        """The responses to each request, or why there are none.
 
-        Those that share a call do not wait for each other without end: what is undecided after
-        `timeout_s` is answered as such.
+        Requests that share a call do not wait for each other indefinitely: those that are undecided
+        after `timeout_s` are reported as such.
         """
         outcomes: list[_Outcome | SubmitResponse] = []
         for request in requests:
@@ -188,7 +185,7 @@ class Proposer:
             _fail(future, "the storage is stopping", unknown=True)
 
     async def _commit(self, name: str, operations: Sequence[Operation]) -> list[OperationResponse]:
-        """Have a batch chosen, whatever number of rounds that takes within the limit."""
+        """Get a batch chosen, in at most ROUNDS_MAX rounds."""
         kind = self._kind_of(name)
         partition = partition_of_name(name)
         proposed = False
@@ -222,7 +219,7 @@ class Proposer:
         raise Unavailable(f"no quorum for {name} among {sets}", unknown=proposed)
 
     def _seems_new(self, name: str, sets: QuorumSets) -> bool:
-        """Whether a proposal in round 0 is likely to be taken. A wrong guess costs a round."""
+        """Whether a proposal in round 0 is likely to be accepted. A wrong guess costs a round."""
         return (
             len(sets) == 1
             and self._site.me in sets[0]

@@ -34,9 +34,9 @@ def hopeless(lost: Collection[str], sets: QuorumSets) -> bool:
 
 
 def newest(responses: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
-    """The answer with the highest accepted ballot: the value to go on from.
+    """The response with the highest accepted ballot: the value to continue from.
 
-    Those of one ballot are equal, unless a disk has changed one: then what most hold counts.
+    Values of one ballot are equal, unless a disk has corrupted one: then the majority counts.
     """
     latest = _latest(responses)
     if not is_disputed(responses):
@@ -65,7 +65,7 @@ def _is_readable(value: bytes) -> bool:
 
 
 def settled(responses: Mapping[str, AcceptorResponse], sets: QuorumSets) -> AcceptorResponse | None:
-    """The value that is certainly chosen, when these answers show one.
+    """The value that is certainly chosen, when these responses show one.
 
     A majority of every set reports the same accepted ballot and value, so it is chosen; no later
     one was chosen before the first of them was asked (a later one would intersect them). A ballot

@@ -1,6 +1,6 @@
-"""Plain registers by key: what job records and other small agreed facts are kept in.
+"""Plain registers by key, which store job records and other small replicated values.
 
-This is the public face; the protocol is in `proposer.py` and `acceptor.py`. Each register is
+This is the public interface; the protocol is in `proposer.py` and `acceptor.py`. Each register is
 linearizable by itself; nothing is promised about the order between two of them.
 """
 
@@ -21,7 +21,7 @@ from peerdisco_dht.registers.watching import Watch
 T = TypeVar("T")
 
 PREFIX = "r/"
-"""What names of plain registers begin with, so that kinds never collide."""
+"""The prefix of the names of plain registers, so that kinds never collide."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class Registers:
         return Watch(self._rows, self._router, PREFIX + prefix, select)
 
     async def create(self, key: str, value: bytes) -> bytes:
-        """Create the register if it does not exist; returns the value that stands.
+        """Create the register if it does not exist; returns the current value.
 
         Of several concurrent creators exactly one wins, and all get its value.
         """
@@ -59,7 +59,7 @@ class Registers:
     async def compare_and_set(self, key: str, expected_version: int, value: bytes) -> bool:
         """Write if the version is the expected one (0: does not exist); False if it is not.
 
-        Raises Forgotten when it stayed unanswered so long that its effect is unknown.
+        Raises Forgotten when a retry came so late that its effect is unknown.
         """
         action = encode(CompareAndSet(expected_version, value))
         response = await self._router.submit(PREFIX + key, self._router.numbered(action))

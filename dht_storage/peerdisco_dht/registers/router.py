@@ -40,12 +40,7 @@ PAUSE_S = 0.05
 
 
 class Router:
-    """Reaches registers from any node.
-
-    Args:
-        proposer: It.
-        acceptors: For quorum reads.
-    """
+    """Reaches registers from any node: writes through a proposer, reads from the acceptors."""
 
     def __init__(self, site: Site, proposer: Proposer, acceptors: Acceptors) -> None:
         self._site = site
@@ -86,9 +81,9 @@ class Router:
     async def _try(
         self, node: NodeId, request: Submit, failures: list[str]
     ) -> tuple[OperationResponse, ...] | None:
-        """The proposer's replies, or None with the reason noted."""
+        """The proposer's responses, or None with the reason noted."""
         try:
-            if node == self._site.me:  # spares a fifth of the CPU time that batched calls take
+            if node == self._site.me:  # saves a fifth of the CPU time that batched calls take
                 async with asyncio.timeout(TIMEOUT_SHARE * self._site.config.call_timeout_s):
                     return await self._proposer.submit(request.name, request.operations)
             responses = await self._batcher.ask(node, request)
@@ -120,9 +115,9 @@ class Router:
     async def read(self, name: str) -> RegisterValue:
         """The newest value, linearizable; version 0 when nothing was ever written.
 
-        One round trip when a majority agrees already, else a round of the proposer. Without an
-        answer of a majority that is tried for a short time only: a reader can come back, and
-        another replica, which may reach the others, would have answered by then.
+        One round trip when a majority agrees already, else a round of the proposer. If no majority
+        responds, that round has a short timeout: the reader can retry, and another replica, which
+        may reach the others, would have responded by then.
         """
         sets, timeout_s = self._sets(name), None
         try:

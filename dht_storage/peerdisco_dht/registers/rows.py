@@ -1,4 +1,4 @@
-"""The acceptor rows of one node: read, changed and made durable before an answer leaves.
+"""The acceptor rows of one node: read, changed and made durable before a response leaves.
 
 Rows are in the node's `log` store under their partition, and a second row for each name serves
 listings. There is no await between reading a row and submitting its successor to the store, so the
@@ -45,24 +45,23 @@ ROWS_END = b"dht/register0"
 NAMES = b"dht/name/"
 PAGE_ROWS = 500
 SCAN_ROWS = 50
-"""Rows that are read before others have their turn: they come with their values, some of which are
-large."""
+"""Rows that are read before other tasks get a turn: some of their values are large."""
 UNREADABLE = AcceptorResponse(granted=False, accepted=Ballot(0, "?"))
-"""The answer for a corrupt row. No proposer uses its ballot, so it passes for no new register."""
+"""The response for a corrupt row. Its ballot is unused, so it does not look like a new register."""
 _HEAD = struct.Struct(">IIH")
 ROWS_CACHED_MAX = 4096
-"""Rows that need not be read again, the missing ones included; then all are forgotten."""
+"""Maximum number of cached rows, including missing ones; then the cache is cleared."""
 CACHED_BYTES_MAX = 4 << 10
-"""Rows with longer values are not remembered."""
+"""Rows with longer values are not cached."""
 NAMES_PAGE_MAX = 10_000
 ENTRIES_CACHED_MAX = 256
-"""Listing entries that need not be encoded again: those of all new names are equal."""
+"""Listing entries whose encoding is cached: those of all new names are equal."""
 KEYS_CACHED_MAX = 4096
-"""Storage keys of names: each operation asks for that of its register several times."""
+"""Cached storage keys of names: each operation needs that of its register several times."""
 
 
 class AcceptorRows:
-    """All registers for which this node accepts.
+    """All registers of which this node is an acceptor.
 
     Args:
         store: The node's log store.
@@ -77,7 +76,7 @@ class AcceptorRows:
         self._listeners: list[Callable[[str], None]] = []
 
     def subscribe(self, listener: Callable[[str], None]) -> None:
-        """Be called with the name of each register for which a value is being accepted."""
+        """Call the listener with the name of each register for which a value is being accepted."""
         self._listeners.append(listener)
 
     def value(self, name: str) -> bytes:
@@ -93,7 +92,7 @@ class AcceptorRows:
             return False
 
     async def respond(self, asks: Sequence[AcceptorRequest]) -> tuple[AcceptorResponse, ...]:
-        """Answer requests; what the answers promise and contain is durable when this returns.
+        """Handle requests; what the responses promise and contain is durable when this returns.
 
         A peek returns the committed row, as if it had come before writes that are still being
         synced: these may fail, and a crash would lose what was returned.
@@ -139,7 +138,7 @@ class AcceptorRows:
             self._layouts.saved(epoch)
 
     async def partitions(self, request: PartitionsRequest) -> PartitionsPage:
-        """Names of registers in partitions, complete as of the present epoch.
+        """Names of registers in partitions, complete as of the current epoch.
 
         The commit is the barrier: what older epochs accepted was handed to the store before, and
         nothing of an older epoch is accepted after.
@@ -268,7 +267,7 @@ def _name_in(key: bytes) -> str:
 
 
 def _text(name: bytes) -> str:
-    """A name; empty when it can be none."""
+    """The decoded name; empty when it is not UTF-8."""
     try:
         return name.decode()
     except UnicodeDecodeError:

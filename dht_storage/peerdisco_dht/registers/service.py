@@ -1,7 +1,7 @@
 """The register service that every node offers to its peers.
 
 Four methods: be an acceptor, propose operations, list names, list the registers of partitions (for
-handovers). Expected failures travel inside the answers.
+handovers). Expected failures travel inside the responses.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ PARTITIONS = Method("dht/register/partitions", PartitionsRequest, PartitionsPage
 
 
 def serve_registers(site: Site, rows: AcceptorRows, proposer: Proposer) -> None:
-    """Answer peers for this node's rows and its proposer."""
+    """Serve this node's rows and its proposer to its peers."""
 
     async def accept(_peer: NodeId, asks: AcceptorRequests) -> AcceptorResponses:
         return AcceptorResponses(await rows.respond(asks.items))

@@ -29,15 +29,14 @@ READ = b""
 """The action that every kind has: change nothing, return the RegisterValue without sessions."""
 
 SESSIONS_KEPT = 64
-"""Sessions that a register remembers for good; beyond them those go that have rested for
-IDLE_S."""
+"""Sessions that a register always remembers; beyond them those idle for IDLE_S are dropped."""
 IDLE_S = 3600
 SESSIONS_MAX = 1024
-"""Sessions that a register remembers at all; the least recently used one is forgotten first."""
+"""Sessions that a register remembers at most; the least recently used one is forgotten first."""
 RECENT_MAX = 128
 """Operations of a session that are recognised in any order."""
 REASON_CHARACTERS_MAX = 80
-"""What is kept of the reason of a refusal."""
+"""Maximum length of the stored reason of a refusal."""
 REFUSALS_MAX = 32
 """Refusals of a session that are recognised."""
 
@@ -59,7 +58,7 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class NoChange:
-    """The action changes nothing, and that is fine."""
+    """The action succeeds without changing anything."""
 
     output: bytes = b""
 
@@ -69,8 +68,7 @@ class Refuse:
     """The action's condition does not hold.
 
     Attributes:
-        reason: Why.
-        permanent: True when it can never hold again, so that this answer need not be remembered.
+        permanent: True when it can never hold again, so that this response need not be remembered.
     """
 
     reason: str
@@ -81,9 +79,9 @@ Decision = Change | NoChange | Refuse
 
 
 def is_past(expected: int, version: int) -> bool:
-    """Whether a register of this version never has the expected one again.
+    """Whether a register of this version can never have the expected one again.
 
-    Versions only grow; 0 is expected of a register that does not exist, and that may come again.
+    Versions only grow, but 0 stands for a register that does not exist, which can recur.
     """
     return 0 < expected <= version
 
@@ -92,10 +90,10 @@ class Kind(Protocol):
     """What the content and the actions of one kind of register mean. Pure."""
 
     def load(self, data: bytes) -> object:
-        """The content in its bytes."""
+        """Decode a content."""
 
     def dump(self, content: object) -> bytes:
-        """The bytes of a content."""
+        """Encode a content."""
 
     def is_hidden(self, content: object) -> bool:
         """Whether the register does not exist for its users although it has this content."""
@@ -114,7 +112,7 @@ class DecodedValue:
 
 
 def open_value(data: bytes, kind: Kind) -> DecodedValue:
-    """Decode what acceptors hold; nothing accepted is the value of a register never written."""
+    """Decode what acceptors hold; empty bytes stand for a register that was never written."""
     value = decode(data, RegisterValue) if data else RegisterValue()
     held = value.hidden if value.data is None else value.data
     content = kind.load(held) if held is not None else None
@@ -166,13 +164,13 @@ def _judge(opened: DecodedValue, operation: Operation, kind: Kind) -> Decision:
     except BadMessage as error:
         return Refuse(str(error))
     if operation.session and not isinstance(decision, Refuse) and decision.output:
-        # Such answers may be long, and are not kept for a retry.
+        # Outputs may be long, and are not kept for a retry.
         return Refuse("an operation with an answer must not have a session", permanent=True)
     return decision
 
 
 def _recall(sessions: tuple[Session, ...], operation: Operation) -> OperationResponse | None:
-    """The reply to a retry, or None when the operation is new."""
+    """The response to a retry, or None when the operation is new."""
     for session in sessions:
         if session.name != operation.session:
             continue
@@ -190,7 +188,7 @@ def _recall(sessions: tuple[Session, ...], operation: Operation) -> OperationRes
 def _remember(
     sessions: tuple[Session, ...], operation: Operation, version: int, refused: str = ""
 ) -> tuple[Session, ...]:
-    """Note the answer to an operation: a late duplicate must get the same, not a new judgement."""
+    """Record the result of an operation: a late duplicate must get the same result."""
     if not operation.session:
         return sessions
     mine = Session(operation.session, 0, (), ())

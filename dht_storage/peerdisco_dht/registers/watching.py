@@ -1,7 +1,7 @@
-"""`Watch`: the registers of some kind that this node has a replica of, kept in memory.
+"""`Watch`: the registers of some kind of which this node is a replica, kept in memory.
 
-It answers questions such as "which jobs are active" without a call and without reading all rows
-again. A majority has every change, so the watches of all living nodes together miss nothing. One
+It serves queries such as "which jobs are active" without a call and without reading all rows
+again. A majority has every change, so the watches of all live nodes together miss nothing. One
 alone may be outdated, if its node missed a change: `refresh` corrects that.
 """
 
@@ -44,7 +44,7 @@ class Watch(Generic[T]):
         self._select = select
         self._found: dict[str, T] = {}
         self._changed: dict[str, None] = {}
-        """Registers that are decoded when someone asks, so that a write does not wait for that."""
+        """Registers that are decoded on the next access, so that a write does not wait for that."""
         rows.subscribe(self._accepted)
 
     @property
@@ -67,7 +67,7 @@ class Watch(Generic[T]):
             await asyncio.sleep(0)
 
     async def refresh(self, key: str) -> None:
-        """Replace what was found by what a majority has, if one responds."""
+        """Replace the local value by that of a majority, if one responds."""
         before = self.found.get(key)
         try:
             value = await self._router.read(self._prefix + key)

@@ -19,9 +19,9 @@ from peerdisco_dht.ports import NodeId
 BACKLOG_MAX = 100_000
 """Transfers that may wait."""
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.5, 30.0
-"""How long a node is not offered a copy again that could not be given to it; doubles each time."""
+"""The pause after a failed transfer of a copy to a node; it doubles with each failure."""
 REMEMBERED_MAX = 10_000
-"""Deliveries, and failures, that are remembered; to forget one costs a message, or a copy."""
+"""Deliveries, and failures, that are remembered; forgetting one costs a message, or a copy."""
 
 T = TypeVar("T")
 _Copy = tuple[str, NodeId]
@@ -30,13 +30,10 @@ _Copy = tuple[str, NodeId]
 class Transfer(Struct, frozen=True, order=True, gc=False):
     """One copy of one blob for one node. Transfers sort by urgency.
 
-    Python's garbage collector skips them: a full backlog would hold the event loop.
+    Python's garbage collector skips them: a full backlog would block the event loop.
 
     Attributes:
         copies: Nodes that are known to have it.
-        size: Its bytes.
-        blob: Its id.
-        node: The receiver.
         stand_in: The receiver replaces a full node of the replica set.
         asked: When the node was asked whether it has the blob.
     """
@@ -53,7 +50,8 @@ class RepairProgress(Message, frozen=True, array_like=True):
     """The progress of one node's repair.
 
     Attributes:
-        walking: Whether it scans its blobs now; blobs that it has not reached are not counted yet.
+        walking: Whether it is scanning its blobs; those that it has not reached are not counted
+            yet.
         checked: Blobs checked by the current or last scan.
         blobs_left: Copies that it knows it has to send.
         bytes_left: Their bytes.
@@ -90,13 +88,13 @@ class Backlog:
 
     def __init__(self) -> None:
         self.dropped = False
-        """Whether some were dropped for want of room."""
+        """Whether some were dropped because the backlog was full."""
         self._waiting: list[Transfer] = []
         """The most urgent first."""
         self._known: dict[_Copy, Transfer] = {}
         self._delivered: OrderedDict[_Copy, float] = OrderedDict()
         self._failed: OrderedDict[_Copy, tuple[float, float]] = OrderedDict()
-        """How long each rests after its last failure, and until when."""
+        """The pause after the last failure of each, and when it ends."""
         self._nodes: dict[str, int] = {}
         self._bytes_left = 0
         self._blobs_sent = 0
@@ -113,14 +111,14 @@ class Backlog:
         return blob in self._nodes
 
     def serves(self, blob: str, node: NodeId) -> bool:
-        """Whether a copy of the blob waits for a node, is on its way, or was brought there."""
+        """Whether a copy of the blob waits for a node, is on its way, or was delivered."""
         return (blob, node) in self._known or (blob, node) in self._delivered
 
     def add(self, transfer: Transfer, now: float) -> bool:
-        """Put a transfer in its place, unless the copy has arrived since it was asked for.
+        """Enqueue a transfer, unless the copy has arrived since the node was asked.
 
         One that waits already becomes more urgent when fewer copies are left. False when the last
-        one failed a moment ago: find out later whether there is still need.
+        one failed a moment ago: check later whether it is still needed.
         """
         key = transfer.blob, transfer.node
         known = self._known.get(key)
@@ -146,9 +144,9 @@ class Backlog:
         return self._waiting.pop(0) if self._waiting else None
 
     def finish(self, transfer: Transfer, now: float, *, sent: bool, failed: bool = False) -> None:
-        """A transfer that was taken is over; `sent`: the node has its copy now.
+        """A transfer that was taken has ended; `sent`: the node has its copy now.
 
-        `failed`: it could not be sent, and the next one shall wait a little.
+        `failed`: it could not be sent, and the next one is delayed.
         """
         key = transfer.blob, transfer.node
         self._forget(transfer)
@@ -164,7 +162,7 @@ class Backlog:
             self._bytes_sent += transfer.size
 
     def progress(self, now: float) -> RepairProgress:
-        """How far it is; `coverage.py` knows the rest."""
+        """The progress of the transfers; `coverage.py` adds that of the scan."""
         elapsed_s = (now if self._known else self._latest) - self._began
         speed = self._bytes_sent / elapsed_s if elapsed_s > 0 else 0.0
         return RepairProgress(
@@ -182,7 +180,7 @@ class Backlog:
         insort(self._waiting, transfer)
 
     def _withdraw(self, transfer: Transfer) -> bool:
-        """Take a transfer back that waits; False when it is under way."""
+        """Remove a waiting transfer; False when it is under way."""
         place = bisect_left(self._waiting, transfer)
         if self._waiting[place : place + 1] != [transfer]:
             return False

@@ -22,8 +22,8 @@ SCARCE_MAX = 100_000
 class ScarceBlobs:
     """Blobs with few copies: no more than half of those wanted.
 
-    As many nodes may be lost at a time as leave a majority, and a blob that has more copies than
-    that survives it.
+    The cluster tolerates the loss of a minority of a replica set. Blobs with more copies survive
+    that; these may not.
     """
 
     def __init__(self) -> None:
@@ -47,9 +47,10 @@ class ScarceBlobs:
         return self._copies.get(blob)
 
     def fewest(self, matters: Callable[[str], bool]) -> int:
-        """How many copies the rarest has, 0 when there is none. What does not matter is forgotten.
+        """How many copies the rarest has, 0 when there is none. Irrelevant blobs are forgotten.
 
-        At most CHECKED_MAX are checked at a time; until the next call the others seem to matter.
+        At most CHECKED_MAX are checked at a time; until the next call the others are assumed to
+        matter.
         """
         unchecked = CHECKED_MAX
         for copies in sorted(self._scarce):
@@ -68,7 +69,7 @@ class ScarceBlobs:
 
 
 class Coverage:
-    """How far the walk through a node's blobs is, and which of them have few copies."""
+    """The progress of the scan of a node's blobs, and which of them have few copies."""
 
     def __init__(self) -> None:
         self._scanning = False
@@ -81,7 +82,7 @@ class Coverage:
         self._rarest = ScarceBlobs()
 
     def scan_begins(self, now: float, since: int) -> None:
-        """A look at all blobs begins, under the placement of this epoch."""
+        """A scan of all blobs begins, under the placement of this epoch."""
         self._scanning, self._checked = True, 0
         self._began, self._passed, self._next_since = now, 0.0, since
         self._overflowed = False
@@ -92,7 +93,7 @@ class Coverage:
         self._passed = (partition_of_blob(blob) + 1) / PARTITIONS
 
     def scan_ends(self) -> None:
-        """All blobs were looked at; what does not fit in here is found by the next walk."""
+        """All blobs were checked; those that could not be recorded are found by the next scan."""
         self._scanning = False
         if not self._overflowed:
             self._since = self._next_since
@@ -111,7 +112,7 @@ class Coverage:
     def complete(
         self, progress: RepairProgress, now: float, matters: Callable[[str], bool], lost: int = 0
     ) -> RepairProgress:
-        """Complete what the backlog says. Blobs that do not matter any more are forgotten.
+        """Complete the backlog's progress. Blobs that do not matter any more are forgotten.
 
         `lost`: how many nodes have the rarest blob that this one has lost, 0 when none is rare.
         """

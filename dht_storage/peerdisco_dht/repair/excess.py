@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 WAITING_MAX = 10_000
 """Copies that may wait for one replica; repair finds the rest again."""
 AT_A_TIME = 8
-"""Copies that a replica is asked to read at a time: half a gigabyte at most, if they are chunks."""
+"""Copies that a replica is asked to read at a time: at most 512 MB, if they are DDFS chunks."""
 RECENT_S = 86400.0
 """A copy that the replica has read more recently is not read again, since that takes long."""
 
@@ -37,9 +37,6 @@ class ExcessCopies:
     """Deletes excess copies while this node leaves, or else turns them into caches.
 
     Args:
-        blob_store: Its copies.
-        sender: For requests to replicas.
-        replica_sets: Which nodes need a copy.
         again: Called with each copy that must stay for now, so that repair checks it again.
     """
 
@@ -64,7 +61,7 @@ class ExcessCopies:
 
     @property
     def leaves(self) -> bool:
-        """Whether this node leaves."""
+        """Whether this node is leaving the layout."""
         entry = self._site.layouts.layout.node(self._site.me)
         return entry is not None and entry.state is not NodeState.UP
 
@@ -80,7 +77,7 @@ class ExcessCopies:
             self._again(blob)
 
     async def run(self) -> None:
-        """Let go of copies until cancelled."""
+        """Remove excess copies until cancelled."""
         self._settled_at = asyncio.get_running_loop().time()
         while True:
             await self._filled.wait()
@@ -128,6 +125,6 @@ class ExcessCopies:
     async def _remove(self, blob: str) -> None:
         try:
             await (self._blob_store.drop(blob) if self.leaves else self._blob_store.demote(blob))
-        except OSError as error:  # this node's own disk or index refuses
+        except OSError as error:  # this node's own disk or index has failed
             logger.warning(f"event=excess_not_removed {blob=} {error=}")
             self._again(blob)

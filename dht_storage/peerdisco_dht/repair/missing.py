@@ -29,14 +29,14 @@ logger = logging.getLogger(__name__)
 CHECK = Method("dht/blob/look", CheckRequest, Held)
 LOST_MAX = 10_000
 """Missing copies that are remembered. One message names BATCH_MAX of them, and one batch goes out
-in each `retry_s`, so that a broken disk does not keep the cluster busy with questions."""
+in each `retry_s`, so that a broken disk does not keep the cluster busy with requests."""
 
 
 class MissingCopies:
     """The copies that this node should have and has lost.
 
     Attributes:
-        news: Set when it has become known how many others have what was lost.
+        news: Set when it has become known how many other nodes have the lost copies.
     """
 
     def __init__(self, site: Site, blob_store: BlobStore) -> None:
@@ -50,7 +50,7 @@ class MissingCopies:
         blob_store.on_lost(self._on_lost)
 
     async def run(self) -> None:
-        """Ask until cancelled; for those that cannot be settled ever more seldom."""
+        """Ask for the missing copies until cancelled, with backoff for unresolved ones."""
         loop = asyncio.get_running_loop()
         while True:
             self._due.clear()
@@ -66,7 +66,7 @@ class MissingCopies:
                     await self._due.wait()
 
     def fewest(self) -> int:
-        """How many nodes have the rarest of what is lost here; 0 when all of it has enough."""
+        """How many nodes have the rarest blob lost here; 0 when all have enough copies."""
         return self._rarest.fewest(
             lambda blob: blob in self._lost and not self._blob_store.has_good(blob)
         )

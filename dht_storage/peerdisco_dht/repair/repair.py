@@ -60,7 +60,7 @@ from peerdisco_dht.site import Site
 logger = logging.getLogger(__name__)
 
 URGENT_MAX = 10_000
-"""Single blobs that may wait; more of them make a full walk instead."""
+"""Maximum number of single blobs that wait for a check; beyond it a full scan follows."""
 SCAN_PAUSE = 4
 """The pause after a periodic scan, as a multiple of its duration: checking ten million copies keeps
 this node and its peers busy for a quarter of an hour."""
@@ -70,7 +70,7 @@ TAKEN_OVER = 4
 
 
 class Repair:
-    """One node's share of the repair of all blobs, and `missing`: what it has lost itself."""
+    """One node's share of the repair of all blobs, and the copies that it has lost: `missing`."""
 
     def __init__(
         self,
@@ -101,12 +101,12 @@ class Repair:
         site.serve(CHECK, self._serve_check)
 
     def check_soon(self, blob: str) -> None:
-        """Look after a blob on this node soon."""
+        """Schedule a check of a blob on this node."""
         self._try_again(blob)
         self._news.set()
 
     def progress(self) -> RepairProgress:
-        """How far this node is."""
+        """The progress of this node's repair."""
         now = asyncio.get_running_loop().time()
         backlog, lost = self._backlog.progress(now), self.missing.fewest()
         return self._coverage.complete(backlog, now, self._matters, lost)
@@ -132,7 +132,7 @@ class Repair:
             self._scan_due.set()
 
     async def _serve_check(self, _peer: NodeId, request: CheckRequest) -> Held:
-        """A peer reports blobs that lack copies; check them, and answer which of them are here."""
+        """A peer reports blobs that lack copies; check them, and return which of them are here."""
         blobs = request.ids[:BATCH_MAX]
         if request.report_only:
             return Held(tuple(self._blob_store.counts(blob) for blob in blobs))
@@ -165,7 +165,7 @@ class Repair:
             await asyncio.sleep(self._site.config.retry_s)
 
     async def _check_reported(self) -> None:
-        """Check single blobs; those whose replicas do not respond less and less often."""
+        """Check single blobs, with backoff while their replicas do not respond."""
         retry_s = self._site.config.retry_s
         pause_s = retry_s
         while True:
@@ -188,7 +188,7 @@ class Repair:
             await asyncio.sleep(retry_s)
 
     async def _wait_for_news(self, seconds: float) -> bool:
-        """Wait so long, or for news; True when a node came or went, which may settle much."""
+        """Wait for `seconds` or for news; True when the set of live nodes has changed."""
         loop, alive = asyncio.get_running_loop(), self._site.members.alive()
         until = loop.time() + seconds
         while not self._news.is_set() and loop.time() < until:
@@ -248,10 +248,10 @@ class Repair:
             try:
                 if await self._act(blob, row, state, holders, sender, asked):
                     others.setdefault(sender, []).append(blob)
-            except OSError as error:  # this node's own disk or index refuses
+            except OSError as error:  # this node's own disk or index has failed
                 logger.warning(f"event=repair_failed {blob=} {error=}")
                 self._try_again(blob)
-        # Whose turn it is may not know: it can have got its own copy a moment ago.
+        # The chosen sender may not know: it may have received its own copy a moment ago.
         await ask_all(
             list(others),
             lambda node: self._site.call(node, CHECK, CheckRequest(tuple(others[node]))),
@@ -266,7 +266,7 @@ class Repair:
         sender: NodeId,
         asked: float,
     ) -> bool:
-        """Act on the answers of a blob's replicas; True when another node should send.
+        """Act on the responses of a blob's replicas; True when another node should send.
 
         Raises OSError when this node cannot change its own copy.
         """
@@ -349,7 +349,7 @@ class Repair:
         )
 
     def _stand_ins(self, blob: str, row: BlobRow) -> list[NodeId]:
-        """Living nodes that need no copy of the blob, in the order of all writers."""
+        """Live nodes that need no copy of the blob, in the order of all writers."""
         nodes, alive = self._nodes(blob, row), self._site.members.alive()
         return [
             each for each in self._replica_sets.others(blob) if each in alive and each not in nodes
@@ -363,7 +363,7 @@ class Repair:
             self._overflowed = True
 
     def _leave_to_others(self, blob: str) -> None:
-        """It is another's turn; when this node has nothing to do, it looks again."""
+        """Another node should send the blob; this one checks it again when it is idle."""
         if len(self._left_to_others) < URGENT_MAX:
             self._left_to_others[blob] = asyncio.get_running_loop().time()
             self._filled.set()  # wakes idle workers
@@ -387,7 +387,7 @@ class Repair:
         return min(able, key=lambda replica: rank(blob, replica), default=self._site.me)
 
     async def _ask_replicas(self, rows: dict[str, BlobRow]) -> dict[NodeId, dict[str, Stored]]:
-        """The answer of each replica for each blob; nothing where it does not respond."""
+        """The response of each replica for each blob; nothing where it does not respond."""
         asks: dict[NodeId, list[Hold]] = {}
         for blob, row in rows.items():
             hold = Hold(blob, row.pins, row.lease, row.replicas)
@@ -419,7 +419,7 @@ class Repair:
         while True:
             transfer = self._backlog.take()
             if transfer is None:
-                if self._backlog.dropped:  # a walk finds them again
+                if self._backlog.dropped:  # a scan finds them again
                     self._backlog.dropped = False
                     self._scan_due.set()
                 self._filled.clear()
@@ -438,11 +438,11 @@ class Repair:
                 nodes = self._nodes(transfer.blob, row)
                 self._coverage.sent(transfer.blob, len(nodes))
                 if not transfer.stand_in and self._site.me not in nodes:
-                    # Check again when all replicas have it, whether our copy is still needed.
+                    # Once all replicas have it, this node's copy may be unnecessary.
                     self.check_soon(transfer.blob)
 
     def _send_on(self, transfer: Transfer) -> None:
-        """Try the next stand-in; when there is none, the next walk tries all of them again."""
+        """Try the next stand-in; when there is none, the next scan tries all of them again."""
         row = self._blob_store.row(transfer.blob)
         if row is None:
             return

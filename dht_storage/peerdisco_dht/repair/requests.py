@@ -29,15 +29,13 @@ logger = logging.getLogger(__name__)
 
 REQUEST = Method("dht/blob/wish", ReplicaRequest, Nothing)
 SENT_MAX = 50_000
-"""Blobs that were requested already; forgetting one costs a message."""
+"""Blobs remembered as requested; forgetting one costs a message."""
 
 
 class ReplicaRequests:
     """Sends requests for more copies, and serves them on this node.
 
     Args:
-        blob_store: This node's copies.
-        replica_sets: What a number of copies means.
         named: Ids of all blobs that a head names; raises StorageError.
         repair: Checks a blob on this node soon.
     """
@@ -60,7 +58,7 @@ class ReplicaRequests:
         site.serve(REQUEST, self._serve)
 
     def observe(self, register: str, head: TagHead) -> None:
-        """Look at a head that was just chosen."""
+        """Handle a head that was just chosen."""
         if replicas_of(dict(head.attributes)) == USUAL:
             return
         busy = register in self._newest
@@ -88,10 +86,10 @@ class ReplicaRequests:
             del self._newest[register]
 
     def _unsent(self, head: TagHead, replicas: int) -> TagHead:
-        """The head without the segments that were sent: so was all that they name."""
+        """The head without the segments that were requested already, with all their blobs."""
         sent = dict.fromkeys(blob for blob in segments(head) if (blob, replicas) in self._sent)
         for blob in sent:
-            self._sent.move_to_end((blob, replicas))  # to forget one costs reading it again
+            self._sent.move_to_end((blob, replicas))  # forgetting one costs reading it again
         items = [i for i in head.items if not (isinstance(i, Segment) and i.blob in sent)]
         return msgspec.structs.replace(head, items=tuple(items))
 

@@ -30,7 +30,7 @@ ROW = b"dht/scrub"
 PAGE_ROWS = 100
 SAVE_INTERVAL_S = 10.0
 CHECK_INTERVAL_S = 60.0
-"""How often the calendar is asked whether a pass is due."""
+"""How often the wall clock is checked for whether a pass is due."""
 
 
 class ScrubPass(Message, frozen=True, array_like=True):
@@ -38,11 +38,11 @@ class ScrubPass(Message, frozen=True, array_like=True):
 
     Attributes:
         began: Wall time; 0 when there was none.
-        finished: Wall time; 0 while it goes on.
+        finished: Wall time; 0 while it runs.
         blobs: Copies that were read to their end.
         bytes: Their bytes.
         corrupt: Copies that had changed, and were set aside.
-        unreadable: Copies that the disk refused to read.
+        unreadable: Copies that could not be read.
     """
 
     began: float = 0.0
@@ -72,12 +72,7 @@ class ScrubState(Message, frozen=True, array_like=True):
 
 
 class Scrub:
-    """Scrubs the copies of this node.
-
-    Args:
-        blob_store: The copies.
-        throttle: The limit on reading.
-    """
+    """Scrubs the copies of this node, at the rate of `throttle`."""
 
     def __init__(self, site: Site, blob_store: BlobStore, throttle: Throttle) -> None:
         self._site = site
@@ -93,7 +88,7 @@ class Scrub:
             self._asked.set()
 
     async def run(self) -> None:
-        """Scrub until cancelled; trouble with the disk interrupts it for a while."""
+        """Scrub until cancelled; a disk error interrupts it for a while."""
         while True:
             try:
                 await self._save()
@@ -110,7 +105,7 @@ class Scrub:
             await set_within(self._asked, min(CHECK_INTERVAL_S, self._period_s))
 
     def _is_due(self) -> bool:
-        """Whether a pass must begin; a calendar that was set back makes one begin early."""
+        """Whether a pass must begin; a wall clock that was set back makes one begin early."""
         last = self.state.last
         since = last.began if last is not None else self.state.since
         return self._asked.is_set() or not 0.0 <= self._site.wall_time() - since < self._period_s
@@ -160,7 +155,7 @@ class Scrub:
             self._count(corrupt=1)
 
     async def _find_corrupt(self, blob: str, chunks: ChunkList) -> int | None:
-        """The first chunk that is not what it should be."""
+        """The first chunk that does not match its hash."""
         if not chunks.matches(blob):
             return 0
         for index in range(chunks.count):

@@ -1,4 +1,4 @@
-"""What callers of `Tags` get."""
+"""The results of `Tags`."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ class TagInfo:
     """The result of a write.
 
     Attributes:
-        name: The tag.
-        version: The version that the write made, also if it is a repeated one; or the existing
+        version: The version that the write made, even if it was a retry; or the existing
             version when there was nothing to change.
     """
 
@@ -27,16 +26,13 @@ class Tag:
     """A tag.
 
     Attributes:
-        name: The tag.
         version: Grows with every change.
         urls: Newest entry first; an entry is the URLs of its replicas. Empty for a long tag that
-            was requested in brief.
-        attrs: Attributes by name.
+            was requested with `brief`.
         modified: Wall time of the last change, for display.
         owner: The creator, as given by the caller.
         read_protected: Whether it has a read token.
         write_protected: Whether it has a write token.
-        entries: How many it has.
     """
 
     name: str
@@ -55,7 +51,6 @@ class TagHistory:
     """The last changes of a tag, newest first.
 
     Attributes:
-        name: The tag.
         owner: The creator, as given by the caller.
         events: At most `head.HISTORY_MAX`.
     """
@@ -71,8 +66,8 @@ class TagPage:
 
     Attributes:
         names: In order.
-        next: Go on with `after=next`; None at the end.
-        missing: Partitions that did not answer; names in them may be lacking.
+        next: Continue with `after=next`; None at the end.
+        missing: Partitions that did not respond; names in them may be missing.
     """
 
     names: tuple[str, ...]

@@ -39,7 +39,7 @@ READ_S = 10.0
 UNREADABLE_S = 3600.0
 """How long a segment that could not be read is left as it is."""
 UNREADABLE_MAX = 1000
-"""Such segments that are remembered; those that failed first are forgotten first."""
+"""Maximum number of such segments that are remembered; the oldest are forgotten first."""
 
 Run = tuple[int, tuple[Item, ...]]
 """How many items are older than a run, and the run: entries only, or segments only."""
@@ -57,7 +57,7 @@ class Compactor:
         """Blobs of segments, and until when they are left as they are."""
 
     def observe(self, register: str, head: TagHead) -> None:
-        """Look at a head that was just chosen."""
+        """Handle a head that was just chosen."""
         if register in self._busy:
             return
         now = asyncio.get_running_loop().time()
@@ -72,7 +72,7 @@ class Compactor:
         self._busy[register] = None
 
     async def _replace(self, register: str, behind: int, run: Sequence[Item]) -> None:
-        """Put a segment in the place of a run."""
+        """Replace a run by a segment."""
         try:
             segments = [item for item in run if isinstance(item, Segment)]
             if segments:
@@ -88,7 +88,7 @@ class Compactor:
             del self._busy[register]
 
     async def _merge(self, behind: int, run: Sequence[Segment]) -> Compact:
-        """Put segments into one: the oldest of them only, when the URLs of all are too long."""
+        """Merge segments into one; only the oldest of them, when the URLs of all are too long."""
         contents: list[tuple[Urls, ...]] = []
         characters = 0
         deadline = asyncio.get_running_loop().time() + READ_S
@@ -104,7 +104,7 @@ class Compactor:
         return Compact(behind, (), segment, merged)
 
     async def _read(self, blob: str, deadline: float) -> tuple[Urls, ...]:
-        """The entries of a segment; one that cannot be read shall not hold up the others again."""
+        """The entries of a segment; one that cannot be read is skipped for a while."""
         try:
             async with asyncio.timeout_at(deadline):
                 data = await self._segments.read(blob, limit_bytes=SEGMENT_BYTES_MAX)
@@ -146,7 +146,7 @@ def run_to_compact(head: TagHead) -> Run | None:
 def run_to_merge(head: TagHead, unreadable: Container[str] = ()) -> Run | None:
     """The oldest run of segments that is due to become one.
 
-    A run is due when the next segment would be too much for it: so no entry is merged twice. Those
+    A run is due when the next segment would not fit into it: so no entry is merged twice. Those
     whose blobs are unreadable stay as they are, like full ones.
     """
     run: list[Item] = []

@@ -31,7 +31,7 @@ TAIL_MAX = 256
 """Entries in a head before the oldest of them are compacted into a segment."""
 SEGMENT_ENTRIES_MAX = 4096
 SEGMENT_CHARACTERS_MAX = 8 << 20
-"""A segment ends with the entry that brings its URLs over this; readers take far more."""
+"""A segment ends with the entry that brings its URLs over this; readers accept far more."""
 ITEMS_MAX = 8192
 """Items (entries and segments) beyond which a head refuses to grow until it is compacted."""
 ATTRIBUTES_MAX = 1000
@@ -39,10 +39,10 @@ ATTRIBUTE_NAME_BYTES_MAX = 1024
 ATTRIBUTE_VALUE_BYTES_MAX = 4096
 NAME_MAX = 511
 HISTORY_MAX = 32
-"""Changes that a tag remembers."""
+"""Maximum number of changes in a tag's history."""
 DETAIL_CHARACTERS_MAX = 80
 GENERATIONS_APART_MAX = 8
-"""Between two findings that a quarantine is over; dry runs and failed collections count, too."""
+"""Between two findings that a quarantine is over; dry runs and failed collections count too."""
 
 _DISCO_BLOB = re.compile(r"disco://[^/]+/ddfs/(?:(name=[^/]+)|[^/]+)/blob/[^/]+/([^/$]+)\$[^/$]*")
 _NAME = re.compile(rf"[A-Za-z0-9_\-@:]{{1,{NAME_MAX}}}")
@@ -61,8 +61,7 @@ class Segment(Message, frozen=True, array_like=True, tag="s"):
 
     Attributes:
         blob: Id of the blob; it contains an encoded SegmentContent.
-        count: Number of entries.
-        full: Whether it must not grow, since the URLs of its neighbour would be too much for it.
+        full: Whether it must not grow, since the URLs of its neighbour would not fit into it.
     """
 
     blob: str
@@ -87,7 +86,7 @@ class Event(Message, frozen=True, array_like=True):
         at: Wall time, for display.
         by: The author, as given by the caller.
         what: `append`, `replace`, `attribute`, `token`, `delete` or `undelete`.
-        entries: How many entries were put in.
+        entries: How many entries were added.
         detail: Which attribute or token was set, or removed: then it begins with a minus.
     """
 
@@ -104,7 +103,6 @@ class TagHead(Message, frozen=True, array_like=True):
 
     Attributes:
         items: Newest first.
-        attributes: By name.
         modified: Wall time of the last visible change, for display.
         owner: The creator, as given by the caller.
         read_token: Required of readers; None allows all.
@@ -126,15 +124,15 @@ class TagHead(Message, frozen=True, array_like=True):
 
 
 class Append(Message, frozen=True, array_like=True, tag="append"):
-    """Put items before all others; creates the tag. Appending nothing to a tag is no change.
+    """Prepend items; creates the tag. Appending nothing to an existing tag is no change.
 
     Attributes:
         items: Newest first.
         at: Wall time, for display.
         if_version: Only if the tag has this version (0: does not exist).
-        claim: The caller.
         seen: Only if nothing at all has changed since the register had this version, which
-            continues to grow when the tag is deleted: a condition that fails once fails for good.
+            continues to grow when the tag is deleted: a condition that fails once fails
+            permanently.
         replicas: Requested minimum number of copies of what the tag names; USUAL for none.
         usual: The number without a request.
     """
@@ -149,7 +147,7 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
 
 
 class Replace(Message, frozen=True, array_like=True, tag="replace"):
-    """Put items in place of all others; creates the tag and keeps its attributes."""
+    """Replace all items; creates the tag and keeps its attributes."""
 
     items: tuple[Item, ...]
     at: float
@@ -161,7 +159,6 @@ class DeleteTag(Message, frozen=True, array_like=True, tag="delete"):
     """Delete the tag; a later append starts a new one.
 
     Attributes:
-        claim: The caller.
         if_version: Only if the tag has this version (0: does not exist).
         at: Wall time, from which the quarantine counts.
         now: Without a quarantine; ends that of a tag that was deleted before.
@@ -174,7 +171,7 @@ class DeleteTag(Message, frozen=True, array_like=True, tag="delete"):
 
 
 class Undelete(Message, frozen=True, array_like=True, tag="undelete"):
-    """Let a deleted tag exist again, as it was."""
+    """Restore a deleted tag as it was."""
 
     at: float
     claim: Claim = NO_CLAIM
@@ -204,7 +201,6 @@ class Compact(Message, frozen=True, array_like=True, tag="seal"):
     Attributes:
         behind: How many items are older than the run.
         run: The entries; the head must still have exactly these there.
-        segment: What replaces them.
         merged: The run, when it is one of segments. Older nodes refuse it.
     """
 
@@ -215,10 +211,10 @@ class Compact(Message, frozen=True, array_like=True, tag="seal"):
 
 
 class EndQuarantine(Message, frozen=True, array_like=True, tag="end"):
-    """Give up the head of a deleted tag, if one of the last generations asked for it too.
+    """Discard the head of a deleted tag, if one of the last generations requested that too.
 
     Attributes:
-        version: The register's; only while it has this one.
+        version: Only while the register has this version.
         generation: Of the garbage collection that finds the quarantine over.
     """
 
@@ -227,12 +223,12 @@ class EndQuarantine(Message, frozen=True, array_like=True, tag="end"):
 
 
 WriteAction = Append | Replace | DeleteTag | Undelete | SetAttribute | SetToken
-"""What callers ask for."""
+"""The actions that callers can request."""
 Action = WriteAction | Compact | EndQuarantine
 
 
 class _Request(Message, frozen=True, array_like=True):
-    """An action as a field: of a bare union the codec works out anew each time how to read it."""
+    """An action as a field: the codec would analyse a bare union again for every message."""
 
     action: Action
 
@@ -241,19 +237,19 @@ NO_SUCH_TAG = "no such tag"
 DENIED = "denied"
 CONFLICT = "conflict"
 LIMIT = "limit"
-"""What a refusal's reason begins with."""
+"""The prefixes of the reasons of refusals."""
 TOO_MANY_ATTRIBUTES = f"{LIMIT}: too many attributes; a tag can have at most {ATTRIBUTES_MAX}"
 
 
 def check_name(name: str) -> str:
-    """The name, if a tag may have it; raises BadName."""
+    """Return the name if it is valid for a tag; raises BadName."""
     if not _NAME.fullmatch(name):
         raise BadName(f"invalid tag name {name!r:.80}: use 1-{NAME_MAX} of A-Z a-z 0-9 _ - @ :")
     return name
 
 
 def check_attribute(name: str, value: str) -> None:
-    """Raises BadName or Limit when an attribute breaks the rules."""
+    """Raises BadName or Limit when an attribute is invalid."""
     size = len(name.encode())
     if not 0 < size <= ATTRIBUTE_NAME_BYTES_MAX:
         raise BadName(f"invalid attribute name: use 1 to {ATTRIBUTE_NAME_BYTES_MAX} bytes")
@@ -262,7 +258,7 @@ def check_attribute(name: str, value: str) -> None:
 
 
 def open_content(register: str, value: RegisterValue) -> TagHead | None:
-    """The head in a register's value, be it deleted; raises Unavailable when it is unreadable."""
+    """The head in a register's value, even a deleted one; raises Unavailable if unreadable."""
     data = value.hidden if value.data is None else value.data
     if data is None:
         return None
@@ -273,18 +269,18 @@ def open_content(register: str, value: RegisterValue) -> TagHead | None:
 
 
 class TagKind:
-    """Meaning of registers that are tags."""
+    """The `Kind` of the registers of tags."""
 
     def load(self, data: bytes) -> object:
-        """The head in its bytes."""
+        """Decode a head."""
         return decode(data, TagHead)
 
     def dump(self, content: object) -> bytes:
-        """The bytes of a head."""
+        """Encode a head."""
         return encode(content)
 
     def is_hidden(self, content: object) -> bool:
-        """Whether the tag is deleted and can be brought back."""
+        """Whether the tag is deleted and can be restored."""
         return isinstance(content, TagHead) and content.deleted
 
     def apply(self, content: object | None, version: int, action: bytes) -> Decision:
@@ -314,7 +310,7 @@ class TagKind:
 
 
 def _concerns(head: TagHead, request: Action) -> bool:
-    """Whether the head is there for a request: one in quarantine is for a few only."""
+    """Whether a request sees the head: most do not see one in quarantine."""
     if not head.deleted or isinstance(request, Undelete | EndQuarantine):
         return True
     return isinstance(request, DeleteTag) and request.now
@@ -470,12 +466,12 @@ def segments(head: TagHead) -> list[str]:
 
 
 def entry_name(entry: Urls) -> object:
-    """What makes an entry the same as another, for `append unique`.
+    """The key by which `append unique` compares entries.
 
     As in Disco: for one of its blobs the name without directories and timestamp, so that a second
-    upload of the same file counts as the same; for a tag its name. Disco's names lack characters,
-    so one that a file really had goes first. Entries of other URLs are the same when all their URLs
-    are.
+    upload of the same file counts as the same; for a tag its name. Disco's names drop some
+    characters, so the file's original name is preferred. Entries of other URLs are the same when
+    all their URLs are.
     """
     for url in entry:
         blob = _DISCO_BLOB.fullmatch(url)

@@ -1,7 +1,7 @@
 """The end of a deleted tag's quarantine, which the garbage collection triggers.
 
 The mark phase asks here what it has to keep of a tag's register. A quarantine that is over by this
-node's clock is reported to the register, which gives up the head when a later generation reports
+node's clock is reported to the register, which discards the head when a later generation reports
 the same (see `head.EndQuarantine`): a clock that jumped does no harm, and an undelete comes either
 before that change, or is refused. Until then all that the head names counts as named.
 """
@@ -17,13 +17,7 @@ from peerdisco_dht.tags.head import EndQuarantine, TagHead, is_over, open_conten
 
 
 class Quarantine:
-    """Ends quarantines.
-
-    Args:
-        router: To the registers.
-        wall_time: This node's calendar.
-        quarantine_s: How long they last at least.
-    """
+    """Ends the quarantines that have lasted for at least `quarantine_s`."""
 
     def __init__(self, router: Router, wall_time: Callable[[], float], quarantine_s: float) -> None:
         self._router = router
@@ -31,9 +25,9 @@ class Quarantine:
         self._quarantine_s = quarantine_s
 
     async def kept(self, register: str, value: RegisterValue, generation: int) -> TagHead | None:
-        """The head of which everything that it names has to stay; None without one.
+        """The head whose blobs must be kept; None if there is none.
 
-        In generation 0, which is none, nothing is changed. Raises Unavailable when the register
+        In generation 0, a dry run, nothing is changed. Raises Unavailable when the register
         cannot be read or reached.
         """
         head = open_content(register, value)

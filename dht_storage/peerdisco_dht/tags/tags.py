@@ -85,13 +85,13 @@ BLOB = "blob:"
 TAG_OWNER = "@tags"
 """Whose pins hold what tags name; only the garbage collection releases them."""
 PREFIX = "t/"
-"""What names of tag registers begin with, so that kinds never collide."""
+"""The prefix of the names of tag registers, so that kinds never collide."""
 SEGMENTS_AT_A_TIME = 8
 SEGMENT_BYTES_MAX = 64 << 20
 TAIL_CHARACTERS_MAX = 1 << 18
-"""Entries with more in their URLs go into segments, however few they are."""
+"""Entries whose URLs are longer than this in total go into segments, however few they are."""
 UNIQUE_TRIES_MAX = 16
-"""Lost races after which an append of unique entries gives up."""
+"""Maximum number of conflicts before an append of unique entries fails."""
 RACE_PAUSE_S = 0.02
 
 OpId = tuple[str, int]
@@ -109,7 +109,7 @@ class SegmentStore(Protocol):
 
 
 class UrlPinner(Protocol):
-    """Keeps what is about to be named from the garbage collection."""
+    """Protects blobs that are about to be referenced from the garbage collection."""
 
     async def pin_urls(
         self, entries: Sequence[Sequence[str]], owner: str, *, missing_ok: bool = False
@@ -145,13 +145,13 @@ class Tags:
         owner: str = TAG_OWNER,
         caller: Caller = ANONYMOUS,
     ) -> TagInfo:
-        """Put entries before all others, in the given order; creates the tag.
+        """Prepend entries, in the given order; creates the tag.
 
         Blobs among the URLs must exist: NoSuchBlob is raised, and nothing is changed, when one
         does not. They are pinned for `owner`, so that no other owner's delete takes them away.
 
         With `unique`, entries that the tag has already, or that repeat, are left out (see
-        `head.entry_name`); the new ones are put on the front one by one, as Disco does, and so
+        `head.entry_name`); the new ones are prepended one by one, as Disco does, and so
         end up reversed. Raises Conflict when the tag does not have version `if_version` (0: does
         not exist). Giving the same `op_id` again never appends twice.
 
@@ -181,7 +181,7 @@ class Tags:
         missing_ok: bool = False,
         caller: Caller = ANONYMOUS,
     ) -> TagInfo:
-        """Put entries in place of all others; creates the tag.
+        """Replace all entries; creates the tag.
 
         Blobs are pinned as by `append`; with `missing_ok` missing ones are accepted. Raises
         Conflict when the tag does not have version `if_version` (0: does not exist).
@@ -239,7 +239,7 @@ class Tags:
         op_id: OpId | None = None,
         caller: Caller = ANONYMOUS,
     ) -> TagInfo:
-        """Attach a value to a tag; raises NoSuchTag, or Limit when there is too much of it."""
+        """Set an attribute of a tag; raises NoSuchTag, or Limit when a limit is exceeded."""
         check_name(name)
         check_attribute(key, value)
         check_setting(key, value)
@@ -297,7 +297,7 @@ class Tags:
         """The whole tag; raises NoSuchTag.
 
         With `brief` a tag with segments comes without its URLs, and costs no more than a short one.
-        With `stale_ok` any reachable replica will do; the answer may be old, or contain a write
+        With `stale_ok` any reachable replica will do; the response may be old, or contain a write
         that was never acknowledged.
         """
         version, head = await self._readable(name, caller, stale_ok=stale_ok)
@@ -371,9 +371,9 @@ class Tags:
     async def _append_unique(
         self, name: str, entries: Sequence[Urls], base: Append, op_id: OpId | None
     ) -> TagInfo:
-        """Read, leave out what is there, append on condition that there was no other change.
+        """Read the tag, skip the entries that it has, and append on condition that it is unchanged.
 
-        All attempts are one operation. That is safe since the condition of a lost one, `seen`,
+        All attempts are one operation. That is safe since the condition of a failed one, `seen`,
         never holds again; and when nothing is left to append, the register has to remember that
         too.
         """
@@ -425,7 +425,7 @@ class Tags:
         return value.version, head if head is not None and not head.deleted else None
 
     async def _items(self, entries: Sequence[Urls]) -> tuple[Item, ...]:
-        """Entries as the head takes them: many at once go into segments right away."""
+        """Entries as items of a head: a large batch goes into segments right away."""
         characters = sum(len(url) for entry in entries for url in entry)
         if len(entries) <= TAIL_MAX and characters <= TAIL_CHARACTERS_MAX:
             return tuple(Entry(entry) for entry in entries)

@@ -2,18 +2,18 @@
 
 | | no write token set | write token set |
 |---|---|---|
-| write | anybody | who gives the write token |
+| write | anybody | holders of the write token |
 | read, no read token set | anybody | anybody |
-| read, read token set | who gives the read token | who gives the read or the write token |
+| read, read token set | holders of the read token | holders of the read or the write token |
 
 So a read token alone does not protect a tag from writers, not even from one who changes that token.
-The empty token is a token, and another thing than none. The token that is given with the write
+The empty token is a token, and differs from having none. The token that is given with the write
 that creates a tag becomes both of its tokens.
 
 A head holds a salted hash of each token, which checks callers, and the token encrypted with a key
 that is in no register, so that callers who may know it can read it back. The hash is a fast one:
-who can read a node's disk can read its blobs too, and a slow one would stop the loop of the tag's
-proposer. Choose tokens that cannot be guessed.
+whoever can read a node's disk can read its blobs too, and a slow one would stop the loop of the
+tag's proposer. Choose tokens that cannot be guessed.
 """
 
 from __future__ import annotations
@@ -62,11 +62,11 @@ ANONYMOUS = Caller()
 
 
 class Secret(Message, frozen=True, array_like=True):
-    """A token as it is kept.
+    """A token as it is stored.
 
     Attributes:
-        salt: Random, and no other token's.
-        digest: Checks what callers give.
+        salt: Random and unique.
+        digest: Verifies the tokens of callers.
         encrypted: The token itself; empty where an older release has set it.
     """
 
@@ -76,12 +76,10 @@ class Secret(Message, frozen=True, array_like=True):
 
 
 class Claim(Message, frozen=True, array_like=True):
-    """The caller, as an action brings it to the tag's proposer.
+    """The caller, as an action presents it to the tag's proposer.
 
     Attributes:
-        token: As given.
-        secret: The same as it would be kept, in actions that can create a tag.
-        name: See Caller.
+        secret: The token as it would be stored, in actions that can create a tag.
     """
 
     token: str | None = None
@@ -97,15 +95,15 @@ class Protected(Protocol):
 
     @property
     def read_token(self) -> Secret | None:
-        """What a reader must know."""
+        """The token that readers need."""
 
     @property
     def write_token(self) -> Secret | None:
-        """What a writer must know; it opens the tag to reading too."""
+        """The token that writers need; it allows reading too."""
 
 
 def keep(token: str, salt: bytes, key: bytes) -> Secret:
-    """A token as it is kept; without a key it cannot be read back."""
+    """A token as it is stored; without a key it cannot be read back."""
     encrypted = AESGCM(key).encrypt(salt[:NONCE_BYTES], _bytes(token), None) if key else b""
     return Secret(salt, _digest(token, salt), encrypted)
 
@@ -113,7 +111,7 @@ def keep(token: str, salt: bytes, key: bytes) -> Secret:
 def reveal(secret: Secret, given: str | None, key: bytes) -> str | None:
     """The token, which is often the one that the caller has given; None if only its hash is left.
 
-    A new cluster secret brings another key.
+    A new cluster secret changes the key.
     """
     if _opens(secret, given):
         return given

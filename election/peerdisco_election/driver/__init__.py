@@ -1,1 +1,1 @@
-"""What gives the protocol a clock, a store and a network: the groups of one node."""
+"""The driver: runs the groups of one node with a clock, a store and a network."""

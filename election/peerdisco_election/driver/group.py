@@ -1,6 +1,6 @@
 """One group on this node: performs the effects of its core, and settles the callers' futures.
 
-Every future that leaves here is settled: by the entry that is applied at its index, by a refusal,
+Every future returned here is settled: by the entry that is applied at its index, by a refusal,
 or by its caller's timeout. All work happens in the turns of `Groups` (`groups.py`), which also
 owns the clock, the store and the links.
 """
@@ -67,7 +67,7 @@ class Hub(Protocol):
         """The group's deadline may have changed."""
 
     def leadership_changed(self, group: Group) -> None:
-        """What this node does in the group must be looked at anew."""
+        """This node's role in the group may have changed."""
 
 
 class Group:
@@ -147,8 +147,8 @@ class Group:
     async def propose(self, command: bytes, *, timeout: float) -> object:
         """Replicate a command; returns what the state machine's `apply` returned here.
 
-        Raises NotLeader or Dropped when it will never be committed, and Unknown when it is unclear
-        say, which includes that `timeout` seconds have passed.
+        Raises NotLeader or Dropped when it will never be committed, and Unknown when the outcome is
+        unknown, as after `timeout` seconds.
         """
         self._require_leader()
         config = self.core.config
@@ -165,7 +165,7 @@ class Group:
         """Return when this node's state machine holds all that was committed before the call.
 
         The barrier of a linearizable read (section 8). Raises NotLeader, Dropped, or Unknown when
-        no quorum answered within `timeout` seconds; reading again elsewhere is always safe.
+        no quorum responded within `timeout` seconds; reading again elsewhere is always safe.
         """
         self._require_leader()
         if len(self._readers) + len(self._reading) >= self.core.config.reads_max:
@@ -178,7 +178,7 @@ class Group:
     async def change_voters(
         self, voters: Sequence[str], *, timeout: float, learners: Sequence[str] = ()
     ) -> None:
-        """Replace the members by joint consensus (section 6); done when the old ones are out.
+        """Replace the members by joint consensus (section 6); ends when the old ones are gone.
 
         New members must have been created on their nodes, with no voters and from this leader's
         `known_commit`. Raises as `propose` does.
@@ -194,9 +194,10 @@ class Group:
         await settled(outcome, timeout)
 
     async def transfer(self, to: str, *, timeout: float = 5.0) -> None:
-        """Hand the leadership to a voter; done when another member is known to lead.
+        """Transfer the leadership to a voter; returns when another member is known to lead.
 
-        Raises NotLeader, Dropped, or Unknown after `timeout` seconds, mostly still leading.
+        Raises NotLeader, Dropped, or Unknown after `timeout` seconds, in which case this node
+        usually still leads.
         """
         self._require_leader()
         self._perform(self.core.transfer(to, self._hub.now()))
@@ -223,7 +224,7 @@ class Group:
         self._callbacks.append(callback)
 
     def status(self) -> GroupStatus:
-        """For operators."""
+        """The status of this member, for operators."""
         core = self.core.status()
         members = {*electorate(core.configuration)}
         return GroupStatus(
@@ -240,7 +241,7 @@ class Group:
     # What Groups calls.
 
     def start(self) -> None:
-        """Bring the state machine to where this node knows that it may be."""
+        """Apply everything that this node knows to be committed."""
         self._perform(self.core.start(self._hub.now()))
 
     def campaign(self, cause: Cause) -> None:
@@ -278,7 +279,7 @@ class Group:
         return recovery
 
     def step(self, sender: str, message: GroupMessage, now: float) -> None:
-        """A message came."""
+        """A message arrived."""
         self._perform(self.core.step(sender, message, now))
 
     def suspect(self, cause: Cause, *, soon: bool) -> None:
@@ -308,17 +309,17 @@ class Group:
         self._perform(self.core.audible(peer, self._hub.now()))
 
     def writing(self) -> None:
-        """All that was to be persisted is on its way to the disk."""
+        """All pending persists are now being written."""
         self.core.writing(self._hub.now())
         self._hub.rearm(self)
 
     def stalled(self, seconds: float) -> None:
-        """This node was stalled for so long."""
+        """This node was stalled for `seconds`."""
         self.core.stalled(seconds)
         self._hub.rearm(self)
 
     def persisted(self, number: int, now: float) -> None:
-        """All up to this persist is durable: release what waited for it."""
+        """All persists up to this number are durable: send the messages that waited for them."""
         self._durable = number
         while self._held and self._held[0].after <= number:
             send = self._held.popleft()
@@ -351,7 +352,7 @@ class Group:
         return len(queued)
 
     def close(self, reason: str) -> None:
-        """The group is gone from this node: nothing that waits will be settled otherwise."""
+        """The group is removed from this node: fail everything that still waits."""
         self.closed = reason
         fail([outcome for _, outcome in self._queued], Dropped(reason))
         fail([outcome for _, outcome in self._open.values()], Unknown(reason))
@@ -407,7 +408,7 @@ class Group:
         if len(data) <= core.config.snapshot_bytes_max:
             self._perform(core.compact(data, self._hub.now()))
             return
-        # Followers would refuse it: better a long log, until the state has shrunk.
+        # Followers would refuse it: keep the long log until the state has shrunk.
         logger.warning("event=snapshot_too_large group=%s bytes=%d", self.name, len(data))
         self._applied_bytes = -len(data)
 
@@ -424,7 +425,7 @@ class Group:
             replaced = self._open.get(index)
             self._open[index] = (proposed.term, outcome)
             if replaced is not None:
-                # Of an earlier leadership of this node.
+                # It was proposed during an earlier leadership of this node.
                 fail(
                     [replaced[1]],
                     Unknown("this node has lost the log entry; another node may still have it"),
@@ -446,7 +447,7 @@ class Group:
         if term != entry.term:
             fail([outcome], Dropped("the log entry was replaced by one from another leader"))
         elif entry.kind is EntryKind.CONFIGURATION:
-            # The joint one: done when the old members may go.
+            # The joint configuration: the change completes when the old members may leave.
             self._changing.append(outcome)
         elif not outcome.done():
             outcome.set_result(result)

@@ -1,9 +1,9 @@
 """All Raft groups of one node: the driver that gives them a clock, a store and a network.
 
 Everything happens in *turns* of one task: deadlines first, then completed writes, frames and
-proposals, and at the end one frame to each peer with what all groups have to say to it. A turn is
+proposals, and at the end one frame to each peer with the messages of all groups. A turn is
 bounded, so that under load the loop still gets to sockets and heartbeats. A second task commits
-what the turns want to be durable (`writer.py`). Quiet groups cost nothing: `pairs.py` watches
+the writes of the turns (`writer.py`). Quiet groups cost nothing: `pairs.py` watches
 nodes instead.
 
 Start reading at `Groups._turn`. What one group does with effects is in `group.py`.
@@ -66,11 +66,7 @@ class Groups:
     """All Raft groups of a node. `run` must be running for anything to become durable.
 
     Args:
-        me: This node.
         store: Shared by all groups, and by others.
-        network: How to reach the others.
-        rng: Spreads elections.
-        config: Limits and intervals.
         generation: Counts the starts of this node, so that peers notice a restart at once.
     """
 
@@ -132,20 +128,19 @@ class Groups:
     ) -> Group:
         """Form a group on this node, or return the one that is here; durable when this returns.
 
-        Call it on each voter's node. `campaign` makes one of them start an election at once. All
-        may be told that it is the `candidate`: the others then vote for it with their first sync,
-        unasked; else they must have created the group before it. A node that joins an existing
+        Call it on each voter's node. `campaign` makes one of them start an election at once. If all
+        calls name it as the `candidate`, the others vote for it with their first sync, without a
+        request; otherwise they must have created the group before it. A node that joins an existing
         group creates it with no voters and learns them from the leader. `floor` is a member's
-        `known_commit`: the new one votes for no candidate without that entry, as it may have
+        `known_commit`: the new member votes for no candidate without that entry, as it may have
         dissolved the group before. A copy with fewer `recoveries` than the leader's is deleted
-        first, and the group needs a new machine.
-        Raises Dropped and CorruptLog.
+        first, and the group needs a new machine. Raises Dropped and CorruptLog.
         """
         if self._ended:
             raise Dropped(self._ended)
         group = self._groups.get(name)
         if group is None and storage.is_outdated(self._store, name, recoveries):
-            await self.dissolve(name)  # unread, as it may be damaged
+            await self.dissolve(name)  # without reading it, as it may be damaged
             group = self._groups.get(name)
         if group is None and name in self._stored:
             group = self.open(name, machine)
@@ -164,7 +159,7 @@ class Groups:
         return group
 
     def open(self, name: str, machine: StateMachine) -> Group:
-        """Take up a group found in the store. Raises KeyError and CorruptLog.
+        """Open a group found in the store. Raises KeyError and CorruptLog.
 
         The state machine is brought to the last commit index that this node had written.
         """
@@ -177,7 +172,7 @@ class Groups:
         return self._admit(name, recovered, machine)
 
     def names(self) -> list[str]:
-        """All groups of this node, sorted, also those that are not open yet."""
+        """All groups of this node, sorted, including those that are not open yet."""
         return sorted({**self._stored, **self._groups})
 
     def get(self, name: str) -> Group | None:
@@ -200,8 +195,8 @@ class Groups:
     async def recover(self, name: str, *, timeout: float) -> Recovery:
         """Make this node the only member of a group that lost its majority (`recovery.py`).
 
-        Returns what was kept and given up, once that is durable and the group works again. Raises
-        KeyError, Dropped when it must not be done, and Unknown after `timeout` seconds.
+        Returns what was kept and lost, once that is durable and the group works again. Raises
+        KeyError, Dropped when it is not allowed, and Unknown after `timeout` seconds.
         """
         group = self._groups[name]
         recovery = group.recover()
@@ -213,7 +208,7 @@ class Groups:
         return recovery
 
     def receive(self, peer: str, frame: bytes) -> None:
-        """A frame came on the link of an authenticated peer."""
+        """A frame arrived on the link of an authenticated peer."""
         if len(self._inbox) >= self._config.inbox_frames_max:
             self.counters.full_inbox += 1
             return
@@ -227,7 +222,7 @@ class Groups:
             group.unreachable(peer)
 
     def failure_hint(self, peer: str, suspected: bool) -> None:
-        """Membership suspects the peer, or does so no longer."""
+        """Gossip suspects the peer, or no longer does."""
         if self._ended:
             return
         self._count_pairs()
@@ -269,7 +264,7 @@ class Groups:
             self._wake_up.set()
 
     def leadership_changed(self, group: Group) -> None:
-        """What this node does in the group must be looked at anew."""
+        """This node's role in the group may have changed."""
         self._changed[group] = None
         self._wake_up.set()
 
@@ -313,7 +308,7 @@ class Groups:
                 group.stalled(stall)
 
     def _flush(self, now: float) -> None:
-        """Give the groups that callers have woken what they asked for, in the order of asking."""
+        """Pass the queued proposals and reads to the cores, in the order of their arrival."""
         woken, self._woken = self._woken, {}
         taken = 0
         for group in woken:
@@ -375,7 +370,7 @@ class Groups:
         else:
             self.counters.other_recoveries += 1
             if envelope.recoveries < group.recoveries:
-                # Any message will do: its recovery generation shows the peer that it was given up.
+                # Any message will do: its recovery generation shows the peer that it was removed.
                 self.post(peer, group.name, HeartbeatResponse(0))
 
     def _receive_datagram(self, peer: str, address: Address, payload: bytes) -> None:  # noqa: ARG002
@@ -386,7 +381,7 @@ class Groups:
             return
         if not self._ended:
             now = self.now()
-            # Mostly all is well, and nothing follows from it: that takes no turn.
+            # Usually a heartbeat changes nothing, so it is handled without a turn.
             self._heard(peer, now)
             self._on_pair(peer, message, now, link=False)
 

@@ -1,8 +1,8 @@
 """Inspects groups across nodes, and starts forced recoveries through any node.
 
-Every node answers for its own members, and any node sums up what the others say. A recovery is
-carried out by the node that keeps its copy (`recovery.py`); it is refused as long as a majority may
-still come together, or another survivor has more.
+Every node reports its own members, and any node can combine the reports. A recovery is carried out
+by the node whose copy is kept (`recovery.py`); it is refused while a majority may still form, or if
+another survivor has newer entries.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ INSPECT, RECOVER = "raft/look", "raft/recover"
 INSPECT_TIMEOUT_S = 3.0
 RECOVER_TIMEOUT_S = 20.0
 LEADERLESS_S_MAX = 30.0
-"""A group without a leader for so long counts as stuck, whichever members are alive."""
+"""A group without a leader for this long counts as stuck, whichever members are alive."""
 SPARE_MAX = 99
-"""What a node can lose that answers for no group."""
+"""The number of spare voters of a node that is responsible for no group."""
 
 
 class RecoverResponse(Message, frozen=True, array_like=True):
-    """What is kept and given up (`Recovery`), or why it was refused."""
+    """What is kept and lost (`Recovery`), or why it was refused."""
 
     refused: str
     recoveries: int = 0
@@ -45,7 +45,7 @@ class RecoverResponse(Message, frozen=True, array_like=True):
 
     @property
     def recovery(self) -> Recovery:
-        """What was not refused."""
+        """The recovery, if it was not refused."""
         return Recovery(self.recoveries, self.index, self.term, self.committed, self.lost)
 
 
@@ -80,7 +80,7 @@ class InspectRequest(Message, frozen=True, array_like=True):
 
 
 class InspectResponse(Message, frozen=True, array_like=True):
-    """The answer. `damaged`: the group that was asked for is here, and its log cannot be read."""
+    """The reports of a node. `damaged`: it has the requested group, but cannot read its log."""
 
     reports: tuple[MemberReport, ...]
     damaged: bool = False
@@ -95,10 +95,10 @@ class RecoverRequest(Message, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """One group as its members see it that answer.
+    """One group, as reported by the members that respond.
 
     Attributes:
-        reports: What each of them says, by node.
+        reports: By node.
         available: The nodes that are alive and can read what they have of the group.
         damaged: Those that cannot read it.
     """
@@ -153,15 +153,13 @@ class Overview:
 
 
 class Inspector:
-    """Answers for the groups of this node, and asks the other nodes for theirs.
+    """Reports the groups of this node, and asks the other nodes for theirs.
 
     Args:
-        groups: The groups of this node.
-        rpc: Reaches the other nodes.
-        alive: Ids of the nodes that are alive or only suspected, this one included.
+        alive: Ids of the nodes that are alive or only suspected, including this one.
         damaged: Whether what this node has stored of a group cannot be read.
-        rebuilders: Start a group on this node without any log, once confirmed; by the
-            names of those groups for which there is another way to know what was agreed on.
+        rebuilders: For groups whose state can be rebuilt without a log, by name: a function that
+            starts the group again on this node. Unless its argument is true, it only plans that.
     """
 
     def __init__(
@@ -178,15 +176,15 @@ class Inspector:
         self._rpc = rpc
         self._damaged = damaged
         self._leaderless: dict[str, float] = {}
-        """Groups of this node that had no leader at the last look, and since when."""
+        """Groups of this node that had no leader at the last check, and since when."""
         rpc.serve(INSPECT, self._serve_inspect)
         rpc.serve(RECOVER, self._serve_recover)
 
     def weakest(self) -> tuple[int, Sequence[str]]:
-        """The groups that can lose the fewest voters, of those that this node answers for.
+        """The groups that can lose the fewest voters, of those that this node is responsible for.
 
-        It does for those that it leads, and for those of its own that stand still. The number is
-        how many more voters they can lose, -1 when they have lost their majority.
+        These are the groups that it leads, and its groups that are stuck without a leader. The
+        number is how many more voters they can lose, -1 when they have lost their majority.
         """
         alive, now = tuple(self.alive()), asyncio.get_running_loop().time()
         found = [self._groups.get(name) for name in self._groups.names()]
@@ -198,7 +196,7 @@ class Inspector:
             if one.core.leader is not None:
                 spare[one.name] = _spare(one.core, alive)
                 continue
-            # With a majority it elects, or has replaced this node, which finds out soon.
+            # With a majority it elects a leader, or has replaced this node, which finds out soon.
             since = self._leaderless[one.name] = leaderless.get(one.name, now)
             if _silent(one.core.configuration, alive)[1] or now - since >= LEADERLESS_S_MAX:
                 spare[one.name] = -1
@@ -206,7 +204,7 @@ class Inspector:
         return least, [name for name, number in spare.items() if number == least]
 
     async def all(self) -> dict[str, Overview]:
-        """All groups of which a member answers, by name."""
+        """All groups of which a member responds, by name."""
         alive = tuple(self.alive())
         found: dict[str, dict[str, MemberReport]] = {}
         for node, response in (await self._ask("", alive)).items():
@@ -215,7 +213,7 @@ class Inspector:
         return {name: Overview(found[name], alive) for name in sorted(found)}
 
     async def one(self, name: str) -> Overview:
-        """One group; without looks when no member of it answers."""
+        """One group; without reports when none of its members responds."""
         alive = tuple(self.alive())
         responses = await self._ask(name, alive)
         damaged = [node for node, response in responses.items() if response.damaged]
@@ -226,7 +224,7 @@ class Inspector:
         )
 
     async def recover(self, name: str, kept: str, *, confirmed: bool) -> Recovery:
-        """Let a node be the whole of a group; or only say what that would mean.
+        """Make a node the only member of a group; unless `confirmed`, only return the plan.
 
         Raises Dropped when the node refuses, and OSError.
         """
@@ -241,7 +239,7 @@ class Inspector:
         return response.recovery
 
     async def _ask(self, name: str, alive: Sequence[str]) -> Mapping[str, InspectResponse]:
-        """What every node that answers says, in the order of `alive`."""
+        """The response of every node that responds, in the order of `alive`."""
         request = encode(InspectRequest(name))
         responses: dict[str, InspectResponse] = {}
 
@@ -287,7 +285,7 @@ class Inspector:
 
 
 def report_of(group: Group) -> MemberReport:
-    """A member of a group on this node."""
+    """The report of this node's member of a group."""
     status = group.status()
     core, members = status.core, status.core.configuration
     election = core.election
@@ -319,9 +317,9 @@ def _recover_response(done: Recovery) -> RecoverResponse:
 
 
 def _spare(core: CoreStatus, alive: Sequence[str]) -> int:
-    """How many more voters a group can lose that this node leads.
+    """How many more voters a group led by this node can lose.
 
-    A member that it has not heard of may never have joined.
+    A member that has acknowledged nothing may never have joined.
     """
     there = [node for node in alive if node == core.me or core.match.get(node)]
     halves = filter(None, (core.configuration.voters, core.configuration.outgoing))

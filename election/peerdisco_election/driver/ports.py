@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 CHANNEL = 2
-"""Of encrypted datagrams: node-pair heartbeats."""
+"""The datagram channel of the heartbeats between nodes."""
 
 Address = tuple[str, int]
 
@@ -46,10 +46,10 @@ class Rpc(Protocol):
     """Calls between nodes, this one included."""
 
     async def call(self, peer: str, method: str, body: bytes, *, timeout: float) -> bytes:
-        """One request, one answer; every failure is an OSError."""
+        """Send a request and return the response; every failure is an OSError."""
 
     def serve(self, method: str, handler: Callable[[str, bytes], Awaitable[bytes]]) -> None:
-        """Answer calls of a method."""
+        """Serve calls of a method."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,6 @@ class Network:
     """How a node reaches the others.
 
     Attributes:
-        links: Ordered frames to peers.
         datagrams: For heartbeats; without them, heartbeats use the links.
         address_of: Where a peer's datagrams go; None while unknown.
     """

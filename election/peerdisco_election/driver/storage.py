@@ -54,7 +54,7 @@ class Store(Protocol):
     def scan(
         self, start: bytes, end: bytes, *, limit: int = 1000, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        """Up to `limit` pairs with start <= key < end, in key order or against it."""
+        """Up to `limit` pairs with start <= key < end, in key order or in reverse."""
 
     async def commit(self, writes: Sequence[Write]) -> None:
         """Apply all writes or none; durable when this returns."""

@@ -31,9 +31,7 @@ class _Pending:
 class Writer:
     """Writes the changes of all groups to the store.
 
-    Args:
-        store: Shared by all groups, and by others.
-        stored: Called when a group's writes up to a number are durable.
+    `stored` is called when a group's writes up to a number are durable.
     """
 
     def __init__(self, store: storage.Store, stored: Callable[[Group, int], None]) -> None:
@@ -90,7 +88,7 @@ class Writer:
             succeed(erasing.values(), None)
 
     def _take(self) -> dict[Group, _Pending]:
-        """What goes into the next batch; a long one is cut between groups."""
+        """What goes into the next batch; a long one ends at a group boundary."""
         taken: dict[Group, _Pending] = {}
         size = 0
         for group, part in self._pending.items():
