@@ -72,9 +72,6 @@ def test_messages_name_what_they_say(run):
     kinds = {link.text.split(" ")[0] for link in timeline_of(*run).links}
     assert {"Ping", "Ack"} <= kinds
     assert {"Append", "AppendResponse", "NodeHeartbeat", "NodeHeartbeatResponse"} & kinds
-        "NodeHeartbeat",
-        "NodeHeartbeatResponse",
-    } & kinds
 
 
 def test_watching_does_not_change_what_happens(run):
