@@ -51,8 +51,7 @@ from peerdisco_dht.repair.backlog import RepairProgress
 from peerdisco_dht.repair.scrub import ScrubPass
 from peerdisco_dht.site import Site
 from peerdisco_dht.storage import Storage
-from peerdisco_dht.tags.answers import Tag, TagHistory, TagInfo, TagPage
-from peerdisco_dht.tags.tags import TAG_OWNER
+from peerdisco_dht.tags.tags import TAG_OWNER, Tag, TagHistory, TagInfo, TagPage
 from peerdisco_dht.tags.tokens import Caller, TokenKind
 
 __all__ = [

@@ -2,16 +2,20 @@
 
 Appends leave before the leader's own entries are durable; its own acknowledgement is
 `Core.persisted`. Everything lost is repeated by the reminder timer, which under a driver that
-watches nodes runs only while an active follower lags or a read waits. Its parts: `progress.py`,
-`reads.py`, `membership.py`.
+watches nodes runs only while an active follower lags or a read waits. `Progress` is what it knows
+of one follower, `Reads` its queue of reads; `membership.py` computes configurations.
 """
 
 from __future__ import annotations
 
+import enum
+from collections import deque
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from peerdisco_election import quorum
+from peerdisco_election.config import RaftConfig
 from peerdisco_election.effects import Changed, Proposed, ReadFailed, ReadReady
 from peerdisco_election.errors import Dropped
 from peerdisco_election.membership import configuration_entry, enter_joint, leave_joint
@@ -24,12 +28,11 @@ from peerdisco_election.messages import (
     GroupMessage,
     Heartbeat,
     HeartbeatResponse,
+    Snapshot,
     SnapshotChunk,
     SnapshotResponse,
     TimeoutNow,
 )
-from peerdisco_election.progress import Phase, Progress
-from peerdisco_election.reads import Reads
 from peerdisco_election.status import Role
 
 if TYPE_CHECKING:
@@ -492,3 +495,175 @@ class Leader:
             best = max(voters, key=lambda peer: self._progress[peer].match)
             core.send(best, TimeoutNow(core.term))
         core.become_follower(core.term, None, now)
+
+
+class Phase(enum.Enum):
+    """How the leader sends to a follower."""
+
+    PROBE = "probe"
+    """It is unknown where the logs agree: one Append at a time."""
+    REPLICATE = "replicate"
+    """It is known: Appends stream ahead of their acknowledgements."""
+    SNAPSHOT = "snapshot"
+    """The entries that it needs are compacted: pieces of a snapshot, one at a time."""
+
+
+@dataclass(slots=True)
+class Progress:
+    """One follower, as its leader sees it.
+
+    Invariant: 0 <= match < next. The three phases are those of etcd/raft.
+
+    Attributes:
+        next: The next entry to send.
+        heard_at: When its last message arrived.
+        match: The last entry known to be durable there and equal to ours.
+        paused: A probe or a piece awaits its response.
+        active: Whether a message arrived within an election timeout.
+        commit: Its commit index, as last reported.
+        confirmed: The latest read context that it acknowledged.
+        commit_sent: The commit index in the latest Append, as far as the follower could use it.
+        snapshot: The snapshot being sent.
+        snapshot_offset: Bytes of it that arrived.
+        inflight: Last index and size of each unacknowledged Append.
+        inflight_bytes: Sum of those sizes.
+    """
+
+    next: int
+    heard_at: float
+    match: int = 0
+    phase: Phase = Phase.PROBE
+    paused: bool = False
+    active: bool = True
+    commit: int = 0
+    confirmed: int = 0
+    commit_sent: int = 0
+    snapshot: Snapshot | None = None
+    snapshot_offset: int = 0
+    inflight: deque[tuple[int, int]] = field(default_factory=deque)
+    inflight_bytes: int = 0
+
+    def may_send(self) -> bool:
+        """Whether anything may be sent before earlier messages are acknowledged."""
+        return self.phase is Phase.REPLICATE or not self.paused
+
+    def has_window(self, config: RaftConfig) -> bool:
+        """Whether another Append with entries fits into what may be in flight."""
+        return (
+            len(self.inflight) < config.inflight_appends_max
+            and self.inflight_bytes < config.inflight_bytes_max
+        )
+
+    def sent(self, last: int, size: int) -> None:
+        """An Append was sent; `last` is 0 when it carried no entries."""
+        if self.phase is Phase.PROBE:
+            self.paused = True
+        elif last:
+            self.next = last + 1
+            self.inflight.append((last, size))
+            self.inflight_bytes += size
+
+    def acknowledge(self, index: int) -> bool:
+        """The follower agrees up to `index`. True when this advances `match`."""
+        while self.inflight and self.inflight[0][0] <= index:
+            self.inflight_bytes -= self.inflight.popleft()[1]
+        news = index > self.match
+        if news:
+            self.match = index
+            self.paused = False
+        self.next = max(self.next, index + 1)
+        return news
+
+    def reject(self, rejected: int, hint: int) -> bool:
+        """The follower lacks entry `rejected`; True unless the response is stale."""
+        if self.phase is Phase.REPLICATE:
+            # Entries up to match are certainly there: an older response overtook a newer one.
+            if rejected <= self.match:
+                return False
+            self.become_probe()
+            return True
+        if self.phase is Phase.SNAPSHOT or self.next - 1 != rejected:
+            return False
+        if 0 < rejected == self.match:
+            # It has lost entries: its disk did not sync them, or its data are an old copy.
+            self.match = min(hint, rejected - 1)
+        self.next = max(min(rejected, hint + 1), self.match + 1)
+        self.paused = False
+        return True
+
+    def become_probe(self) -> None:
+        """Start again from the last agreed entry, one Append at a time."""
+        self._reset(Phase.PROBE)
+        self.next = self.match + 1
+
+    def become_replicate(self) -> None:
+        """The logs agree: stream."""
+        self._reset(Phase.REPLICATE)
+        self.next = self.match + 1
+
+    def become_snapshot(self, snapshot: Snapshot) -> None:
+        """Send this snapshot, from its beginning; a newer one does not replace it."""
+        self._reset(Phase.SNAPSHOT)
+        self.snapshot = snapshot
+
+    def has_snapshot(self) -> bool:
+        """Whether the snapshot that was being sent has been installed."""
+        return self.snapshot is not None and self.match >= self.snapshot.index
+
+    def _reset(self, phase: Phase) -> None:
+        self.phase = phase
+        self.paused = False
+        self.snapshot = None
+        self.snapshot_offset = 0
+        self.inflight.clear()
+        self.inflight_bytes = 0
+
+
+class Reads:
+    """Reads that wait until a quorum has confirmed the leadership (paper, section 8).
+
+    A leader may not trust its own state: a newer leader may have committed more. Each read notes
+    the commit index, then a quorum must acknowledge a heartbeat round that carries its token.
+    Tokens grow, so that one response confirms all reads before it. There are no leases: elections
+    are started by failure hints, which would break a lease.
+    """
+
+    def __init__(self) -> None:
+        self._early: list[int] = []
+        self._waiting: deque[tuple[int, int]] = deque()
+
+    def __bool__(self) -> bool:
+        return bool(self._waiting)
+
+    @property
+    def latest(self) -> int:
+        """The token that the next heartbeat should carry; 0 when no read waits for one."""
+        return self._waiting[-1][0] if self._waiting else 0
+
+    @property
+    def last(self) -> int:
+        """The latest token of all waiting reads, including those that wait for a first commit."""
+        return self._early[-1] if self._early else self.latest
+
+    def postpone(self, token: int) -> None:
+        """Keep a read until the leader has committed an entry of its own term."""
+        self._early.append(token)
+
+    def begin(self, commit: int) -> bool:
+        """Such an entry is committed: start the round of postponed reads. Whether there are any."""
+        begun = [(token, commit) for token in self._early]
+        self._waiting.extend(begun)
+        self._early.clear()
+        return bool(begun)
+
+    def add(self, token: int, commit: int) -> None:
+        """Add a read whose round starts now."""
+        assert token > self.latest, "tokens grow"
+        self._waiting.append((token, commit))
+
+    def confirm(self, token: int) -> tuple[int, int] | None:
+        """A quorum has acknowledged `token`: the latest finished read and its index, if any."""
+        finished = None
+        while self._waiting and self._waiting[0][0] <= token:
+            finished = self._waiting.popleft()
+        return finished

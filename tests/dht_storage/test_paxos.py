@@ -26,7 +26,7 @@ from peerdisco_dht.registers.messages import (
     Result,
 )
 from peerdisco_dht.registers.plain import CompareAndSet, Create, Delete, PlainKind
-from peerdisco_dht.registers.promises import PROMISES_BYTES_MAX, PROMISES_MAX, Promise, Promises
+from peerdisco_dht.registers.proposer import PROMISES_BYTES_MAX, PROMISES_MAX, Promise, Promises
 from peerdisco_dht.registers.rows import AcceptorRows, row_key
 from peerdisco_dht.registers.value import (
     IDLE_S,

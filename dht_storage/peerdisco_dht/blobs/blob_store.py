@@ -10,8 +10,10 @@ Nothing here communicates with other nodes; see `service.py`, `putting.py` and `
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 
 import msgspec
 
@@ -33,7 +35,6 @@ from peerdisco_dht.blobs.messages import (
     Where,
 )
 from peerdisco_dht.blobs.pins import Pins, merge, release
-from peerdisco_dht.locks import KeyedLocks
 from peerdisco_dht.ports import Write, Writer
 from peerdisco_dht.site import Site
 
@@ -484,6 +485,39 @@ class BlobStore:
             logger.warning(f"event=remove_failed {path=} {error=}")
             return False
         return True
+
+
+class KeyedLocks:
+    """Serialises work on the same key and nothing else.
+
+    There is one lock for each key, kept only while it is held or awaited.
+    """
+
+    def __init__(self) -> None:
+        self._locks: dict[str, tuple[asyncio.Lock, int]] = {}
+
+    async def settle(self) -> None:
+        """Return when all current holders and waiters have released their locks."""
+        for key in list(self._locks):
+            if key in self._locks:
+                async with self.hold(key):
+                    pass
+
+    @asynccontextmanager
+    async def hold(self, key: str) -> AsyncIterator[None]:
+        """Hold the lock of a key."""
+        lock, users = self._locks.get(key, (None, 0))
+        lock = lock or asyncio.Lock()
+        self._locks[key] = (lock, users + 1)
+        try:
+            async with lock:
+                yield
+        finally:
+            _, users = self._locks[key]
+            if users == 1:
+                del self._locks[key]
+            else:
+                self._locks[key] = (lock, users - 1)
 
 
 def file_path(blob: str) -> str:

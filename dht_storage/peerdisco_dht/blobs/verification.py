@@ -14,9 +14,8 @@ import asyncio
 import math
 from collections import Counter
 
-from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
+from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy, KeyedLocks
 from peerdisco_dht.blobs.messages import Role
-from peerdisco_dht.locks import KeyedLocks
 from peerdisco_dht.pacing import Throttle
 
 TRUSTED_S = 86400.0

@@ -13,7 +13,7 @@ operations, `router.py` sends them.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
@@ -34,7 +34,6 @@ from peerdisco_dht.registers.messages import (
     Submit,
     SubmitResponse,
 )
-from peerdisco_dht.registers.promises import Promise, Promises
 from peerdisco_dht.registers.rows import AcceptorRows, row_key
 from peerdisco_dht.registers.value import DecodedValue, Kind, close_value, open_value, perform
 from peerdisco_dht.site import Site
@@ -61,6 +60,10 @@ KindOf = Callable[[str], Kind]
 """The kind of a register, by its name; raises BadMessage when there is none."""
 Observe = Callable[[str, object | None], None]
 """Called with the content of a register after each chosen batch."""
+
+PROMISES_MAX = 4096
+PROMISES_BYTES_MAX = 32 << 20
+"""Counted in encoded bytes; a decoded value takes several times as much memory."""
 
 
 class _TooFewReachable(Exception):
@@ -333,3 +336,49 @@ def _response_of(outcome: _Outcome | SubmitResponse) -> SubmitResponse:
         if error is None
         else SubmitResponse(unavailable=str(error))
     )
+
+
+@dataclass(frozen=True, slots=True)
+class Promise:
+    """A ballot that a quorum has promised us, and the value chosen before it.
+
+    Attributes:
+        sets: A quorum of these has promised it.
+        ballot: The next ballot.
+        size: Bytes of the encoded value.
+    """
+
+    sets: QuorumSets
+    ballot: Ballot
+    opened: DecodedValue
+    size: int = 0
+
+
+class Promises:
+    """The newest promises, by the names of their registers.
+
+    A promise lets the next round skip phase one and the decoding of the value; forgetting it costs
+    a round trip. The oldest are evicted beyond a number and a total size: the content of a long tag
+    takes megabytes.
+    """
+
+    def __init__(self) -> None:
+        self._promises: OrderedDict[str, Promise] = OrderedDict()
+        self._bytes = 0
+
+    def keep(self, name: str, promise: Promise) -> None:
+        """Remember a promise, and forget the oldest beyond the limits; the newest one stays."""
+        self.take(name)
+        self._promises[name] = promise
+        self._bytes += promise.size
+        while len(self._promises) > 1 and (
+            len(self._promises) > PROMISES_MAX or self._bytes > PROMISES_BYTES_MAX
+        ):
+            self.take(next(iter(self._promises)))
+
+    def take(self, name: str) -> Promise | None:
+        """The promise of a register, which is good for one round."""
+        promise = self._promises.pop(name, None)
+        if promise is not None:
+            self._bytes -= promise.size
+        return promise

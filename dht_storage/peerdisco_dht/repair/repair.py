@@ -15,8 +15,8 @@ foreground; only a blob with one copy left does not yield. Several checks of one
 the backlog prevents duplicate transfers. Nothing has to be saved: after a restart the scan asks
 again, and what has arrived is not sent again.
 
-A node outside the replica set removes its copy once all replicas have theirs (`excess.py`), and a
-copy whose pins were all released elsewhere is deleted. Blobs that a garbage collection marked for
+A node outside the replica set removes its copy once all replicas have theirs (`ExcessCopies`), and
+a copy whose pins were all released elsewhere is deleted. Blobs that a garbage collection marked for
 deletion are not repaired.
 """
 
@@ -24,7 +24,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Mapping, Sequence
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -48,12 +49,11 @@ from peerdisco_dht.blobs.messages import (
 from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.blobs.sending import Sender
 from peerdisco_dht.fanout import ask_all
-from peerdisco_dht.layout.layout import Layout
+from peerdisco_dht.layout.layout import Layout, NodeState
 from peerdisco_dht.pacing import Throttle
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.backlog import Backlog, RepairProgress, Transfer
 from peerdisco_dht.repair.coverage import Coverage
-from peerdisco_dht.repair.excess import ExcessCopies
 from peerdisco_dht.repair.missing import CHECK, MissingCopies
 from peerdisco_dht.site import Site
 
@@ -67,6 +67,13 @@ this node and its peers busy for a quarter of an hour."""
 SCAN_PAUSE_S_MAX = 6 * 3600.0
 TAKEN_OVER = 4
 """Blobs that an idle node takes over from others at a time."""
+
+EXCESS_WAITING_MAX = 10_000
+"""Copies that may wait for one replica; repair finds the rest again."""
+EXCESS_AT_A_TIME = 8
+"""Copies that a replica is asked to read at a time: at most 512 MB, if they are DDFS chunks."""
+RECENTLY_READ_S = 86400.0
+"""A copy that the replica has read more recently is not read again, since that takes long."""
 
 
 class Repair:
@@ -492,3 +499,105 @@ class Repair:
         return await self._sender.send(
             transfer.node, transfer.blob, row.pins, throttle=self._throttle, hurry=hurry
         )
+
+
+class ExcessCopies:
+    """Deletes excess copies while this node leaves, or else turns them into caches.
+
+    Corruption is unknown until the next scrub, so a copy here may be the last good one although
+    every replica reports its own. Therefore one of the replicas reads its copy first; what it read
+    long ago, or before the replica set changed, does not count. That may take longer than a call:
+    the replica continues to read, and is asked again.
+
+    Args:
+        again: Called with each copy that must stay for now, so that repair checks it again.
+    """
+
+    def __init__(
+        self,
+        site: Site,
+        blob_store: BlobStore,
+        sender: Sender,
+        replica_sets: ReplicaSets,
+        again: Callable[[str], None],
+    ) -> None:
+        self._site = site
+        self._blob_store = blob_store
+        self._sender = sender
+        self._replica_sets = replica_sets
+        self._again = again
+        self._waiting: dict[NodeId, dict[str, BlobRow]] = {}
+        self._filled = asyncio.Event()
+        self._since = site.layouts.layout.since
+        self._settled_at = math.inf
+        site.layouts.subscribe(self._on_layout)
+
+    @property
+    def leaves(self) -> bool:
+        """Whether this node is leaving the layout."""
+        entry = self._site.layouts.layout.node(self._site.me)
+        return entry is not None and entry.state is not NodeState.UP
+
+    def add(self, blob: str, row: BlobRow, replica: NodeId) -> None:
+        """Remove a copy when that replica has read its own; a cache only if this node leaves."""
+        if row.role is Role.CACHE and not self.leaves:
+            return
+        waiting = self._waiting.setdefault(replica, {})
+        if len(waiting) < EXCESS_WAITING_MAX:
+            waiting[blob] = row
+            self._filled.set()
+        else:
+            self._again(blob)
+
+    async def run(self) -> None:
+        """Remove excess copies until cancelled."""
+        self._settled_at = asyncio.get_running_loop().time()
+        while True:
+            await self._filled.wait()
+            self._filled.clear()
+            waiting, self._waiting = self._waiting, {}
+            async with asyncio.TaskGroup() as group:
+                for replica, rows in waiting.items():
+                    group.create_task(self._remove_all(replica, list(rows.items())))
+
+    def _on_layout(self, layout: Layout) -> None:
+        """What was read before the replica set changed does not count."""
+        if layout.since != self._since:
+            self._since = layout.since
+            self._settled_at = asyncio.get_running_loop().time()
+
+    async def _remove_all(self, replica: NodeId, copies: Sequence[tuple[str, BlobRow]]) -> None:
+        for start in range(0, len(copies), EXCESS_AT_A_TIME):
+            some = copies[start : start + EXCESS_AT_A_TIME]
+            read = await self._read(replica, some)
+            for blob, row in some:
+                # Meanwhile it may have been pinned, or this node may need it after all.
+                needed = self._site.me in self._replica_sets.nodes(blob, row.replicas)
+                if blob in read and not needed and self._blob_store.row(blob) == row:
+                    await self._remove(blob)
+                else:
+                    self._again(blob)
+            if not read:
+                await asyncio.sleep(self._site.config.retry_s)
+
+    async def _read(self, replica: NodeId, copies: Sequence[tuple[str, BlobRow]]) -> list[str]:
+        """The copies that the replica has too, and has read recently."""
+        within_s = min(RECENTLY_READ_S, asyncio.get_running_loop().time() - self._settled_at)
+        holds = [
+            Hold(blob, row.pins, row.lease, row.replicas, read_within_s=within_s)
+            for blob, row in copies
+        ]
+        try:
+            responses = await self._sender.hold(replica, holds)
+        except (OSError, BadMessage):
+            return []
+        return [
+            hold.id for hold, each in zip(holds, responses, strict=True) if each.copy is Copy.HELD
+        ]
+
+    async def _remove(self, blob: str) -> None:
+        try:
+            await (self._blob_store.drop(blob) if self.leaves else self._blob_store.demote(blob))
+        except OSError as error:  # this node's own disk or index has failed
+            logger.warning(f"event=excess_not_removed {blob=} {error=}")
+            self._again(blob)

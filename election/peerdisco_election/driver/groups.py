@@ -12,11 +12,14 @@ Start reading at `Groups._turn`. What one group does with effects is in `group.p
 from __future__ import annotations
 
 import asyncio
+import heapq
+import itertools
 import logging
 import random
 import zlib
 from collections import deque
 from collections.abc import Sequence
+from typing import Generic, TypeVar
 
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_election import quorum
@@ -24,14 +27,13 @@ from peerdisco_election.config import RaftConfig
 from peerdisco_election.core import Core
 from peerdisco_election.driver import outcomes, storage
 from peerdisco_election.driver.group import Group
-from peerdisco_election.driver.outbox import Outbox
-from peerdisco_election.driver.ports import CHANNEL, Address, Counters, Network, StateMachine
-from peerdisco_election.driver.timers import Timers
+from peerdisco_election.driver.ports import CHANNEL, Address, Counters, Links, Network, StateMachine
 from peerdisco_election.driver.writer import Writer
 from peerdisco_election.errors import Dropped
 from peerdisco_election.log import Recovered
 from peerdisco_election.membership import configuration
 from peerdisco_election.messages import (
+    Append,
     Datagram,
     Envelope,
     Frame,
@@ -43,6 +45,7 @@ from peerdisco_election.messages import (
     NodeHeartbeatResponse,
     PairMessage,
     Recovery,
+    SnapshotChunk,
     VoteRequest,
 )
 from peerdisco_election.pairs import Pairs, View
@@ -60,6 +63,13 @@ STALL_MIN = 0.02
 
 TURN_PROPOSALS = 1024
 """Proposals taken in one turn; further groups wait for the next."""
+
+G = TypeVar("G")
+
+Part = Envelope | NodeHeartbeat | NodeHeartbeatResponse | LedGroups
+
+PART_BYTES = 96
+"""Approximate size of a message without its data."""
 
 
 class Groups:
@@ -493,3 +503,97 @@ class Groups:
         for group in self._groups.values():
             group.close(reason)
         self._writer.end(reason)
+
+
+class Timers(Generic[G]):
+    """At most one deadline for each group.
+
+    They share one heap. A deadline that was changed stays in it until its time, and is then
+    ignored.
+    """
+
+    def __init__(self) -> None:
+        self._heap: list[tuple[float, int, G]] = []
+        self._armed: dict[G, float] = {}
+        self._numbers = itertools.count()
+
+    def set(self, group: G, deadline: float | None) -> bool:
+        """Set or remove the group's deadline; whether there is a new one."""
+        if deadline is None:
+            self._armed.pop(group, None)
+        elif self._armed.get(group) != deadline:
+            self._armed[group] = deadline
+            heapq.heappush(self._heap, (deadline, next(self._numbers), group))
+            return True
+        return False
+
+    def armed(self) -> list[G]:
+        """All groups that have a deadline."""
+        return [*self._armed]
+
+    @property
+    def deadline(self) -> float:
+        """The earliest deadline; infinity when there is none."""
+        while self._heap and self._armed.get(self._heap[0][2]) != self._heap[0][0]:
+            heapq.heappop(self._heap)
+        return self._heap[0][0] if self._heap else float("inf")
+
+    def due(self, now: float) -> G | None:
+        """Remove and return the next group whose deadline has passed."""
+        if self.deadline > now:
+            return None
+        _, _, group = heapq.heappop(self._heap)
+        del self._armed[group]
+        return group
+
+
+class Outbox:
+    """Parts that wait for the end of the turn, by peer, in order.
+
+    Each peer is sent as few frames as possible.
+    """
+
+    def __init__(self, links: Links, frame_bytes_max: int) -> None:
+        self._links = links
+        self._frame_bytes_max = frame_bytes_max
+        self._parts: dict[str, list[Part]] = {}
+
+    def add(self, peer: str, part: Part) -> None:
+        """Queue a message for the peer."""
+        self._parts.setdefault(peer, []).append(part)
+
+    def flush(self) -> int:
+        """Send everything; returns how many frames the links dropped."""
+        parts, self._parts = self._parts, {}
+        dropped = 0
+        for peer, queued in parts.items():
+            for frame in self._frames(queued):
+                dropped += not self._links.send(peer, encode(frame))
+        return dropped
+
+    def _frames(self, parts: list[Part]) -> list[Frame]:
+        frames: list[Frame] = []
+        gathered: list[Part] = []
+        size = 0
+        for part in parts:
+            weight = _size_of(part)
+            if gathered and size + weight > self._frame_bytes_max:
+                frames.append(Frame(tuple(gathered)))
+                gathered, size = [], 0
+            gathered.append(part)
+            size += weight
+        return [*frames, Frame(tuple(gathered))]
+
+
+def _size_of(part: Part) -> int:
+    if isinstance(part, LedGroups):
+        return PART_BYTES * len(part.groups)
+    if not isinstance(part, Envelope):
+        return PART_BYTES
+    match part.message:
+        case Append(entries=entries):
+            return PART_BYTES + sum(len(entry.data) + 16 for entry in entries)
+        case SnapshotChunk(data=data):
+            return PART_BYTES + len(data)
+        case _:
+            return PART_BYTES
