@@ -6,11 +6,11 @@
 
 Parts: put, get, tls, append, tags, placement, lookup, endurance (needs root), rebuild. A line for
 each measurement, medians of what was repeated; the last line is one JSON object, with null for what
-was not measured. The client and all daemons share this machine, so CPU seconds tell more than wall
-times do, and a busy machine shows in both: the load is told at the beginning and at the end, with
-the CPU seconds of a known piece of Python. A virtual machine pays once for every page of memory
-that it never used before (2 CPU seconds per GiB were seen), so as much page cache as the blob will
-need is used, and given back, beforehand.
+was not measured. The client and all daemons share this machine, so CPU seconds say more than wall
+times do, and a busy machine shows in both: the load is printed at the beginning and at the end,
+with the CPU seconds of a fixed Python workload. A virtual machine pays once for every page of
+memory that it never used before (2 CPU seconds per GiB were seen), so the page cache that the blob
+will need is filled and released beforehand.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ def measure_fsync(root: Path) -> Figures:
 
 
 def use_memory(path: Path, size: int) -> None:
-    """Let the page cache grow by that much and shrink again; see the top of this file."""
+    """Grow the page cache by that amount and release it; see the top of this file."""
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     with path.open("wb") as file:
         for _ in range(min(size, memory // 2) // MIB):
@@ -104,7 +104,7 @@ def use_memory(path: Path, size: int) -> None:
 
 
 def random_file(path: Path, size: int) -> Path:
-    """A file that no zero-run or repeated block makes easier than real data."""
+    """A file without runs of zeros or repeated blocks, which would be easier than real data."""
     rng = random.Random(size)
     with path.open("wb") as file:
         for _ in range(size // MIB):
@@ -113,7 +113,7 @@ def random_file(path: Path, size: int) -> Path:
 
 
 def make_new(path: Path) -> None:
-    """Change the beginning of a file, so that nobody holds it yet."""
+    """Change the beginning of a file, so that no node has it yet."""
     with path.open("r+b") as file:
         file.write(os.urandom(READ_BYTES))
 
@@ -180,7 +180,7 @@ def measure_get(
 
 @contextmanager
 def tls_node(root: Path) -> Iterator[tuple[DaemonProcess, Cluster]]:
-    """A node of its own that listens on all addresses, and so serves clients with TLS."""
+    """A separate node that listens on all addresses, and so serves clients with TLS."""
     peer, port = free_ports(HOST, 2)
     options = ("--advertise", f"{HOST}:{peer}", "--http", f"0.0.0.0:{port}")
     node = DaemonProcess(root, "tls", options)
@@ -242,7 +242,7 @@ def measure_loss(root: Path, megabytes: int) -> Figures:
 
 
 def merge(into: Figures, found: Figures) -> None:
-    """Add figures: of some the sum counts, of the growth of memory the largest."""
+    """Add figures: some are summed, and for memory growth the maximum is kept."""
     for key, value in found.items():
         known = into.get(key)
         if known is not None and value is not None and key in (*SUMMED, *LARGEST):
@@ -299,7 +299,7 @@ def measure(parts: list[str], options: argparse.Namespace) -> Figures:
 
 
 def main() -> None:
-    """Measure, and say so."""
+    """Measure and print the results."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     parser.add_argument("--only", default=",".join(PARTS), help="comma-separated parts")
     parser.add_argument("--repeat", type=int, default=3, help="measurements of which the median")

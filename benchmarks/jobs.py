@@ -1,22 +1,23 @@
-"""Jobs beside the same work on Ray, Dask, Spark and in a plain Python loop.
+"""Jobs compared with the same work on Ray, Dask, Spark and in a plain Python loop.
 
     make bench NAME=jobs                                  all of it, about ten minutes
     make bench NAME=jobs ARGS="--size 0.1 --rounds 1"     a quick look
     make bench NAME=jobs ARGS="--only sort,join --peers ray"
 
-Every system runs in a process of its own, with two workers on this machine; peerdisco has three
-daemons. They take turns, work by work, and their results must be equal. What counts is the CPU time
-of all processes of a system, from the call to the result and until the system is quiet again.
-Inputs are generated; those of peerdisco are in its storage before anything is measured.
+Every system runs in its own process, with two workers on this machine; peerdisco has three
+daemons. They take turns, workload by workload, and their results must be equal. What counts is the
+CPU time of all processes of a system, from the call to the result and until the system is quiet
+again. Inputs are generated; those of peerdisco are in its storage before anything is measured.
 
-The last line is one JSON object. For each work, `..._x_loop` is our CPU time over that of the loop,
-and `..._x_peer` over that of the best peer; null where nothing was measured. `worker_mb_500` is the
-peak memory of a worker process that counts the words of 500 MB with the README's program.
+The last line is one JSON object. For each workload, `..._x_loop` is our CPU time over that of the
+loop, and `..._x_peer` over that of the best peer; null where nothing was measured. `worker_mb_500`
+is the peak memory of a worker process that counts the words of 500 MB with the README's program.
 
 The peers are installed in `.venv/peers` at the first run; Spark needs Java. A peer that fails at a
-work, or exceeds `--limit`, loses that figure and is started again for the next work.
+workload, or exceeds `--limit`, loses that figure and is started again for the next workload.
 
-Ray tries public addresses to learn its own. Once the peers are installed, this keeps it in:
+Ray tries public addresses to learn its own. Once the peers are installed, this isolates it from the
+network:
 
     unshare -n sh -c 'ip link set lo up; make bench NAME=jobs'
 """
@@ -51,18 +52,18 @@ WORKS = {
     "join": "join",
     "pagerank": "pagerank",
 }
-"""The works, and the loop's name for each."""
+"""The workloads, and the loop's name for each."""
 MEMORY, COLUMNS = "memory", "columns"
 Costs = dict[str, dict[str, list[float]]]
-"""CPU seconds of each run, by work and system."""
+"""CPU seconds of each run, by workload and system."""
 
 
 def compare(
     folder: Path, works: Sequence[str], others: Sequence[str], rounds: int, limit_s: float
 ) -> Costs:
-    """Let all systems do all works in turn.
+    """Run every workload on all systems in turn.
 
-    Raises SystemFailed, unless it is a peer that fails: that one is not asked for the work again.
+    Raises SystemFailed, unless it is a peer that fails: that one does not get that workload again.
     """
     costs: Costs = defaultdict(lambda: defaultdict(list))
     failed: set[tuple[str, str]] = set()
@@ -93,7 +94,7 @@ def compare(
 
 
 def _checked(system: System, work: str, expected: Sequence[float]) -> dict[str, Any]:
-    """What a system answers. Raises SystemFailed, also for another result than an expected one."""
+    """A system's response. Raises SystemFailed, also if the result is not the expected one."""
     answer = system.do(work if work in system.works() else WORKS[work])
     if expected and not equal(expected, answer["summary"]):
         raise SystemFailed(f"{system.name}: its result of {work} is not that of the loop")
@@ -108,7 +109,7 @@ def equal(one: Sequence[float], other: Sequence[float]) -> bool:
 
 
 def ratios(costs: Costs) -> dict[str, float | None]:
-    """Our cost of each work over that of the loop and of the best peer."""
+    """Our cost of each workload over that of the loop and of the best peer."""
     figures: dict[str, float | None] = {}
     for work in WORKS:
         median = {name: statistics.median(some) for name, some in costs.get(work, {}).items()}
@@ -121,7 +122,7 @@ def ratios(costs: Costs) -> dict[str, float | None]:
 
 
 def main() -> None:
-    """Measure, and say so."""
+    """Measure and print the results."""
     parts = [*WORKS, MEMORY, COLUMNS]
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter

@@ -73,7 +73,7 @@ class Cluster:
         self.nodes[number].answer()
 
     def settle(self, prefix: str, groups: int) -> int:
-        """Wait until all nodes agree and have everything; returns who leads (of one group)."""
+        """Wait until all nodes agree and have everything; returns the leader of one group."""
         deadline = time.monotonic() + FAILOVER_TIMEOUT_S
         while time.monotonic() < deadline:
             views = ask_all(self.nodes, "leads", prefix=prefix)
@@ -182,7 +182,7 @@ def fail_over(root: Path, kills: int) -> dict[str, float]:
 
 
 def first_commit(survivors: list[Child]) -> float:
-    """When the first survivor had committed; the other is let off."""
+    """When the first survivor had committed; the other stops waiting."""
     for node in itertools.cycle(survivors):
         answer = node.poll(0.005)
         if answer is None:
@@ -199,7 +199,7 @@ def first_commit(survivors: list[Child]) -> float:
 
 
 def idle(root: Path, seconds: float) -> dict[str, float]:
-    """A thousand groups of three that nobody talks to."""
+    """A thousand groups of three without any traffic."""
     with cluster(root) as ours:
         before = ask_all(ours.nodes, "usage")
         began = time.monotonic()
@@ -223,7 +223,7 @@ def idle(root: Path, seconds: float) -> dict[str, float]:
 
 
 def pysyncobj(root: Path, seconds: float, *, synced: bool) -> float:
-    """Proposals a second of PySyncObj with 256 outstanding on its leader."""
+    """Proposals per second of PySyncObj with 256 outstanding on its leader."""
     directory = Path(tempfile.mkdtemp(dir=root))
     addresses = [f"127.0.0.1:{port}" for port in free_ports(NODES)]
     nodes = []

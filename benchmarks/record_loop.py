@@ -38,7 +38,7 @@ def map(line, params):  # type: ignore[no-untyped-def]  # noqa: A001 - the seed 
         yield word, 1
 
 
-def reduce(iter, params):  # type: ignore[no-untyped-def]  # noqa: A002 - likewise
+def reduce(iter, params):  # type: ignore[no-untyped-def]  # noqa: A002 - the seed program, as users write it
     from peerdisco.util import kvgroup
 
     for word, counts in kvgroup(sorted(iter)):

@@ -1,11 +1,11 @@
-"""How far peerdisco grows, and what small work costs.
+"""How far peerdisco scales, and what small work costs.
 
     make bench NAME=scale                               all parts
     make bench NAME=scale ARGS="--only big_job,..."     some of them
 
 A part is a file in `scale_parts/`: its function `measure` takes nothing and returns its keys with
-their figures. Each part runs in a process of its own, alone on the machine. The last line is one
-JSON object with all keys. `reference_s` tells how quick the machine was before and after.
+their figures. Each part runs in its own process, alone on the machine. The last line is one
+JSON object with all keys. `reference_s` shows how fast the machine was before and after.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def run(part: str) -> dict[str, object]:
 
 
 def main() -> None:
-    """Measure, and say so."""
+    """Measure and print the results."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

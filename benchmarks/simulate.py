@@ -3,10 +3,10 @@
     make bench NAME=simulate                       all of it (about twenty minutes on two cores)
     make bench NAME=simulate ARGS="--quick"        a few seeds, two of the planted bugs
 
-Speeds are per CPU-second of one core, because machines are noisy; still a busy neighbour takes
-half of them away, through the caches, so the load is told with them, and how long a known piece of
-Python took before and after (`reference_s`). Every line tells what was measured; the last one is
-one JSON object.
+Speeds are per CPU-second of one core, because machines are noisy; a busy neighbour can still halve
+them through the shared caches. So the load is printed too, with the time of a fixed Python workload
+before and after (`reference_s`). Every line says what was measured; the last one is one JSON
+object.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ def measure_campaign(seeds: int) -> dict[str, object]:
 
 
 def measure_planted(bugs: int) -> dict[str, object]:
-    """How many of so many planted bugs are found, and the most seeds that one took."""
+    """How many planted bugs are found, and the most seeds that one took."""
     found = []
     for bug in itertools.islice(BUGS.values(), bugs):
         found.append(search(bug, processes=processors(), seeds_max=SEEDS_MAX))

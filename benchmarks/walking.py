@@ -3,7 +3,7 @@
     make bench NAME=walking              all of it (the demo 20 times)
     make bench NAME=walking ARGS="--demos 3"
 
-Every line tells what was measured; the last one is one JSON object. Wall times depend on what else
+Every line says what was measured; the last one is one JSON object. Wall times depend on what else
 the machine does: repeat before you rely on one.
 """
 
@@ -33,7 +33,7 @@ CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def measure_demos(runs: int) -> dict[str, object]:
-    """The demo, with another text order each time it could matter: it is the same text."""
+    """Run the demo repeatedly, on the same text."""
     reports, seconds = [], []
     for number in range(runs):
         began = time.monotonic()
@@ -108,7 +108,7 @@ def _trivial_jobs(peers: str) -> dict[str, object]:
 
 
 def _resident_mb(pid: int) -> float:
-    """Resident memory of a daemon itself; its warm workers are processes of their own."""
+    """Resident memory of a daemon itself; its warm workers are separate processes."""
     pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
     return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
 

@@ -1,4 +1,4 @@
-"""Which photos show the same? Finds copies of another size or brightness by a fingerprint.
+"""Which photos are duplicates? A fingerprint finds copies of a different size or brightness.
 
 Each photo is one entry, with its name and content. These are in the plain format PGM; for others
 there is Pillow: `Image.open(io.BytesIO(content))`.
@@ -15,14 +15,14 @@ from peerdisco.functions import file_reader
 from peerdisco.util import kvgroup
 
 GRID = 4
-"""A fingerprint tells of so many fields in each direction whether they are light or dark."""
+"""A fingerprint is a grid with this many cells per side, each either light or dark."""
 
 COPIES = {"original": (128, 1.0), "small": (32, 1.0), "dark": (64, 0.6)}
-"""Their sizes in pixels and how light they are."""
+"""Their sizes in pixels and their brightness."""
 
 
 def make_photos(folder: Path, scenes: int) -> None:
-    """Some scenes of light and dark fields, three photos of each."""
+    """Some scenes of light and dark cells, three photos of each."""
     chance = random.Random(8)
     for scene in range(scenes):
         fields = chance.sample([50, 200] * (GRID * GRID // 2), GRID * GRID)

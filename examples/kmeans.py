@@ -17,7 +17,7 @@ from peerdisco.util import kvgroup
 
 PLACES = [(2.0, 3.0), (8.0, 1.0), (5.0, 9.0)]
 CLOSE = 0.01
-"""When no centre moves further than this, they have arrived."""
+"""When no centre moves further than this, they have converged."""
 
 Point = tuple[float, float]
 
@@ -43,7 +43,7 @@ def average(records: Iterable[Any], params: Params) -> Iterator[tuple[int, tuple
 
 
 def group(centres: list[Point]) -> dict[int, tuple[int, Point]]:
-    """How many points are nearest to each centre, and what lies in the middle of them."""
+    """How many points are nearest to each centre, and their mean."""
     job = Job("kmeans").run(
         input=["tag://kmeans:points"],
         map=assign,

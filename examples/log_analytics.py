@@ -16,13 +16,13 @@ from peerdisco import Job, result_iterator
 from peerdisco.util import kvgroup
 
 PAGES = {"/": 20, "/search": 180, "/cart": 60, "/pay": 90}
-"""Their usual response times in milliseconds."""
+"""Their typical response times in milliseconds."""
 
 LINE = re.compile(r'\S+ \[(?P<time>.+?)\] "GET (?P<page>\S+)" (?P<status>\d+) (?P<ms>\d+)')
 
 
 def make_log(path: Path, count: int) -> None:
-    """A day on which /pay fails often between 14 and 15 o'clock."""
+    """A day on which /pay fails often between 14:00 and 15:00."""
     chance = random.Random(2)
     with path.open("w") as log:
         for number in range(count):

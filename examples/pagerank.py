@@ -1,7 +1,8 @@
 """PageRank: a page is important if important pages link to it.
 
-Each round is a stage of one job, with a task for each part of the pages. Little travels: the links
-of a part stay together as one record, and what pages give to another is added up before it leaves.
+Each round is a stage of one job, with a task for each part of the pages. Little data moves: the
+links of a part stay together as one record, and what pages give to another is added up before it
+leaves.
 """
 
 import random
@@ -19,7 +20,7 @@ PAGES = 200
 PARTS = 4
 ROUNDS = 8
 DAMPING = 0.85
-"""So often a reader follows a link; else they go to any page."""
+"""The probability that a reader follows a link instead of jumping to a random page."""
 
 Links = dict[str, list[str]]
 Ranks = dict[str, float]
@@ -57,7 +58,7 @@ def write(interface: Any, state: None, part: int, records: Iterable[Any]) -> Non
 
 
 def spread(interface: Any, part: int, links: Links, ranks: Ranks) -> None:
-    """A part keeps its links, and each page divides its rank among the pages behind them."""
+    """A part keeps its links, and each page divides its rank among the pages it links to."""
     interface.output(part).add("links", links)
     given: Ranks = defaultdict(float)
     for page, targets in links.items():

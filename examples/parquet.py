@@ -19,7 +19,7 @@ CITIES = ["Oslo", "Zürich", "Kyoto"]
 
 
 def make_tables(folder: Path, customers: int, orders: int) -> None:
-    """Every tenth customer has not said where he lives."""
+    """Every tenth customer has no known city."""
     chance = random.Random(1)
     names = [f"customer {number}" for number in range(customers)]
     cities = [None if number % 10 == 0 else chance.choice(CITIES) for number in range(customers)]

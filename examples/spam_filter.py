@@ -23,7 +23,7 @@ COMMON = ["hello", "please", "today", "you", "the", "new", "offer", "free", "fri
 
 
 def make_messages(path: Path, count: int, seed: int) -> None:
-    """Each line has a label and a text. Most words of it say nothing, and a few mislead."""
+    """Each line has a label and a text. Most of its words are neutral, and a few are misleading."""
     chance = random.Random(seed)
     with path.open("w") as file:
         for _ in range(count):
@@ -46,7 +46,7 @@ def judge(line: str, model: Params) -> Iterator[tuple[tuple[str, str], int]]:
 
 
 def learn(counts: dict[tuple[str, str], int]) -> dict[str, float]:
-    """How strongly each word speaks for spam; negative numbers speak for ham."""
+    """How strongly each word indicates spam; negative numbers indicate ham."""
     totals = Counter[str]()
     for (label, _), count in counts.items():
         totals[label] += count

@@ -1,4 +1,4 @@
-"""What a process and everything that it has started use, as Linux counts it."""
+"""The resource usage of a process and its descendants, as Linux reports it."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ def tree_cpu_s(root: int) -> float:
 
 
 def descendants(root: int) -> list[int]:
-    """The processes below one."""
+    """The descendants of a process."""
     return _tree(root, _ticks_by_process())[1:]
 
 
 def peak_mb(process: int) -> float:
-    """The most memory that a process has had resident, in MB; 0 when it has ended."""
+    """The peak resident memory of a process, in MB; 0 if it has exited."""
     try:
         status = Path(f"/proc/{process}/status").read_text()
     except OSError:

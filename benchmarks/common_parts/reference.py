@@ -1,7 +1,7 @@
-"""How quick this machine is at the moment: a known piece of Python, timed beside every benchmark.
+"""The current speed of this machine: a fixed Python workload, timed with every benchmark.
 
-Virtual machines of one kind differ by a factor of three, and the same one does from day to day.
-CPU-seconds of two runs can be compared after each was divided by its `reference_s`.
+Virtual machines of one kind differ by a factor of three, and so does the same machine from day to
+day. CPU-seconds of two runs can be compared after each was divided by its `reference_s`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class _Event:
 
 
 def _round() -> float:
-    """Objects, calls, a heap, a dict and CBOR, as in a play of the simulator."""
+    """Objects, calls, a heap, a dict and CBOR, as in a run of the simulator."""
     began = time.process_time()
     heap: list[tuple[int, int, _Event]] = []
     seen: dict[int, int] = {}
@@ -43,5 +43,5 @@ def _round() -> float:
 
 
 def reference_s() -> float:
-    """CPU-seconds of the known piece: the median of a few rounds."""
+    """CPU-seconds of the fixed workload: the median of a few rounds."""
     return round(statistics.median(_round() for _ in range(ROUNDS)), 3)

@@ -62,7 +62,7 @@ def cpu_of_all(nodes: list[DaemonProcess]) -> tuple[float, float]:
 
 
 def each_ms(before: tuple[float, float], nodes: list[DaemonProcess], count: int) -> str:
-    """CPU of the daemons and of this client for each of so many operations."""
+    """CPU of the daemons and of this client per operation."""
     daemons_ms, client_ms = (
         1000 * (now - was) / max(1, count)
         for now, was in zip(cpu_of_all(nodes), before, strict=True)
@@ -113,7 +113,7 @@ def append_to(name: str) -> Append:
 
 
 def compare(cluster: Cluster, acked: dict[str, list[tuple[int, int]]]) -> Figures:
-    """What was acknowledged with what is there."""
+    """Compare the acknowledged appends with the stored ones."""
     lost = doubled = 0
     for tag, sent in acked.items():
         found = [urls[0] for urls in cluster.tag(tag).urls]

@@ -1,4 +1,4 @@
-"""What all parts share: figures, clients, and saying what was measured."""
+"""What all parts share: figures, clients, and printing measurements."""
 
 from __future__ import annotations
 

@@ -1,11 +1,12 @@
-"""Appends while everything goes wrong: real daemons, each with a network of its own (needs root).
+"""Appends while everything goes wrong: real daemons, each in its own network namespace (needs
+root).
 
 Many clients append to many tags, and read them, each one operation at a time. Meanwhile daemons
 are killed and started again, minorities are cut off in both directions or in one, a node joins,
-and nodes are drained and taken back, which are changes of the layout's epoch. When enough appends
+and nodes are drained and added back, which changes the layout's epoch. When enough appends
 were acknowledged everything is healed, and every tag's history is judged: nothing acknowledged may
-be missing, nothing may be there twice, and what each client saw must agree with one order, and that
-with the clock. The harness is that of `peerdisco simulate real`.
+be missing, nothing may be there twice, and what each client saw must agree with one order, which
+must agree with real time. The harness is that of `peerdisco simulate real`.
 """
 
 from __future__ import annotations
@@ -50,19 +51,17 @@ class _Tag:
 
 @dataclass(slots=True)
 class Endured:
-    """What came of it.
+    """The results of a run.
 
     Attributes:
-        acked: Appends that were acknowledged.
-        unknown: Appends that brought no answer.
-        reads: Answered.
+        unknown: Appends without a response.
+        reads: Reads with a response.
         lost: Acknowledged, and not there.
-        doubled: There more often than once.
+        doubled: Stored more than once.
         wrong: Tags whose history is not linearizable, with the reason.
-        faults: Inflicted, by kind.
-        tags: Whose histories were judged.
+        faults: Injected, by kind.
+        tags: The number of histories that were checked.
         epochs: Changes of the layout.
-        seconds: Of appending.
     """
 
     acked: int = 0
@@ -78,7 +77,7 @@ class Endured:
 
 
 def endure(appends: int, seed: int, say: Say) -> Endured | None:
-    """Have so many appends acknowledged under faults; None where networks cannot be cut."""
+    """Append under faults until enough are acknowledged; None where networks cannot be cut."""
     abilities = find_abilities()
     if abilities.no_network:
         say(f"endurance: left out, since networks cannot be cut here: {abilities.no_network}")
@@ -139,7 +138,7 @@ class _Storm:
                 self._append_once(rest, tag, f"raw://{client}-{number}")
 
     def _draw_tag(self, draws: random.Random) -> _Tag:
-        """One of a few tags; those that had enough appends make room for new ones."""
+        """One of a few tags; those that had enough appends are replaced by new ones."""
         with self._lock:
             self._open = [tag for tag in self._open if len(tag.appends) < APPENDS_PER_TAG]
             while len(self._open) < TAGS_AT_A_TIME:
@@ -154,7 +153,7 @@ class _Storm:
             rest.append(tag.name, [[value]], brief=True)
             end = time.monotonic()
         except PeerdiscoError:
-            pass  # nobody knows
+            pass  # the outcome is unknown
         with self._lock:
             tag.appends.append(Append(call, end, (value,)))
             self._endured.acked += end != NEVER
@@ -170,7 +169,7 @@ class _Storm:
             tag.reads.append(Read(call, time.monotonic(), values))
             self._endured.reads += 1
 
-    # -- what befalls them --------------------------------------------------------------------
+    # -- faults -------------------------------------------------------------------------------
 
     def _torment(self, rest: Cluster) -> None:
         """One fault after the other until enough appends are acknowledged."""
@@ -188,12 +187,12 @@ class _Storm:
             time.sleep(self._draws.uniform(*GAP_S))
 
     def _change_layout(self, rest: Cluster, drained: str) -> str:
-        """Take back what was drained, else drain a node; who is drained now."""
+        """Add the drained node back, or else drain one; return the node that is drained now."""
         action = LayoutAction.ADD if drained else LayoutAction.DRAIN
         node = drained or self._draws.choice(list(self._cluster.daemons)[:NODES])
         try:
             rest.change_layout(LayoutRequest(action=action, node=node))
-        except PeerdiscoError:  # too many handovers are under way, or nobody answers
+        except PeerdiscoError:  # too many handovers are under way, or no node responds
             self._endured.faults[f"refused {action}"] += 1
             return drained
         self._endured.faults[str(action)] += 1
@@ -243,7 +242,7 @@ class _Storm:
         rest = self._cluster.rest()
         _wait(lambda: all(node.alive for node in rest.layout().nodes) and not rest.layout().moving)
 
-    # -- what is said of it -------------------------------------------------------------------
+    # -- checks -------------------------------------------------------------------------------
 
     def _judge(self, rest: Cluster, tag: _Tag) -> None:
         if not tag.appends:

@@ -1,4 +1,4 @@
-"""Kademlia lookups at scale in virtual time: N tables that answer each other, some of them dead."""
+"""Kademlia lookups at scale in virtual time: N tables that query each other, some of them dead."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ TRUE_NEAREST = 3
 
 
 class Network:
-    """Tables of so many nodes, filled by joining one after the other."""
+    """The routing tables of all nodes, filled by joining one after the other."""
 
     def __init__(self, size: int, seed: int) -> None:
         self._rng = random.Random(seed)

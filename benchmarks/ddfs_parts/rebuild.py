@@ -1,8 +1,8 @@
-"""Losing one of ten nodes on real processes: how fast its copies are made anew, and by whom.
+"""Losing one of ten nodes on real processes: how fast its copies are rebuilt, and by whom.
 
-All ten share this machine's disk and cores, so the bound is what the disk takes in synced writes of
-files of the same size, measured in the same run. Who took part is read from `/proc/PID/io`, which
-counts what a process read from and wrote to files, and not its network.
+All ten share this machine's disk and cores, so the bound is the disk's throughput for synced writes
+of files of the same size, measured in the same run. Who took part is read from `/proc/PID/io`,
+which counts what a process read from and wrote to files, and not its network.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ REPLICAS = 3
 UPLOADS, DISK_WRITERS = 4, 8
 TOOK_PART_BYTES = 1 << 20
 POLL_S = 0.5
-"""Each look lets every node count its copies, which costs what is measured."""
+"""Each poll makes every node count its copies, which disturbs the measurement."""
 REBUILD_S_MAX = 600.0
 
 Connect = Callable[[str], Cluster]
@@ -33,12 +33,12 @@ Say = Callable[[str], None]
 
 @dataclass(frozen=True, slots=True)
 class Rebuilt:
-    """What came of it.
+    """The results of a rebuild.
 
     Attributes:
-        mb_s: Bytes that were copied, by time.
+        mb_s: The rate at which bytes were copied.
         peers: Of the survivors, how many sent or received.
-        disk_mb_s: What the disk takes in synced files of that size.
+        disk_mb_s: The disk's throughput for synced files of the same size.
     """
 
     mb_s: float
@@ -49,7 +49,7 @@ class Rebuilt:
 def measure_rebuild(
     nodes: Sequence[DaemonProcess], connect: Connect, blobs: int, size: int, say: Say
 ) -> Rebuilt:
-    """Fill ten nodes, kill one, send it away, and wait until all has its copies again."""
+    """Fill ten nodes, kill one, remove it, and wait until all blobs are fully replicated."""
     disk_mb_s = _disk_mb_s(nodes[0].root.parent, size)
     cluster = connect(nodes[0].http)
     _wait(lambda: len(cluster.layout().nodes) == NODES and not cluster.layout().moving)

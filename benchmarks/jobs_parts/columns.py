@@ -1,4 +1,4 @@
-"""Jobs on whole tables beside polars alone: a group-by and a join over Parquet.
+"""Jobs on whole tables compared with polars alone: a group-by and a join over Parquet.
 
 Both read the same files, and their results must be equal. The functions of the jobs use polars
 too, and once more pyarrow; they add up each file before its rows travel. Loading libraries and
@@ -22,14 +22,14 @@ PARTS = 8
 WORKS = ("groupby", "join")
 LIBRARIES = ("numpy", "polars", "pyarrow")
 JOBS = {"polars_jobs": "columns", "arrow_jobs": "columns_arrow"}
-"""Our systems, and how the keys of their figures begin."""
+"""Our systems, and the prefixes of their figures' keys."""
 KEYS = [f"{key}_{work}_x_polars" for key in JOBS.values() for work in WORKS]
 
 
 def measure(folder: Path, size: float, rounds: int, limit_s: float) -> dict[str, float | None]:
     """Our CPU time over that of polars; nothing where a library is missing or polars fails.
 
-    Raises SystemFailed if a job fails or has another result.
+    Raises SystemFailed if a job fails or has a different result.
     """
     if any(find_spec(name) is None for name in LIBRARIES):
         print(f"without tables: .venv/bin/python -m pip install {' '.join(LIBRARIES)}", flush=True)

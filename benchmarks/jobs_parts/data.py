@@ -10,7 +10,7 @@ from itertools import accumulate
 from pathlib import Path
 
 PARTS = 4
-"""Each input is in so many files."""
+"""The number of files of each input."""
 
 WORDS, VOCABULARY = 8_700_000, 200_000
 """50 MB."""
@@ -22,7 +22,7 @@ SALES, PRODUCTS, CATEGORIES = 2_000_000, 100_000, 1000
 
 
 def make_once(folder: Path, write: Callable[[Path, float], None], size: float) -> None:
-    """Write a folder of inputs unless it is there. An interrupted run leaves no half of one."""
+    """Write a folder of inputs unless it is there. An interrupted run leaves no partial folder."""
     if not folder.exists():
         unfinished = folder.with_name(f"{folder.name}-unfinished")
         shutil.rmtree(unfinished, ignore_errors=True)

@@ -1,4 +1,4 @@
-"""The interpreter of the systems that peerdisco is compared with, in an environment of its own."""
+"""The interpreter of the systems that peerdisco is compared with, in a separate environment."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PACKAGES = {"ray": "ray", "dask": "distributed", "spark": "pyspark"}
 
 
 def python() -> Path:
-    """The interpreter, with the group's packages installed when it is first asked for.
+    """The interpreter, with the group's packages installed on first use.
 
     What cannot be installed for this Python or without a network is left out.
     """
@@ -35,7 +35,7 @@ def python() -> Path:
 
 
 def why_not(system: str) -> str:
-    """What keeps a peer from running; empty when nothing does."""
+    """Why a peer cannot run; empty if it can."""
     if system == "spark" and shutil.which("java") is None:
         return "there is no Java"
     command = [python(), "-c", f"import {PACKAGES[system]}"]

@@ -21,7 +21,7 @@ def words(line: str, params: Any = None) -> Iterator[tuple[str, int]]:
 
 
 def hits(line: str, params: Any = None) -> Iterator[tuple[str, int]]:
-    """How many bytes an address has got, and that a page was visited."""
+    """How many bytes an address has received, and that a page was visited."""
     fields = line.split(" ")
     yield fields[0], int(fields[9])
     yield fields[6], 1
@@ -65,7 +65,7 @@ def trade(line: str, params: Any = None) -> Iterator[tuple[int, tuple[int, Any]]
 
 
 def join(records: Iterable[tuple[int, tuple[int, Any]]], params: Any = None) -> dict[str, int]:
-    """What the products of each category have brought in."""
+    """The revenue of each category."""
     categories: dict[int, str] = {}
     sales = []
     for product, (kind, value) in records:
@@ -114,7 +114,7 @@ def ranked(pages: Iterable[int], given: Mapping[int, float]) -> dict[int, float]
 
 
 def summary(result: Mapping[Any, Any] | Iterable[bytes]) -> list[float]:
-    """A few numbers that tell results apart. Raises ValueError for lines that are not sorted."""
+    """A few numbers that distinguish results. Raises ValueError for lines that are not sorted."""
     if isinstance(result, Mapping):
         checks = (crc32(str(key).encode()) * value for key, value in result.items())
         return [len(result), sum(result.values()), sum(checks)]

@@ -1,9 +1,10 @@
-"""One system in a process of its own, which does one work after the other.
+"""One system in its own process, which runs one workload after the other.
 
     python -m jobs_parts.session SYSTEM DATA < NAMES
 
-Each line of its input names a work, and gets an answer in JSON: the CPU seconds of this process and
-of all that it has started, and a summary of the result. With an empty name it only becomes ready.
+Each line of its input names a workload, and gets a JSON response: the CPU seconds of this process
+and of all that it has started, and a summary of the result. With an empty name it only becomes
+ready.
 
 Peers run in an interpreter without peerdisco, so this needs nothing but the standard library.
 """
@@ -31,9 +32,9 @@ SETTLE_S_MAX = 10.0
 
 
 def main(system: str, data: str) -> None:
-    """Answer until the input ends."""
+    """Respond until the input ends."""
     answers = os.fdopen(os.dup(1), "w", buffering=1)
-    os.dup2(2, 1)  # whatever the system prints is no answer
+    os.dup2(2, 1)  # whatever the system prints is not a response
     with importlib.import_module(f"jobs_parts.systems.{system}").session(Path(data)) as works:
         _settle()
         for line in sys.stdin:
@@ -55,7 +56,7 @@ def _do(works: Mapping[str, Work], name: str) -> dict[str, Any]:
 
 
 def _settle() -> None:
-    """Wait until hardly anything goes on."""
+    """Wait until the system is almost idle."""
     deadline = time.monotonic() + SETTLE_S_MAX
     used = tree_cpu_s(os.getpid())
     while time.monotonic() < deadline:

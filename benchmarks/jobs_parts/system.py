@@ -1,7 +1,7 @@
 """The process of one system, as the benchmark sees it. `session.py` is what runs in it.
 
-Every wait has a limit. A process that fails is ended with all that it has started, and the next
-work gets a new one.
+Every wait has a limit. A process that fails is killed with its descendants, and the next workload
+gets a new one.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ START_S_MAX = 300.0
 WORK_S_MAX = 300.0
 END_S_MAX = 30.0
 FAILED_STARTS_MAX = 3
-"""A system that did not start so often in a row is given up."""
+"""A system is abandoned after this many consecutive failures to start."""
 
 ENVIRONMENT = {
     "PYTHONPATH": str(Path(__file__).parents[1]),
@@ -34,7 +34,7 @@ ENVIRONMENT = {
 
 
 class SystemFailed(Exception):
-    """A system cannot do a work; the message has what it said."""
+    """A system cannot run a workload; the message contains its output."""
 
 
 class System:
@@ -46,7 +46,7 @@ class System:
         self._work_s_max = work_s_max
         self._process: subprocess.Popen[str] | None = None
         self._works: list[str] = []
-        # What a killed process leaves goes with this. Ray's sockets need a short path.
+        # Files that a killed process leaves are removed with this. Ray's sockets need a short path.
         self._scratch = TemporaryDirectory(
             dir="/tmp" if name == "ray" else None, ignore_cleanup_errors=True
         )
@@ -65,7 +65,7 @@ class System:
         return self._works
 
     def do(self, work: str) -> dict[str, Any]:
-        """The cost and the summary of a work. Raises SystemFailed."""
+        """The cost and the summary of a workload. Raises SystemFailed."""
         self.works()
         return self._ask(work, self._work_s_max)
 

@@ -1,6 +1,6 @@
-"""The works as graphs of tasks, for systems that run these: Ray and Dask.
+"""The workloads as graphs of tasks, for systems that run these: Ray and Dask.
 
-Tasks cut their records into parts with plain loops; a task for each part goes on with them.
+Tasks cut their records into parts with plain loops; a task for each part processes them further.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Graph(Protocol):
     """A system that runs tasks."""
 
     def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Start a task; a reference to its result, which other tasks can take for an argument."""
+        """Start a task; a reference to its result, which other tasks can take as an argument."""
 
     def split(self, function: Callable[..., Any], *arguments: Any) -> Sequence[Any]:
         """Start a task that returns a list of PARTS; a reference to each of them."""
@@ -34,7 +34,7 @@ class Graph(Protocol):
 
 
 def works(graph: Graph, data: Path, target: Path) -> Mapping[str, Work]:
-    """All works. Sorted lines go to files below `target`."""
+    """All workloads. Sorted lines go to files below `target`."""
 
     def count(cut: Callable[..., Any], function: Callable[..., Any], name: str) -> dict[Any, Any]:
         parts = [graph.split(cut, function, path) for path in files(data, name)]

@@ -12,7 +12,7 @@ from jobs_parts.systems.peerdisco import cluster, map, reduce  # noqa: A004 - th
 from peerdisco import DDFS, Job, TimedOut
 
 COPIES = 10
-"""Of the text for counting, which has 50 MB."""
+"""Copies of the word count's text, which has 50 MB."""
 
 SAMPLE_S = 0.1
 

@@ -1,4 +1,4 @@
-"""Child processes that are asked things in lines of JSON, and answer in lines of JSON."""
+"""Child processes that take requests and send responses as lines of JSON."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Answer = dict[str, Any]
 
 
 class Child:
-    """One node of a cluster under test, in a process of its own."""
+    """One node of a cluster under test, in its own process."""
 
     def __init__(self, program: Path, settings: Answer, log: Path, environment: dict[str, str]):
         with log.open("ab") as errors:
@@ -50,7 +50,7 @@ class Child:
         return found
 
     def poll(self, timeout_s: float) -> Answer | None:
-        """An answer that comes within that time, or None."""
+        """A response that arrives within the timeout, or None."""
         line = self._line(time.monotonic() + timeout_s)
         if line is None:
             return None
@@ -60,7 +60,7 @@ class Child:
         return found
 
     def kill(self) -> float:
-        """As kill -9; returns when."""
+        """Send SIGKILL; returns the time of the kill."""
         at = time.monotonic()
         self._process.send_signal(signal.SIGKILL)
         self._process.wait()

@@ -1,6 +1,6 @@
 """One node of the Raft benchmark: `Groups` over the real links, datagrams and store.
 
-What it is asked arrives on standard input, one JSON object a line; see the methods of `Node` whose
+Requests arrive on standard input, one JSON object per line; see the methods of `Node` whose
 names begin with `do_`. The end of standard input ends it.
 """
 
@@ -214,7 +214,7 @@ class Node:
         return {"committed_at": None}
 
     async def do_stand_down(self) -> dict[str, Any]:
-        """Wait for leadership no longer."""
+        """Stop waiting for leadership."""
         self.standing_down = True
         self.watched.set()
         return {}

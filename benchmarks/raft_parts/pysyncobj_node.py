@@ -2,7 +2,7 @@
 
 PySyncObj has no setting that syncs before it acknowledges. The synced variant flushes the journal's
 memory map whenever entries are added or removed, on the leader before it counts itself and on a
-follower before it answers, and syncs the file of term and vote: the promises that ours keeps too.
+follower before it responds, and syncs the file of term and vote: the same guarantees as ours.
 Removing and adding are calls for one entry each, so nothing can share a sync.
 """
 
@@ -107,7 +107,7 @@ def main() -> None:
     for line in sys.stdin:
         request = json.loads(line)
         if request["do"] == "leads":
-            leader = log._getLeader()  # noqa: SLF001 - it tells in no other way
+            leader = log._getLeader()  # noqa: SLF001 - it has no public way to report this
             answer = {"leads": leader is not None and leader.address == own}
         else:
             answer = load(log, request["window"], request["seconds"])

@@ -27,7 +27,7 @@ def three_nodes() -> Iterator[list[DaemonProcess]]:
 
 
 def peers_of(nodes: Sequence[DaemonProcess]) -> str:
-    """What a client is told of a cluster."""
+    """What a client needs to reach a cluster."""
     return ",".join(node.http for node in nodes)
 
 

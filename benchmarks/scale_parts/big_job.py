@@ -8,7 +8,7 @@ from peerdisco_sim.measure.meter import Meter
 
 
 def measure() -> dict[str, object]:
-    """Two machines without the job's log are killed at second 3. Ideal are 8 seconds."""
+    """Two machines without the job's log are killed at second 3. The ideal is 8 seconds."""
     measured = run(Plan(), Meter())
     for one in measured.slowest:
         print(f"{1000 * one.cost_s:8.1f} ms  {one.node:5} {one.name}", flush=True)

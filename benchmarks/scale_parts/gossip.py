@@ -5,8 +5,8 @@ The protocol cores of all nodes run in one process, in virtual time, over the si
 
 False deaths are measured as in the Lifeguard paper (arXiv 1707.00788, interval experiment): some of
 128 members are blocked again and again, all at the same time. What they send and receive then
-waits, while their timers go on. A death is false if its subject was never blocked, whichever node
-declares it. `SWIM` is the same protocol without Lifeguard's timeouts and local health.
+waits, while their timers keep running. A death is false if its subject was never blocked, whichever
+node declares it. `SWIM` is the same protocol without Lifeguard's timeouts and local health.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ def killed_s(seed: int, size: int, *, hint: bool) -> float:
 
 
 def paused(seed: int, size: int) -> int:
-    """How many views give up a node that pauses for a second."""
+    """How many views declare a node dead that pauses for a second."""
     world, names = _local(seed, size)
     world.stall(names[-1], 1.0)
     world.run(6.0)
@@ -102,7 +102,7 @@ def paused(seed: int, size: int) -> int:
 
 
 def false_deaths() -> dict[str, object]:
-    """Of healthy members, as a share of what SWIM declares; and both numbers."""
+    """False deaths as a share of those under plain SWIM, and both counts."""
     ours = sum(blocked(LAN, *cell) for cell in GRID)
     plain = sum(blocked(SWIM, *cell) for cell in GRID)
     return {
@@ -126,7 +126,7 @@ def blocked(config: GossipConfig, count: int, blocked_s: float, free_s: float) -
 
 
 def join_s(count: int) -> float:
-    """Until all nodes know each other that join through the first one at the same moment."""
+    """Until nodes that all join through the first one at the same moment know each other."""
     world = World(LAN)
     world.cluster(letters(count))
     while any(len(node.core.members) < count for node in world.nodes.values()):

@@ -15,7 +15,7 @@ JOBS = 300
 
 
 def measure() -> dict[str, object]:
-    """All are submitted within moments, and no node loses another's trust meanwhile."""
+    """All are submitted within moments, and no node suspects another meanwhile."""
     with three_nodes() as nodes:
         peers = peers_of(nodes)
         run_job(peers)

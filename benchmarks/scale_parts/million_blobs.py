@@ -1,4 +1,4 @@
-"""How long storage holds an event loop while it looks after a million blobs.
+"""How long storage blocks an event loop while it maintains a million blobs.
 
 Five nodes in this process, with their real stores and disks, have three copies of each blob. One
 tag names all of them. A garbage collection marks them and begins to sweep; then a machine is lost,
@@ -60,7 +60,7 @@ class Longest:
         self.found: list[tuple[float, str]] = []
 
     def install(self) -> None:
-        """From now on."""
+        """Start measuring."""
         run = asyncio.Handle._run  # noqa: SLF001 - asyncio offers nothing else
 
         def measured(handle: asyncio.Handle) -> None:

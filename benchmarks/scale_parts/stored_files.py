@@ -1,4 +1,4 @@
-"""The same bytes as many stored files and as few: what a file costs as such."""
+"""The same bytes as many stored files and as few: the overhead per file."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Whole clusters of the real daemon under seeded faults, in a world of their own."""
+"""Simulates whole clusters of the real daemon in virtual time, under seeded faults."""

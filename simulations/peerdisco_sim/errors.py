@@ -1,10 +1,10 @@
-"""What can go wrong with a simulation itself, as opposed to what it simulates."""
+"""Errors of the simulation itself, as opposed to failures of what it simulates."""
 
 from __future__ import annotations
 
 
 class EscapedSimulation(RuntimeError):
-    """Code inside the world reached for something that the world does not simulate.
+    """Code inside the world used something that the world does not simulate.
 
     The attempt is also recorded as a failure of the world, since the code that made it may
     swallow the exception. Nothing outside was touched.

@@ -5,9 +5,9 @@
         assert trial.facts()["job_s"] < 30
 
 The job is a `Job` class or object, a file, or a mapping of its functions. It runs once in this
-process and then, for every seed, on a simulated cluster whose nodes are killed, cut off and
-unplugged; any result that differs fails the test and names the seed. `--peerdisco-seed 17` repeats
-one seed, `--peerdisco-seeds 500` takes more of them than the tests ask for.
+process and then, for every seed, on a simulated cluster whose nodes are killed, partitioned and
+powered off; any result that differs fails the test and names the seed. `--peerdisco-seed 17`
+repeats one seed, `--peerdisco-seeds 500` overrides the number of seeds of each test.
 
 Registered as an entry point of pytest; nothing is imported before the fixture is used.
 """
@@ -31,7 +31,7 @@ SimulateJob = Callable[..., "Trial"]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Two options, to repeat one seed or to take more."""
+    """Add the options that repeat one seed and that set the number of seeds."""
     group = parser.getgroup("peerdisco", "jobs under simulated faults")
     group.addoption("--peerdisco-seed", type=int, help="run this seed only")
     group.addoption("--peerdisco-seeds", type=int, help="how many seeds instead of the tests' own")
@@ -45,11 +45,11 @@ def simulate_job(request: pytest.FixtureRequest) -> SimulateJob:
 
     - `job`: a Job class or object, a path, or a mapping of functions;
     - `input`: what it reads instead of its own `input`;
-    - `nodes`, `seeds`, `first_seed`: how big a cluster, and which faults;
+    - `nodes`, `seeds`, `first_seed`: the size of the cluster, and the seeds of its faults;
     - `duration_s`: how long each fault phase lasts, in virtual seconds;
-    - `processes`: how many clusters at a time, one unless told otherwise;
+    - `processes`: the number of clusters that run concurrently, 1 by default;
 
-    and returns the Trial, whose `facts()` tell what the failures cost.
+    and returns the Trial, whose `facts()` report what the failures cost.
     """
 
     def simulate(

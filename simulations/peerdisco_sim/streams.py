@@ -1,7 +1,7 @@
 """Named random streams: one per purpose, so that a new draw in one shifts no other.
 
 A stream is seeded by its name (`Random(str)` hashes it with SHA-512, whatever PYTHONHASHSEED
-is). The class of its own lets `ambient` tell our generators from those that libraries made.
+is). The subclass lets `network/ambient.py` distinguish our generators from those of libraries.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import random
 
 
 class Stream(random.Random):
-    """A random generator that belongs to the world and is never reseeded behind its back."""
+    """A random generator that belongs to the world and is never reseeded."""
 
 
 def stream(*names: object) -> Stream:

@@ -1,4 +1,4 @@
-"""Which code a seed belongs to: a seed changes its meaning with every change of the code."""
+"""The version of the code, which a seed needs: any change of the code changes its run."""
 
 from __future__ import annotations
 
@@ -22,11 +22,7 @@ def code_version() -> str:
 
 
 def commit_of(git: Path) -> str:
-    """What HEAD points to, "" when it cannot be told without git itself.
-
-    Args:
-        git: What is called `.git` at the top of a checkout.
-    """
+    """The commit of HEAD, given a checkout's `.git`; empty if only git itself could find it."""
     try:
         if git.is_file():  # a worktree or a submodule: its directory is elsewhere
             git = git.parent / git.read_text().removeprefix("gitdir: ").strip()
@@ -44,6 +40,6 @@ def commit_of(git: Path) -> str:
 
 
 def _packed(git: Path, name: str) -> str:
-    """The commit of a reference that `git gc` has put into one file with the others."""
+    """The commit of a reference in `packed-refs`, where `git gc` moves them."""
     lines = (line.split() for line in (git / "packed-refs").read_text().splitlines())
     return next((words[0] for words in lines if words[1:] == [name]), "")

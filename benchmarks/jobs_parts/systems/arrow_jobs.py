@@ -18,7 +18,7 @@ from peerdisco import Columns
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """See jobs_parts.session."""
+    """The workloads of this system, for `jobs_parts.session`."""
     with table_jobs(data, table_in) as run:
         yield {
             "groupby": lambda: checks(run("orders", map=by_customer, reduce=add_up)),
@@ -27,7 +27,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 
 def checks(sums: pa.Table) -> dict[str, int]:
-    """A few numbers that tell sums by customer apart."""
+    """A few numbers that distinguish sums by customer."""
     weighted = pc.sum(pc.multiply(sums["customer"], sums["amount"]))
     return {"customers": sums.num_rows, "checksum": weighted.as_py()}
 
@@ -69,6 +69,6 @@ def join(records: Any, params: Any) -> Iterator[Columns]:
 
 
 def sums(orders: pa.Table, key: str) -> pa.Table:
-    """What the orders of each key have brought in."""
+    """The revenue of each key's orders."""
     groups = orders.group_by(key, use_threads=False)
     return groups.aggregate([("amount", "sum")]).rename_columns([key, "amount"])

@@ -1,6 +1,7 @@
 """Dask's distributed scheduler, with two processes on this machine.
 
-Parts and results travel pickled: Dask's own way with large lists and dicts takes ten times as long.
+Parts and results travel pickled: Dask's own serialization of large lists and dicts takes ten times
+as long.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from jobs_parts.task_graphs import PARTS, works
 
 
 class _Dask:
-    """See jobs_parts.task_graphs.Graph."""
+    """A `task_graphs.Graph` on Dask."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -47,7 +48,7 @@ def _unpacked(function: Callable[..., Any], *arguments: Any) -> Any:
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """See jobs_parts.session."""
+    """The workloads of this system, for `jobs_parts.session`."""
     with (
         tempfile.TemporaryDirectory() as directory,
         LocalCluster(

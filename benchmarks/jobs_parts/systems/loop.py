@@ -1,4 +1,4 @@
-"""A plain loop in one process, which no framework for Python functions can pass on one core."""
+"""A plain loop in one process, which no framework for Python functions can beat on one core."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from jobs_parts.session import Work
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """See jobs_parts.session."""
+    """The workloads of this system, for `jobs_parts.session`."""
 
     def wordcount() -> dict[str, int]:
         counts: dict[str, int] = {}

@@ -28,7 +28,7 @@ def map(line, params):  # type: ignore[no-untyped-def]  # noqa: A001 - the READM
         yield word, 1
 
 
-def reduce(iter, params):  # type: ignore[no-untyped-def]  # noqa: A002 - likewise
+def reduce(iter, params):  # type: ignore[no-untyped-def]  # noqa: A002 - the README's program
     from peerdisco.util import kvgroup
 
     for word, counts in kvgroup(sorted(iter)):
@@ -47,7 +47,7 @@ def cluster() -> Iterator[list[DaemonProcess]]:
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """See jobs_parts.session."""
+    """The workloads of this system, for `jobs_parts.session`."""
     with cluster() as nodes:
         peers = ",".join(node.http for node in nodes)
         storage = DDFS(peers)
@@ -58,7 +58,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 @contextmanager
 def table_jobs(data: Path, reader: Callable[..., Any]) -> Iterator[Callable[..., Any]]:
-    """Yields what runs a job over some of the stored tables; its result is one of Arrow."""
+    """Yields what runs a job over some of the stored tables; its result is an Arrow table."""
     with cluster() as nodes:
         peers = ",".join(node.http for node in nodes)
         for name in ("orders", "customers"):

@@ -12,7 +12,7 @@ from jobs_parts.session import Work
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """See jobs_parts.session."""
+    """The workloads of this system, for `jobs_parts.session`."""
     orders, customers = (pl.scan_parquet(data / name) for name in ("orders", "customers"))
 
     def groupby() -> dict[str, int]:
@@ -26,12 +26,12 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 
 
 def sums(orders: pl.LazyFrame, key: str) -> pl.LazyFrame:
-    """What the orders of each key have brought in."""
+    """The revenue of each key's orders."""
     return orders.group_by(key).agg(pl.col("amount").sum())
 
 
 def checks(sums: pl.DataFrame) -> dict[str, int]:
-    """A few numbers that tell sums by customer apart."""
+    """A few numbers that distinguish sums by customer."""
     weighted = (pl.col("customer") * pl.col("amount")).sum()
     return {"customers": len(sums), "checksum": sums.select(weighted).item()}
 

@@ -17,7 +17,7 @@ from peerdisco import Columns
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """See jobs_parts.session."""
+    """The workloads of this system, for `jobs_parts.session`."""
     with table_jobs(data, table_in) as run:
 
         def groupby() -> dict[str, int]:

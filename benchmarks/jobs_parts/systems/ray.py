@@ -20,7 +20,7 @@ STORE_BYTES = 2 << 30
 
 
 class _Ray:
-    """See jobs_parts.task_graphs.Graph."""
+    """A `task_graphs.Graph` on Ray."""
 
     def __init__(self) -> None:
         self._remote = cache(lambda function, count: ray.remote(num_returns=count)(function))
@@ -38,7 +38,7 @@ class _Ray:
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """See jobs_parts.session."""
+    """The workloads of this system, for `jobs_parts.session`."""
     with tempfile.TemporaryDirectory(prefix="", ignore_cleanup_errors=True) as directory:
         ray.init(
             num_cpus=PROCESSORS,
@@ -51,7 +51,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         )
         try:
             system = _Ray()
-            # Its worker processes are there when they have done something.
+            # Its worker processes exist only once they have run a task.
             system.results([system.call(_wait) for _ in range(2 * PROCESSORS)])
             yield works(system, data, Path(directory))
         finally:

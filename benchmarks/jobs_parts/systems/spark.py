@@ -1,4 +1,4 @@
-"""Spark's RDDs, whose operators do these works, with two processors on this machine."""
+"""Spark's RDDs, whose operators express these workloads, with two processors on this machine."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PARTS = 4
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """See jobs_parts.session."""
+    """The workloads of this system, for `jobs_parts.session`."""
     os.environ["PYSPARK_PYTHON"] = sys.executable
     os.environ["SPARK_LOCAL_IP"] = "127.0.0.1"
     with tempfile.TemporaryDirectory() as directory:

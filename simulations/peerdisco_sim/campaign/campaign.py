@@ -1,9 +1,9 @@
-"""A campaign: many seeds, or many kept schedules, judged as a whole.
+"""A campaign: many seeds, or many saved schedules, judged as a whole.
 
-A campaign fails when any run does, when a second run of the same schedule in another process
-under another hash seed gives another digest, and, when it is large enough to expect it, when a
-kind of fault or a knob was never used, a rare branch never reached, or a hundredth of all
-histories not decided.
+A campaign fails if any run fails, or if a second run of the same schedule, in another process and
+under another hash seed, has a different digest. A campaign that is large enough also fails if a
+kind of fault or a setting was never used, a rare branch was never reached, or one percent of all
+histories were undecided.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ from peerdisco_sim.scenarios import SCENARIOS
 from peerdisco_sim.workloads import WORKLOADS
 
 UNUSED_SEEDS_MIN, UNREACHED_SEEDS_MIN = 60, 200
-"""From so many seeds on, a fault or a knob that was never used, and a rare branch that was never
-reached, cannot be chance."""
+"""The numbers of seeds from which an unused fault or setting, and an unreached rare branch, cannot
+be due to chance."""
 
 _PACKED = Path(__file__).parents[1] / "corpus"
 CORPUS = _PACKED if _PACKED.is_dir() else Path(__file__).parents[2] / "corpus"
-"""The schedules that are kept: a wheel has them within the package, a checkout beside it."""
+"""The saved schedules: inside the package in a wheel, next to it in a checkout."""
 
 
 @dataclass(slots=True)
@@ -42,11 +42,10 @@ class Campaign:
     """The result of a campaign.
 
     Attributes:
-        results: Of all runs, in the order in which they ended.
-        repeated: How many were run a second time elsewhere.
-        problems: Problems of the campaign as a whole, a line each.
-        wall_s: How long it took.
-        is_drawn: Whether the schedules were drawn by the swarm, which must use everything.
+        results: In order of completion.
+        repeated: The number of runs that were repeated in another interpreter.
+        problems: Failures of the campaign as a whole, one line each.
+        is_drawn: Whether the schedules were drawn by the swarm, and so must reach full coverage.
     """
 
     results: list[Result] = field(default_factory=list)
@@ -57,11 +56,11 @@ class Campaign:
 
     @property
     def failed(self) -> bool:
-        """Whether anything was wrong."""
+        """Whether a run or the campaign as a whole failed."""
         return bool(self.problems) or any(result.violations for result in self.results)
 
     def uncovered(self) -> list[str]:
-        """What so many runs should have used, reached and decided, and did not."""
+        """The gaps in coverage that a campaign of this size should not have."""
         if not self.results:
             return ["no run has finished"]
         lines = []
@@ -84,7 +83,7 @@ def swarm_run(seed: int, *, duration_s: float = DURATION_S, nodes: int | None = 
 
 
 def scenario_runs(name: str, first: int, number: int, nodes: int | None = None) -> Iterator[Run]:
-    """The runs of a scenario under that many seeds, counting up."""
+    """The runs of a scenario under `number` consecutive seeds."""
     scenario = SCENARIOS[name]
     size = nodes or scenario.nodes
     for seed in range(first, first + number):
@@ -104,7 +103,7 @@ def file_run(path: Path) -> Run:
 
 
 def corpus_runs(directory: Path = CORPUS) -> list[Run]:
-    """The runs of all kept schedules. Raises BadSchedule or OSError."""
+    """The runs of all saved schedules. Raises BadSchedule or OSError."""
     return [file_run(path) for path in sorted(directory.glob("*.json"))]
 
 
@@ -118,18 +117,13 @@ def run_campaign(
     keep: Path | None = None,
     is_drawn: bool = False,
 ) -> Campaign:
-    """Run all jobs and judge them.
+    """Execute all runs and judge them.
 
-    Args:
-        runs: What to run; may be endless when `until` is given.
-        processes: How many at a time.
-        repeat_share: Which share is run a second time elsewhere; at least one if not 0.
-        until: A time of `time.monotonic` after which nothing new begins.
-        show: Called with each result.
-        keep: A directory for the schedules of runs that failed.
-        is_drawn: See Campaign.
+    No run starts after `until`, a value of `time.monotonic`; with it, `runs` may be endless. The
+    fraction `repeat_share` of them, and at least one unless it is 0, is repeated in another
+    interpreter. The schedules of failed runs are saved in the directory `keep`.
 
-    Raises OSError before the first run when the directory cannot be made.
+    Raises OSError before the first run if that directory cannot be created.
     """
     began = time.monotonic()
     if keep is not None:
@@ -162,7 +156,7 @@ def run_campaign(
 def swarm_runs(
     first: int, number: int | None, *, duration_s: float = DURATION_S, nodes: int | None = None
 ) -> Iterator[Run]:
-    """The runs of that many seeds, counting up; without end when `number` is None."""
+    """The runs of `number` consecutive seeds; endless if `number` is None."""
     seeds = itertools.count(first) if number is None else range(first, first + number)
     return (swarm_run(seed, duration_s=duration_s, nodes=nodes) for seed in seeds)
 
@@ -173,7 +167,7 @@ def any_seed() -> int:
 
 
 def processors() -> int:
-    """How many runs may run at a time on this machine."""
+    """The number of runs that may execute concurrently on this machine."""
     return allowed_cores()
 
 

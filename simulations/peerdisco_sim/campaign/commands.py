@@ -151,7 +151,7 @@ def soak(
 
 
 def shown(only_failures: bool) -> Callable[[Result], None]:
-    """A function that prints results as they come."""
+    """A function that prints each result as it arrives."""
 
     def show(result: Result) -> None:
         if result.violations or not only_failures:
@@ -161,7 +161,7 @@ def shown(only_failures: bool) -> Callable[[Result], None]:
 
 
 def conclude(campaign: Campaign, as_json: bool, **more: object) -> None:
-    """Print the result of a campaign; ends the program with 1 when it failed."""
+    """Print the result of a campaign, and exit with status 1 if it failed."""
     for line in campaign.problems:
         click.echo(f"FAILED: {line}")
     results = campaign.results

@@ -1,8 +1,8 @@
 """Running a schedule: boot, fault phase, recovery phase, final checks.
 
-Safety: in the fault phase anything may fail, but no answer may be wrong. Liveness: then most nodes
-(the core) are healed, all other damage is permanent, and within a time limit every workload must
-finish and the core agree. The final checks are those of the checkers and workloads.
+Safety: in the fault phase anything may fail, but no response may be wrong. Liveness: then most
+nodes (the core) are healed, all other damage is permanent, and within a time limit every workload
+must finish and the core must converge. The final checks are those of the checkers and workloads.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ from peerdisco_sim.world.world import World
 
 BOOT_S_MAX = 90.0
 LIVENESS_S_MAX = 240.0
-"""How long the core may take after the fault phase until all work is done and all nodes agree."""
+"""The time that the core has, after the fault phase, to finish all work and converge."""
 
 STEP_S = 0.25
 
 Factory = Callable[[Mapping[str, Any]], Workload]
-"""Makes a workload from its parameters."""
+"""Creates a workload from its parameters."""
 
 NO_WORKLOADS: Mapping[str, Factory] = MappingProxyType({})
 
@@ -65,21 +65,16 @@ class RunOutcome:
     """The result of a run.
 
     Attributes:
-        schedule: What was run.
-        failures: The violations.
-        fired: How often each kind of fault happened.
-        missed: How often it did not: no target or nothing to do, or too late.
-        fired_faults: What happened, by name and time: the schedule without selectors.
-        events: The record.
-        virtual_s: How much time passed inside.
+        fired: The number of injected faults, by kind.
+        missed: The number of faults that had no target, had no effect, or were due too late.
+        fired_faults: The injected faults, with actual times and node names in place of selectors.
         steps: Handles and events dispatched.
-        digest: Of the wire, the times and the order; equal for equal seeds.
-        cpu_s: CPU seconds that it took.
+        digest: Covers network traffic, times and dispatch order; equal for equal seeds.
         operations: Client operations that were checked.
         histories: Requests and responses of one tag or job, judged as a whole.
         undecided: Histories that could not be judged within their budget.
-        recovery_s: How long it took from the recovery phase to the rest.
-        facts: What workloads measured, by name.
+        recovery_s: The duration of the recovery phase.
+        facts: Measurements of workloads, by name.
         marks: How often each rare branch was reached; see `checkers/marks.py`.
     """
 
@@ -109,16 +104,13 @@ def execute(
     watchers: Sequence[Watcher] = (),
     is_last: bool = False,
 ) -> RunOutcome:
-    """Run a schedule; never raises for what goes wrong inside.
+    """Run a schedule. Failures inside the run are returned, never raised.
 
-    Raises BadSchedule when the schedule names something that does not exist.
+    Log records of `log_level` and above are recorded as events. The schedule may name
+    `more_workloads` in addition to `WORKLOADS`. `is_last` skips the cleanup, for a process that
+    exits after this run.
 
-    Args:
-        schedule: What to run.
-        log_level: What nodes log at this level or above is in the record.
-        more_workloads: Workloads that a schedule may name, besides `WORKLOADS`.
-        watchers: Get the arena before the first boot; they check nothing.
-        is_last: Whether this process ends with the run, so that nothing needs to be cleaned up.
+    Raises BadSchedule if the schedule names something that does not exist.
     """
     workloads = {**WORKLOADS, **more_workloads}
     check(schedule, workloads)
@@ -143,7 +135,7 @@ def execute(
 
 
 def check(schedule: Schedule, workloads: Mapping[str, Factory] = WORKLOADS) -> None:
-    """Raises BadSchedule, naming what does not exist."""
+    """Raise BadSchedule for an unknown name or an invalid value."""
     for fault in schedule.faults:
         check_fault(fault)
     for spec in schedule.workloads:
@@ -168,7 +160,7 @@ def check(schedule: Schedule, workloads: Mapping[str, Factory] = WORKLOADS) -> N
 
 
 class _Execution:
-    """One run under way."""
+    """One run in progress."""
 
     def __init__(self, world: World, schedule: Schedule, workloads: Mapping[str, Factory]) -> None:
         self.world = world
@@ -186,7 +178,7 @@ class _Execution:
         self._recovery_s = 0.0
 
     def run(self) -> None:
-        """From boot to verdict, or to the first violation."""
+        """Go from boot to the final checks, or to the first violation."""
         if self.schedule.script:
             self._operations = SCRIPTS[self.schedule.script](self.arena)
             self.injector.fired.update(self.arena.cluster.faults)
@@ -197,7 +189,7 @@ class _Execution:
                 return
 
     def close(self) -> None:
-        """Let workloads that changed something of this process undo it."""
+        """Let workloads undo their changes to this process."""
         for workload in self.workloads:
             close = getattr(workload, "close", None)
             if close is not None:
@@ -253,7 +245,7 @@ class _Execution:
     # -- waiting -----------------------------------------------------------------------------
 
     def _until(self, missing: object, seconds: float) -> None:
-        """Let time pass until nothing is missing; what still is when time is up is a violation."""
+        """Advance time until `missing` returns nothing; a timeout is a violation."""
         assert callable(missing)
         deadline = self.world.now + seconds
         while not self.world.failures and (what := missing()):
@@ -288,7 +280,7 @@ class _Execution:
         return next(itertools.chain(filter(None, waiting), [""]))
 
     def _not_seen_alive(self) -> str:
-        """Nodes of the core that do not see every other one alive."""
+        """A node of the core that does not see another one alive; empty if there is none."""
         nodes = {name: self.arena.node(name) for name in self.arena.core}
         ids = {n: node.identity.node_id for n, node in nodes.items() if node is not None}
         for name, node in nodes.items():
@@ -302,7 +294,7 @@ class _Execution:
         self._running -= 1
 
     def outcome(self) -> RunOutcome:
-        """The result."""
+        """The outcome of the run, which must have ended."""
         world = self.world
         self.arena.recorder.closed = True
         for client in self.arena.clients:

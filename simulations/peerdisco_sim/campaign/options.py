@@ -1,4 +1,4 @@
-"""Kinds of options that several commands share: invalid values are refused before anything runs."""
+"""Option types shared by several commands; they reject invalid values before anything runs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ LEVELS = click.Choice(("DEBUG", "INFO", "WARNING", "ERROR"))
 
 
 class _Seconds(click.FloatRange):
-    """A range that `nan` is outside of; click lets it pass."""
+    """A range that also rejects `nan`, which click accepts."""
 
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
@@ -27,24 +27,24 @@ class _Seconds(click.FloatRange):
 
 
 class _NewFile(click.Path):
-    """A file that can be written in the end: hours of work may come before."""
+    """An output file, checked now since hours of work may pass before it is written."""
 
     def convert(  # type: ignore[override]  # click cannot tell that `path_type` is Path
         self, value: str, param: click.Parameter | None, ctx: click.Context | None
     ) -> Path:
-        path: Path = super().convert(value, param, ctx)  # type: ignore[assignment]  # likewise
+        path: Path = super().convert(value, param, ctx)  # type: ignore[assignment]  # click cannot tell that `path_type` is Path
         if not os.access(path.parent, os.W_OK):
             self.fail(f"{str(path.parent)!r} is not a writable directory", param, ctx)
         return path
 
 
 class _Directory(click.Path):
-    """A directory, which is made at once."""
+    """A directory, which is created immediately."""
 
-    def convert(  # type: ignore[override]  # see above
+    def convert(  # type: ignore[override]  # click cannot tell that `path_type` is Path
         self, value: str, param: click.Parameter | None, ctx: click.Context | None
     ) -> Path:
-        path: Path = super().convert(value, param, ctx)  # type: ignore[assignment]  # see above
+        path: Path = super().convert(value, param, ctx)  # type: ignore[assignment]  # click cannot tell that `path_type` is Path
         try:
             path.mkdir(parents=True, exist_ok=True)
         except OSError as error:

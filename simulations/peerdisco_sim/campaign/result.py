@@ -1,4 +1,4 @@
-"""The result of one run, small enough to be sent between processes, and of many."""
+"""The result of a run, small enough to send between processes, and summaries of many."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from peerdisco_sim.version import code_version
 
 DETAIL_CHARACTERS_MAX = 20_000
 LOST, LOST_SHARE = "machine.lost", 1 / 3
-"""So many runs must lose a machine at the cluster's own word."""
+"""The minimum share of runs that must lose a machine because the cluster reported it as safe."""
 HISTORIES_MIN, UNDECIDED_SHARE = 200, 0.01
-"""From so many histories on, such a share that took too long to check cannot be chance."""
+"""From this number of histories on, this share of undecided ones cannot be due to chance."""
 
 
 class Violation(msgspec.Struct, frozen=True):
-    """A violation; see `failures.Failure`."""
+    """The serializable form of a `failures.Failure`."""
 
     at: float
     name: str
@@ -39,11 +39,11 @@ class Violation(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """One run; the fields are those of `execute.RunOutcome`, and what it took.
+    """The fields of `execute.RunOutcome`, and the resources that the run used.
 
     Attributes:
-        label: What was run, for people: `seed 17` or the name of a file.
-        replay: The command that runs it again.
+        label: The display name: `seed 17` or the name of a file.
+        replay: The command that reproduces the run.
     """
 
     label: str
@@ -69,7 +69,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     marks: dict[str, int] = {}
 
     def text(self) -> str:
-        """For people: one line when all is well, else every violation and how to replay it."""
+        """One line if the run passed; otherwise every violation, and the command to replay it."""
         missed = sum(self.missed.values())
         faults = f"{sum(self.faults.values())} faults" + (f" ({missed} missed)" if missed else "")
         head = (
@@ -84,7 +84,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def result_of(outcome: RunOutcome, label: str, replay: str, wall_s: float) -> Result:
-    """The part of an outcome that travels."""
+    """The part of an outcome that is sent to the parent process."""
     schedule = outcome.schedule
     return Result(
         label=label,
@@ -115,7 +115,7 @@ def result_of(outcome: RunOutcome, label: str, replay: str, wall_s: float) -> Re
 
 
 def broken(schedule: Schedule, label: str, replay: str, name: str, detail: str) -> Result:
-    """The result of a run that did not end."""
+    """The result of a run that did not complete."""
     return Result(
         label=label,
         replay=replay,
@@ -126,7 +126,7 @@ def broken(schedule: Schedule, label: str, replay: str, name: str, detail: str) 
 
 
 def unused(results: Iterable[Result]) -> list[str]:
-    """Kinds of faults and knobs that no run used, each in words."""
+    """A message for each kind of fault and each setting that no run used."""
     kinds: dict[str, None] = {}
     knobs: dict[str, None] = {}
     for result in results:
@@ -137,7 +137,7 @@ def unused(results: Iterable[Result]) -> list[str]:
 
 
 def unreached(results: Iterable[Result]) -> list[str]:
-    """Rare branches that no run reached, each in words."""
+    """A message for each rare branch that no run reached."""
     marks: dict[str, None] = {}
     for result in results:
         marks |= dict.fromkeys(name for name, count in result.marks.items() if count)
@@ -145,7 +145,7 @@ def unreached(results: Iterable[Result]) -> list[str]:
 
 
 def untrusting(results: Sequence[Result]) -> list[str]:
-    """A complaint when too few runs tested the cluster's own status."""
+    """A message if too few runs tested the cluster's own status report."""
     taken = sum(bool(result.marks.get(LOST)) for result in results)
     if taken >= LOST_SHARE * len(results):
         return []
@@ -153,7 +153,7 @@ def untrusting(results: Sequence[Result]) -> list[str]:
 
 
 def undecided(results: Sequence[Result]) -> list[str]:
-    """That too many histories were left undecided, in words: those have not been tested."""
+    """A message if too many histories were undecided, and therefore untested."""
     histories = sum(result.histories for result in results)
     count = sum(result.undecided for result in results)
     if histories < HISTORIES_MIN or count < UNDECIDED_SHARE * histories:

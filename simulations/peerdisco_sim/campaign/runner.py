@@ -1,8 +1,8 @@
-"""Many runs on several processors: import once, fork for each, collect lines.
+"""Executes many runs in parallel: import once, fork for each run, collect the results.
 
-Every run begins in the same fresh state, a copy of this process, and whatever it does ends with
-it. A run that takes too long or too much memory is ended and counts as a violation. Some are
-run a second time by another interpreter under another hash seed: the digests must be equal.
+Every run starts from the same state, a copy of this process, and its side effects end with its own
+process. A run that exceeds the time or memory limit is killed and counts as a violation. Some runs
+are repeated by another interpreter under another hash seed: the digests must be equal.
 """
 
 from __future__ import annotations
@@ -35,15 +35,12 @@ OTHER_HASH_SEED = "1729"
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One thing to run.
+    """A schedule to run, with the arguments of `execute.execute`.
 
     Attributes:
-        schedule: What.
-        label: Its name for people.
-        replay: The command that runs it again.
-        more_workloads: See `execute.execute`.
-        prepare: Called before the run in its process, which ends with it.
-        watchers: See `execute.execute`.
+        label: The display name.
+        replay: The command that reproduces the run.
+        prepare: Called in the forked process, before the run.
     """
 
     schedule: Schedule
@@ -56,7 +53,7 @@ class Run:
 
 @dataclass(slots=True)
 class _Child:
-    """A process that runs."""
+    """A forked process that executes a run."""
 
     run: Run
     pid: int
@@ -71,13 +68,13 @@ def run_all(
     wall_s_max: float = WALL_S_MAX,
     memory_bytes_max: int = MEMORY_BYTES_MAX,
 ) -> Generator[Result, None, None]:
-    """Run all, each in a process of its own; results come as they are ready.
+    """Execute each run in its own process, and yield results in order of completion.
 
-    Closing the iterator ends what still runs.
+    Closing the iterator kills the remaining processes.
     """
     waiting = iter(runs)
     running: dict[int, _Child] = {}
-    # Nothing is frozen here: a world looks through all objects for generators to reseed.
+    # Nothing is frozen here: a world scans all objects for random generators to reseed.
     gc.collect()
     with selectors.DefaultSelector() as selector:
         try:
@@ -115,8 +112,8 @@ def _fill(
         sys.stdout.flush()
         sys.stderr.flush()
         with warnings.catch_warnings():
-            # From Python 3.12 on, forking beside threads warns. Those of a test runner hold no
-            # lock that a run needs.
+            # From Python 3.12 on, forking with threads warns. A test runner's threads hold no lock
+            # that a run needs.
             warnings.simplefilter("ignore", DeprecationWarning)
             pid = os.fork()
         if pid == 0:
@@ -145,7 +142,7 @@ def _be_child(run: Run, writer: int, memory_bytes_max: int) -> None:
 
 
 def _run_here(run: Run) -> Result:
-    """Run in this process, which must end then."""
+    """Run in this process, which must exit afterwards."""
     began = time.monotonic()
     outcome = execute(
         run.schedule, more_workloads=run.more_workloads, watchers=run.watchers, is_last=True
@@ -185,7 +182,7 @@ def digest_elsewhere(schedule: Schedule) -> str:
 
 
 def differing(pairs: Iterable[tuple[Run, Result]]) -> Sequence[str]:
-    """Run these again elsewhere; one line for each whose digest is another, and how to get it."""
+    """Repeat runs in another interpreter; a message for each whose digest differs."""
     lines = []
     for run, result in pairs:
         digest = digest_elsewhere(run.schedule)

@@ -1,9 +1,8 @@
-"""Making a failing schedule small: only what is needed to fail is left.
+"""Shrinks a failing schedule to the parts that the failure needs.
 
-Faults first, by delta debugging; then the workloads and their duration, then nodes, knobs and the
-network. A smaller schedule counts when the same rule is broken again: another failure may be
-another bug. Every candidate is a run of its own process, so no run disturbs the next, and a few are
-tried at once.
+Faults go first, by delta debugging; then workloads, duration, nodes, settings and the network. A
+smaller schedule is accepted only if it violates the same rule: another failure may be another bug.
+Every candidate runs in its own process, so that no run affects the next, and several run at once.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from peerdisco_sim.workloads.work import Work
 T = TypeVar("T")
 RUNS_MAX = 300
 AFTER_S = 5.0
-"""The fault phase is cut to this long after its last fault."""
+"""The time that the shortened fault phase continues after its last fault."""
 
 Judge = Callable[[Sequence[Schedule]], int | None]
 """Runs candidates; the index of the first that fails in the same way, or None."""
@@ -32,13 +31,7 @@ Judge = Callable[[Sequence[Schedule]], int | None]
 
 @dataclass(slots=True)
 class ShrinkResult:
-    """The result of shrinking.
-
-    Attributes:
-        schedule: The smallest that still fails.
-        result: The result of its run.
-        runs: How many runs it took.
-    """
+    """The smallest schedule that still fails, its result, and the number of runs it took."""
 
     schedule: Schedule
     result: Result
@@ -50,13 +43,7 @@ class NotFailing(ValueError):
 
 
 class Shrinker:
-    """Shrinks one schedule.
-
-    Args:
-        processes: How many runs at a time.
-        runs_max: Stop after so many runs.
-        say: Called with progress messages.
-    """
+    """Shrinks one schedule in at most `runs_max` runs, and passes progress messages to `say`."""
 
     def __init__(
         self,
@@ -96,7 +83,7 @@ class Shrinker:
         return ShrinkResult(schedule, self._last, self._runs)
 
     def _until(self, schedule: Schedule, at: float) -> Schedule:
-        """Without what came after the violation: the fault phase begins a little after time 0."""
+        """Drop the faults after the violation; the fault phase begins shortly after time 0."""
         faults = tuple(fault for fault in schedule.faults if fault.at <= at)
         shorter = msgspec.structs.replace(schedule, faults=faults)
         if len(faults) == len(schedule.faults) or self._first_failing([shorter]) is None:
@@ -105,7 +92,7 @@ class Shrinker:
         return shorter
 
     def _first_failing(self, candidates: Sequence[Schedule]) -> int | None:
-        """The judge. Looks at no more than the runs that are left."""
+        """The `Judge`; it gives up when the budget of runs is spent."""
         step = self._processes
         for start in range(0, len(candidates), step):
             if self._runs >= self._runs_max:
@@ -148,7 +135,7 @@ def _less_work(schedule: Schedule, judge: Judge) -> Schedule:
 
 
 def _params(spec: WorkloadSpec) -> Mapping[str, Value]:
-    """All parameters of a workload: a schedule names only those that differ from the usual."""
+    """All parameters of a workload: a schedule names only those that differ from the defaults."""
     make = WORKLOADS.get(spec.kind)
     workload = make(spec.params) if make is not None else None
     return workload.params if isinstance(workload, Work) else spec.params
@@ -186,7 +173,7 @@ def _fewer_settings(schedule: Schedule, judge: Judge) -> Schedule:
 
 
 def _simpler(schedule: Schedule, judge: Judge) -> Schedule:
-    """A usual network, nodes that are alike, and faults as they are by default."""
+    """Try the default network, uniform nodes, and the default parameters of each fault."""
     if schedule.network:
         plain = msgspec.structs.replace(schedule, network={})
         if judge([plain]) is not None:
@@ -206,7 +193,7 @@ def _simpler(schedule: Schedule, judge: Judge) -> Schedule:
 
 
 def minimize(items: Sequence[T], build: Callable[[Sequence[T]], Schedule], judge: Judge) -> list[T]:
-    """The smallest part of the items that still fails, by delta debugging (Zeller's ddmin)."""
+    """The smallest subset of the items that still fails, by delta debugging (Zeller's ddmin)."""
     kept = list(items)
     if kept and judge([build([])]) is not None:
         return []

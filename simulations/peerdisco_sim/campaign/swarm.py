@@ -1,8 +1,8 @@
-"""A schedule for every seed: how big, what knobs, which work, which mix of injector.
+"""Draws a schedule from a seed: cluster size, settings, workloads and faults.
 
-Swarm testing: each seed leaves most kinds of faults and most knobs out, because a mix of
-everything all the time is one mix only, and faults hide each other. Everything is drawn up front;
-only the selectors of `targets.py` are decided when a fault fires.
+This is swarm testing: each seed omits most kinds of faults and most settings, because enabling
+everything always tests just one mix, and faults mask each other. Everything is drawn in advance;
+only the selectors of `run/targets.py` are resolved when a fault fires.
 """
 
 from __future__ import annotations
@@ -25,14 +25,15 @@ QUIET_START_S = 1.0
 ACCEPTABLE_LOSS = 0.02
 UNIFORM_SHARE = 0.6
 TRUSTING_SHARE = 0.65
-"""Of the seeds; in the others a machine stays as broken as the fault phase left it."""
+"""The share of seeds that use `run/trust.py`; in the others a machine stays as broken as the fault
+phase left it."""
 FOREIGN_SHARE = 0.5
-"""Of the pipelines that have workers in another language."""
+"""The share of pipelines whose workers are in another language."""
 SCATTER_SHARE = 0.4
-"""Of the seeds with `PLAIN_JOBS`: they get jobs that are not deterministic instead."""
+"""The share of seeds whose `PLAIN_JOBS` are replaced by nondeterministic jobs."""
 PLAIN_JOBS = ("wordcount", "sort", "join")
 NODES_TO_SPARE = 5
-"""With so many nodes, one may lose its data."""
+"""The minimum size of a cluster in which one node may store no data."""
 
 Draw = Callable[[Stream], Value]
 
@@ -46,7 +47,7 @@ TARGETS: Mapping[str, Sequence[str]] = {
     "clog": ("any", "half", "coordinator", "leader:layout", "writer"),
     "clock_jump": ("any", "all", "coordinator"),
 }
-"""The targets of each kind of fault, drawn evenly; other kinds use `_DEFAULT_TARGETS`."""
+"""The targets of each kind of fault, drawn uniformly; other kinds use `_DEFAULT_TARGETS`."""
 
 _DEFAULT_TARGETS = (
     "any",
@@ -61,7 +62,7 @@ _DEFAULT_TARGETS = (
     "joined:new",
 )
 _WEIGHTS = {"join": 0.15, "disk_loss": 0.1, "clock_jump": 0.3, "disk_full": 0.5}
-"""How often a kind comes, compared with others."""
+"""The relative frequency of a kind of fault; 1 if it is not listed."""
 
 _PARAMS: Mapping[str, Mapping[str, Draw]] = {
     "kill": {"back_s": lambda d: _seconds(d, 0.2, 15.0)},
@@ -141,13 +142,9 @@ def generate(
     duration_s: float = DURATION_S,
     nodes: int | None = None,
 ) -> Schedule:
-    """The schedule of a seed.
+    """The schedule of a seed, with a fault phase of `duration_s` and some of the `workloads`.
 
-    Args:
-        seed: Everything follows from it.
-        workloads: The names to choose from.
-        duration_s: Length of the fault phase.
-        nodes: How many nodes, unless the seed decides.
+    The size of the cluster is drawn too, unless `nodes` is given.
     """
     draws = stream(seed, "swarm")
     count = nodes or draws.choice(SIZES)
@@ -155,7 +152,7 @@ def generate(
     names = [name for name in workloads if name != "foreign"]
     work = _work(stream(seed, "swarm", "work"), names)
     if any(spec.kind == "turnover" for spec in work):
-        # Alone: other workloads expect that unnamed blobs are kept for a day.
+        # It runs alone: other workloads expect that unnamed blobs are kept for a day.
         knobs, work = {**knobs, **SHORT_LEASES}, (WorkloadSpec("turnover"),)
     if any(spec.kind == "upgrade" for spec in work):
         knobs["coordination.wire"] = 1
@@ -170,7 +167,7 @@ def generate(
                 WorkloadSpec("foreign") if spec.kind == "pipeline" else spec for spec in work
             )
     if [spec.kind for spec in work] == ["operator"]:
-        # There must be something that a node could take along.
+        # The operator needs data that a drained node could lose.
         work = (WorkloadSpec("blobs"), *work)
     return Schedule(
         seed=seed,
@@ -186,7 +183,7 @@ def generate(
 
 
 def _network(draws: Stream) -> dict[str, float]:
-    """How the network usually is: a quiet one, a lossy one, or one that is far away."""
+    """The conditions of the network between faults: quiet, lossy, or with high latency."""
     kind = draws.choice(("quiet", "lossy", "far"))
     if kind == "quiet":
         return {}
@@ -200,7 +197,7 @@ def _network(draws: Stream) -> dict[str, float]:
 
 
 def _places(draws: Stream, count: int) -> tuple[Place, ...]:
-    """Mostly nodes that are alike; else some in common zones, bigger ones, or one without data."""
+    """Mostly uniform nodes; otherwise shared zones, larger capacities, or a node without data."""
     if draws.random() < UNIFORM_SHARE:
         return ()
     zones = draws.choice((("",), ("a", "b"), ("a", "b", "c")))
@@ -211,7 +208,7 @@ def _places(draws: Stream, count: int) -> tuple[Place, ...]:
 
 
 def _work(draws: Stream, names: list[str]) -> tuple[WorkloadSpec, ...]:
-    """One or two kinds of work."""
+    """One or two workloads."""
     number = draws.choice((1, 1, 1, 2))
     chosen = draws.sample(names, min(number, len(names)))
     return tuple(WorkloadSpec(name) for name in names if name in chosen)
@@ -220,7 +217,7 @@ def _work(draws: Stream, names: list[str]) -> tuple[WorkloadSpec, ...]:
 def draw_faults(
     draws: Stream, duration_s: float, *, rate: float | None = None
 ) -> tuple[Fault, ...]:
-    """A mix of a few kinds, at so many a second; any usual rate when None."""
+    """Faults of a few kinds, at `rate` per second; the rate is drawn if it is None."""
     kinds = [kind for kind in FAULTS if draws.random() < KINDS_SHARE]
     while len(kinds) < KINDS_MIN:
         kinds.append(draws.choice(list(FAULTS)))
@@ -246,6 +243,6 @@ def _fault(draws: Stream, kind: str, at: float) -> Fault:
 
 
 def _seconds(draws: Stream, least: float, most: float) -> float:
-    """A time between the two, short ones more often."""
+    """A duration between the bounds, log-uniformly distributed."""
     value: float = least * (most / least) ** draws.random()
     return round(value, 4)

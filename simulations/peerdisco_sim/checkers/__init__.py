@@ -1,8 +1,8 @@
-"""What must hold of a cluster, checked at once where that costs O(1), else in the final checks.
+"""The invariants of a cluster: checked immediately where that costs O(1), otherwise at the end.
 
 The rules are pure (`rules/`) and are fed with events; the checkers here observe the real nodes from
-outside, by `taps.py`, and read the disks themselves. A violation goes to `arena.fail`, never as an
-exception into a node's code.
+outside, through `taps.py`, and read the disks themselves. A violation goes to `arena.fail`, never
+as an exception into a node's code.
 
     membership   M1 M2 M3 M4 M5 M6 M7
     raft         R1 R2 R3 R4 R5 R6 R9 R10
@@ -11,10 +11,10 @@ exception into a node's code.
     blobs        B1 B3 B4 B6 B9; B2 is checked by all clients that read a blob
     fullness     B9, that a full node stays readable
     lookups      B7
-    jobs         F1 J2 J3 J4 J5 J6 J7 J8 J9, R7 of jobs; J1 by the workloads, which know the truth
+    jobs         F1 J2 J3 J4 J5 J6 J7 J8 J9, R7 of jobs; J1 by the workloads, which know the results
     traffic      M6 B8
     hygiene      N1 N2 N5; N3 by `crash_points.py`, N4 by the fault `clock_jump` under all others,
-                 which nodes that trust the calendar do not survive (tested); N6 by `campaign.py`
+                 which nodes that trust wall time do not survive (tested); N6 by `campaign.py`
     progress     N6, that clients are served in the recovery phase
 
 `run/trust.py` destroys machines when the cluster reports that it can lose one (V1: no data may be

@@ -1,9 +1,9 @@
 """Blobs, checked on the disks themselves: see `rules/blobs.py` for the rules.
 
-An acknowledgement is compared with what a power cut at that very moment would leave, so a missing
-sync, a failed sync that counts as done (B9), and an acknowledgement before its quorum are found at
-once. Faults that destroy data trigger a count of the copies. After a boot, every copy must be
-complete.
+An acknowledgement is compared with what a power cut at that very moment would leave. This
+immediately finds a missing sync, a failed sync that is treated as successful (B9), and an
+acknowledgement without a quorum. Faults that destroy data trigger a count of the copies. After a
+boot, every copy must be complete.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ DESTRUCTIVE = ("power_cut", "crash_at_step", "bit_rot", "disk_loss")
 
 
 class BlobChecker:
-    """B1, B3, B4, B6 and B9 of the list in `__init__.py`; B2 is every reader's own check."""
+    """Checks B1, B3, B4, B6 and B9; every client that reads a blob checks B2."""
 
     name = "blobs"
 
@@ -87,7 +87,7 @@ class BlobChecker:
         return min((row.replicas for row in rows if row and row.replicas), default=None)
 
     def at_rest(self) -> None:
-        """All copies are there, and all are whole."""
+        """Check that all copies exist and are intact."""
         if wrong := self.waiting_for():
             self._arena.fail("B1 not repaired", wrong)
         self._count()
@@ -145,7 +145,7 @@ class BlobChecker:
                 there = [*holders, *(n for n in names if self._had_corrupt(n, blob, began))]
                 ids = [i for i, m in self._arena.ready.names.items() if m in there]
                 ids += self._lost_disks.ids
-                # One zone will do if no node elsewhere could take it.
+                # One zone suffices if no node in another zone could store it.
                 zones = dict.fromkeys(map(zone, ids))
                 elsewhere = [n for n in (*targets.now, *targets.spares) if zone(n) not in zones]
                 all_tried = all((blob, node) in asked for node in elsewhere)
@@ -203,14 +203,14 @@ class BlobChecker:
         taps.around_async(blob_store, "judge", judge)
 
     def _dropped(self, name: str, node: Node, blob: str) -> None:
-        """A cache or a stand-in has the pins of its own writer only; replicas have all."""
+        """Check a deletion on a replica; caches and substitutes know only their writer's pins."""
         row = node.storage._blob_store.row(blob)
         is_replica = node.identity.node_id in node.storage.blobs.replica_set(blob)
         if row is not None and row.role is Role.REPLICA and is_replica:
             self.rules.dropped(name, blob)
 
     def _newest_generation(self) -> int:
-        """The newest collection that has begun on any node: only later ones must see new names."""
+        """The newest collection started on any node: only later ones must see new references."""
         return max(map(newest_generation, map(self._arena.cluster.node, self._arena.cluster.names)))
 
     def _mark(self, name: str) -> None:

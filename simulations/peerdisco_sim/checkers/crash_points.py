@@ -1,8 +1,8 @@
 """N3: a crash at any step of the disk leaves a node that boots again without help.
 
-A busy node makes some hundred steps (write, sync, rename, sync of a directory, commit). `sweep`
-makes one schedule for every so many of them: the process or the power ends right there, and once
-more during the recovery that follows. All checkers judge each run.
+A busy node performs a few hundred steps (write, sync, rename, directory sync, commit). `sweep`
+yields a schedule for each n-th step: the node is killed or loses power at that step, and again
+during the recovery that follows. All checkers judge each run.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 VICTIM = "n2"
 BEGIN_S, RECOVERY_S, DURATION_S, BACK_S = 0.5, 3.5, 6.0, 0.4
 RECOVERY_STEPS = (1, 3, 8)
-"""At which steps of the recovery the second crash comes, in turn."""
+"""The steps of the recovery at which the second crash occurs, in rotation."""
 
 WORK = (
     WorkloadSpec("tags", {"clients": 2, "lists": 1, "mixed": 1, "pause_s": 0.15}),
@@ -24,7 +24,7 @@ WORK = (
 
 
 def crash_point(seed: int, step: int, *, power: bool) -> Schedule:
-    """A run in which the victim ends at its `step`-th step of the disk, and again soon after."""
+    """A run in which the victim crashes at the given disk step, and again soon after."""
     recovery = RECOVERY_STEPS[step % len(RECOVERY_STEPS)]
     crash = {"power": power, "back_s": BACK_S}
     return Schedule(
@@ -42,6 +42,6 @@ def crash_point(seed: int, step: int, *, power: bool) -> Schedule:
 
 
 def sweep(seed: int, *, first: int = 1, last: int = 400, every: int = 1) -> Iterator[Schedule]:
-    """A schedule for every so many steps; kills and power cuts take turns."""
+    """A schedule for each `every`-th step, alternating between power cuts and kills."""
     for number, step in enumerate(range(first, last + 1, every)):
         yield crash_point(seed, step, power=number % 2 == 0)

@@ -1,7 +1,7 @@
 """Whether a node with a full disk, or nearly so, still serves its blobs (B9).
 
-Whenever a disk fills up, a client reads a blob from that node that is stored there. Only an answer
-counts, and only when nothing else was wrong with the node or its disk meanwhile.
+Whenever a disk fills up, a client reads a blob from that node that is stored there. Only an error
+response counts, and only when nothing else was wrong with the node or its disk meanwhile.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from peerdisco_sim.world.recorder import TimedEvent
 
 KINDS = ("disk_low", "disk_full")
 NOTICED_S = 1.5
-"""By then the node has looked at its disk again."""
+"""The time within which a node checks its free space again."""
 
 CLIENT = "client-reader"
 
 
 class FullnessChecker:
-    """The second half of B9 of the list in `__init__.py`."""
+    """Checks the second half of B9."""
 
     name = "fullness"
 
@@ -33,7 +33,7 @@ class FullnessChecker:
         arena.recorder.subscribe(self._happened)
 
     def at_rest(self) -> None:
-        """Nothing: disks have free space again."""
+        """Nothing to check: disks have free space again."""
 
     def _happened(self, event: TimedEvent) -> None:
         if event.kind == "fault" and event.data.get("kind") in KINDS:

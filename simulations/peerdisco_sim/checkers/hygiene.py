@@ -1,6 +1,6 @@
 """How nodes behave as programs: what they log, what they leave open, and how much memory they use.
 
-N1  no node logs an error or an exception; unhandled ones the engine reports itself
+N1  no node logs an error or an exception; the world itself reports unhandled ones
 N2  a node that was asked to stop leaves no task, no socket and no timer
 N5  heaps and queues stay bounded
 N7  no request of a client ends in a 500 (the client reports that)
@@ -19,9 +19,9 @@ from peerdisco_sim.world.recorder import TimedEvent
 EXPECTED_ERRORS = re.compile(
     r"event=corrupt_copy|: 400, message:|^Unhandled exception: InvalidStateError"
 )
-"""What may be logged as an error: a fault causes it, an outside host sent invalid HTTP, or
-aiohttp's server fails while it stops; the last two are kept out of the log by the daemon's own
-set-up (`startup._is_worth_logging`)."""
+"""Errors that may be logged: those caused by a fault, by invalid HTTP from an outside host, or by
+aiohttp's server while it stops. The real daemon filters the last two out of its log
+(`startup._is_worth_logging`)."""
 
 HEAP_MAX = 200_000
 INTERVAL_S = 1.0
@@ -29,7 +29,7 @@ TRAFFIC_WAITING_MAX = 20_000
 
 
 class HygieneChecker:
-    """N1, N2 and N5 of the list in `__init__.py`."""
+    """Checks N1, N2 and N5."""
 
     name = "hygiene"
 
@@ -39,7 +39,7 @@ class HygieneChecker:
         arena.world.after(INTERVAL_S, self._look)
 
     def at_rest(self) -> None:
-        """Nothing: these hold at all times."""
+        """Nothing to check: these rules are checked continuously."""
 
     def _happened(self, event: TimedEvent) -> None:
         if event.kind == "down" and event.detail == "stopped":
@@ -109,12 +109,12 @@ class HygieneChecker:
 
 
 def describe(task: asyncio.Task[object]) -> str:
-    """A task by the coroutines that it is in, outermost first."""
+    """The coroutine stack of a task, outermost first."""
     return " > ".join(getattr(each, "__qualname__", type(each).__name__) for each in _stack(task))
 
 
 def children_of(task: asyncio.Task[object]) -> list[asyncio.Task[object]]:
-    """The tasks that it has begun in the groups that it is in the middle of, and waits for."""
+    """The tasks of the task groups that a task has entered and not yet left."""
     frames = [frame for each in _stack(task) if (frame := getattr(each, "cr_frame", None))]
     groups = [
         value
@@ -126,7 +126,7 @@ def children_of(task: asyncio.Task[object]) -> list[asyncio.Task[object]]:
 
 
 def _stack(task: asyncio.Task[object]) -> list[object]:
-    """The coroutines that a task is in, and last what it waits for."""
+    """The coroutine stack of a task, followed by the object that it awaits."""
     found = []
     inner: object = task.get_coro()
     while inner is not None:

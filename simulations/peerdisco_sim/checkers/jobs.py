@@ -57,16 +57,11 @@ OWNER = "simulation"
 STATUS_TIMEOUT_S = 60.0
 
 GARBAGE_S_MAX = 30.0
-"""Segments are looked for only where the sweep that deletes the last ones comes this often."""
+"""Leftover segments are checked only if the sweep that deletes them runs at least this often."""
 
 
 class JobChecker:
-    """F1, J2 to J9 and R7 of the list in `__init__.py`; J1 is the workloads' own.
-
-    Attributes:
-        histories: How many there were to judge.
-        undecided: Those that could not be judged within their budget.
-    """
+    """Checks F1, J2 to J9 and R7; the workloads check J1."""
 
     name = "jobs"
 
@@ -77,13 +72,14 @@ class JobChecker:
         self.histories = self.undecided = 0
         self._coordinators: dict[str, str] = {}
         self._followed: Counter[tuple[str, int]] = Counter()
-        """Records that were written for an attempt after it had begun."""
+        """Records that were written for an attempt after it had started."""
         self._logged: dict[str, list[bytes]] = {}
         self._reported: dict[str, list[tuple[TaskKey, str]]] = {}
         """The digests in the entry that a job is applying."""
         self._digests: dict[tuple[str, TaskKey], str] = {}
         self._stored_at: dict[str, float] = {}
-        """When results from the log of a job last became blobs: it may look active until then."""
+        """When a job's logged results were last stored as blobs: it may appear active until
+        then."""
         arena.observe(self._observe)
 
     # -- listening ---------------------------------------------------------------------------
@@ -153,7 +149,7 @@ class JobChecker:
         return lambda _: self._look_for_versions(job, replica.state)
 
     def _look_for_versions(self, job: str, state: JobState) -> None:
-        """Note when the state has taken outputs that differ from the earlier ones of their task."""
+        """Record when the state accepts outputs that differ from their task's earlier ones."""
         for key, digest in self._reported.pop(job, ()):
             is_taken = state._known(*key) and state.task(key).digest == digest
             if is_taken and digest != self._digests.setdefault((job, key), digest):
@@ -274,14 +270,14 @@ class JobChecker:
         self._known([name for name, job in jobs if job.acknowledged and not job.purged])
 
     def _judge(self, name: str, history: JobHistory) -> None:
-        """R7. The job's end by itself is added to what clients did."""
+        """Check R7, after adding the job's own end to the operations of clients."""
         operations = history.known()
         job = self.rules.jobs.get(name.removeprefix("job "))
         if job is not None and operations:
-            # One with temporary results is ready before its last entry, by which it is killed.
+            # A job with temporary results is ready before its last entry, which kills it.
             was_ready = job.temporary and any(each.result == READY for each in operations)
             phase = READY if was_ready else job.ended
-            if was_ready and job.ended == DEAD:  # it could not make them again
+            if was_ready and job.ended == DEAD:  # it could not recompute them
                 operations = [_as_ready(each, job.ended_at) for each in operations]
             if phase in (READY, DEAD):
                 stored_at = self._stored_at.get(name.removeprefix("job "), 0.0)
@@ -294,7 +290,7 @@ class JobChecker:
             self._arena.fail("R7 not linearizable", f"{name}: nothing explains {decision.stuck}")
 
     def _known(self, names: list[str]) -> None:
-        """Ask for all at once: one by one takes as long as the fault phase when a node is gone."""
+        """Query all jobs concurrently: with a node down, one by one would take too long."""
         machine = next((each for each in self._arena.core if self._arena.node(each)), "")
         node = self._arena.node(machine) if machine else None
         if node is None:
@@ -307,7 +303,7 @@ class JobChecker:
                 self._arena.fail("J5 job lost", f"{name}: {type(error).__name__}: {error}", machine)
 
     def _left_behind(self) -> list[str]:
-        """What is left of jobs that have ended."""
+        """The leftovers of jobs that have ended."""
         return [
             f"{what} on {name}"
             for name in self._arena.core
@@ -339,6 +335,6 @@ class JobChecker:
 
 
 def _as_ready(operation: Operation, died_at: float) -> Operation:
-    """The model knows one end. A job that was ready may be seen dead, but only once it is."""
+    """The model has one end. A ready job may be reported as dead, but only once it has died."""
     is_true = operation.result == DEAD and operation.end >= died_at
     return replace(operation, result=READY) if is_true else operation

@@ -15,13 +15,14 @@ from peerdisco_sim.run.arena import Arena
 
 KEYS_PER_NODE = 2
 TRIES, LEARNING_S = 4, 10.0
-"""Few nodes know one that has just returned, and tables are refreshed rarely."""
+"""Lookups are retried: few nodes know a node that has just returned, and routing tables are rarely
+refreshed."""
 
 LOOKUP_S_MAX = 30.0
 
 
 class LookupChecker:
-    """B7 of the list in `__init__.py`."""
+    """Checks B7."""
 
     name = "lookups"
 
@@ -55,7 +56,7 @@ class LookupChecker:
         taps.before(crawl, "responded", responded)
 
     def at_rest(self) -> None:
-        """Look for keys from every node of the core."""
+        """Look up keys from every node of the core."""
         draws = self._arena.world.stream("lookups")
         for name in self._arena.core:
             for _ in range(KEYS_PER_NODE):
@@ -69,7 +70,7 @@ class LookupChecker:
                     self._arena.fail("B7 lookup failed", wrong, name)
 
     def _look(self, name: str, key: bytes) -> str:
-        """What is wrong with a lookup; empty when nothing is."""
+        """What is wrong with a lookup; empty if it is correct."""
         arena = self._arena
         node = arena.node(name)
         if node is None or node.storage.kademlia is None or arena.world.failures:

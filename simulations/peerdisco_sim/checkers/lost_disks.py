@@ -7,11 +7,7 @@ from peerdisco_sim.world.recorder import TimedEvent
 
 
 class LostDisks:
-    """Listens for lost disks.
-
-    Attributes:
-        ids: Ids of their nodes, which never return.
-    """
+    """Collects the `ids` of nodes that lost their disk; these ids never return."""
 
     def __init__(self, arena: Arena) -> None:
         self._arena = arena

@@ -1,7 +1,7 @@
-"""Rare branches by name: a swarm that never reaches one tests too little.
+"""Named rare branches: a swarm that never reaches one of them tests too little.
 
-Checkers count them while they listen, in their `marks`; a campaign of many seeds complains about
-those that none of them reached.
+Checkers and workloads count them in their `marks`. A campaign of many seeds fails if no run reached
+one.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ MARKS: Mapping[str, str] = {
     "job.killed": "a job was killed",
     "job.failed": "a job died of its author's mistake",
 }
-"""Each with what it means."""
+"""The description of each mark."""
 
 
 def merged(parts: Iterable[object]) -> dict[str, int]:

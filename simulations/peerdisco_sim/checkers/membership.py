@@ -1,8 +1,8 @@
 """Membership, checked in every view of every node: see `rules/membership.py`.
 
-Beside the rules that hold at any time: without faults no living node is declared dead (M3), a node
-that crashes without other faults, or stays down in the recovery phase, is known to be dead within a
-time limit (M2), and in the end all views of the core agree with the truth (M1).
+In addition to the rules that always hold: without faults no living node is declared dead (M3), a
+node that crashes without other faults, or stays down in the recovery phase, is known to be dead
+within a time limit (M2), and in the end all views of the core agree with the truth (M1).
 """
 
 from __future__ import annotations
@@ -41,18 +41,18 @@ HARMLESS = (
 """Kinds of faults that must not make any node look dead."""
 
 SHORT_PAUSE_S_MAX = 0.5
-"""Half of the shortest suspicion that the knobs allow: a node that pauses for no longer can refute
-it in time. A second pause before membership has settled counts like any other fault."""
+"""Half of the shortest suspicion that the settings allow: a node that pauses for no longer can
+refute it in time. A second pause before membership has settled counts like any other fault."""
 
 SETTLE_S = 10.0
-"""For so long after a fault, an old suspicion may still end in a false death."""
+"""The time after a fault during which an old suspicion may still end in a false death."""
 
 LOSS_MAX = 0.05
 LATENCY_S_MAX = 0.03
 
 
 class MembershipChecker:
-    """M1 to M7 of the list in `__init__.py`."""
+    """Checks M1 to M7."""
 
     name = "membership"
 
@@ -67,7 +67,7 @@ class MembershipChecker:
         arena.recorder.subscribe(self._happened)
 
     def waiting_for(self) -> str:
-        """M1: until the views of the core are the truth."""
+        """M1: until the views of the core match the truth."""
         for name in self._arena.core:
             wrong = self._differences(name, self._arena.core)
             if wrong:
@@ -75,7 +75,7 @@ class MembershipChecker:
         return ""
 
     def at_rest(self) -> None:
-        """M1, once more."""
+        """Check M1 once more."""
         if wrong := self.waiting_for():
             self._arena.fail("M1 views differ", wrong)
 
@@ -157,7 +157,7 @@ class MembershipChecker:
             self._expect_truth()
 
     def _expect_truth(self) -> None:
-        """M2: the recovering core finds out which nodes stay down, counted from its last boot."""
+        """M2: the core detects the nodes that stay down, within a limit from its last boot."""
         self._recovery_checks = number = self._recovery_checks + 1
         arena = self._arena
 
@@ -210,9 +210,9 @@ class MembershipChecker:
 
 
 def detection_bound_s(config: GossipConfig, nodes: int) -> float:
-    """In how many seconds all nodes know of a crash, if nothing else happens.
+    """The maximum time until all nodes know of a crash, if nothing else happens.
 
-    Each of the others is probed once in two rounds at the latest, at the longest interval that
+    Each node is probed at least once in two rounds, at the longest interval that
     local health may cause; then comes the longest suspicion, and the change has to spread.
     """
     periods = 2 * nodes + math.ceil(math.log2(max(nodes, 2))) * config.retransmit_mult + 5
@@ -227,11 +227,7 @@ def _state_name(state: MemberState | None) -> str:
 
 
 class Disturbances:
-    """Counts the faults that disturb membership: some rules hold only while there are none.
-
-    Attributes:
-        count: Faults so far, without the harmless ones.
-    """
+    """Counts the faults that disturb membership: some rules hold only while there are none."""
 
     def __init__(self, arena: Arena) -> None:
         self._arena = arena
@@ -242,7 +238,7 @@ class Disturbances:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether there was no fault for a while, and the network is good enough."""
+        """Whether there was no recent fault, and the network is good enough."""
         return self._arena.world.now >= self._quiet_from and not self.lasting
 
     @property
@@ -282,5 +278,5 @@ def _unsettles(event: TimedEvent, kind: str) -> bool:
 
 
 def is_bad(conditions: Conditions) -> bool:
-    """Whether packets get lost or late so often that a living node may look dead."""
+    """Whether loss or latency is high enough to make a live node look dead."""
     return conditions.loss > LOSS_MAX or conditions.latency_s_max > LATENCY_S_MAX

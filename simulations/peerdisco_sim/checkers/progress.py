@@ -20,17 +20,17 @@ T = TypeVar("T")
 CLIENT = "client-calm"
 TAG = "tags/sim:calm"
 ROUNDS = 12
-"""Of three operations each."""
+"""Each round has three operations."""
 
 ROUNDS_TIMEOUT_S = 60.0
-"""All must have succeeded so long after the core was healed."""
+"""The time for all rounds, counted from when the core is healed."""
 
 ATTEMPT_TIMEOUT_S = 5.0
 PAUSE_S = 0.2
 
 
 class ProgressChecker:
-    """N6 of the list in `__init__.py`, as far as it speaks of clients."""
+    """Checks the part of N6 that concerns clients."""
 
     name = "progress"
 
@@ -48,11 +48,11 @@ class ProgressChecker:
         return f"N6: a client has done {self._done} of {ROUNDS} rounds. {self._last_error}"
 
     def at_rest(self) -> None:
-        """Nothing: `waiting_for` has checked it."""
+        """Nothing to check beyond `waiting_for`."""
 
     def _happened(self, event: TimedEvent) -> None:
         if event.kind == "phase" and event.detail == Phase.RECOVERY:
-            # Later: the core is about to be healed.
+            # Deferred: the core is about to be healed.
             self._arena.world.after(0.0, self._begin)
 
     def _begin(self) -> None:

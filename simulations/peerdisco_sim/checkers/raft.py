@@ -1,7 +1,7 @@
-"""Raft's promises, checked in every group of every node: see `rules/raft.py` for what they are.
+"""Raft's guarantees, checked in every group of every node: see `rules/raft.py` for the rules.
 
-It listens to the effects of the cores and to the messages that leave, and when an entry is applied
-for the first time it looks into the stores of the voters: a quorum must have it on disk.
+It listens to the effects of the cores and to outgoing messages. When an entry is applied
+for the first time it reads the stores of the voters: a quorum must have it on disk.
 """
 
 from __future__ import annotations
@@ -47,9 +47,8 @@ class _Member:
     """A member of a group in one process.
 
     Attributes:
-        name: The machine.
-        group: The member.
-        members: The configuration in force here, before what is being performed.
+        name: The name of its machine.
+        members: The configuration in force here, before the current effects.
         led: The last term whose leadership was noticed.
     """
 
@@ -60,12 +59,11 @@ class _Member:
 
     @property
     def core(self) -> Core:
-        """Its core."""
         return self.group.core
 
 
 class RaftChecker:
-    """R1 to R6, R9 and R10 of the list in `__init__.py`."""
+    """Checks R1 to R6, R9 and R10."""
 
     name = "raft"
 
@@ -95,7 +93,7 @@ class RaftChecker:
         return ""
 
     def at_rest(self) -> None:
-        """R10, once more."""
+        """Check R10 once more."""
         if wrong := self.waiting_for():
             self._arena.fail("R10 no progress", wrong)
 
@@ -132,7 +130,7 @@ class RaftChecker:
         taps.before(groups, "dissolve", dissolved)
 
     def _admitted(self, name: str, group: Group) -> None:
-        """A member was opened; it has applied what it knew to be committed already."""
+        """A member was opened; it has already applied what it knew to be committed."""
         core = group.core
         self.marks["raft.reopened"] += core.term > 0
         member = _Member(name, group, _members(core.configuration))

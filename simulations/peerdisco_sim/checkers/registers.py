@@ -24,7 +24,7 @@ class RegisterChecker:
         arena.observe(self._observe)
 
     def at_rest(self) -> None:
-        """Nothing: the rules hold at all times."""
+        """Nothing to check: these rules are checked continuously."""
 
     def _observe(self, _: str, node: Node) -> None:
         # By id, not by name: a machine whose disk was lost returns as another acceptor.

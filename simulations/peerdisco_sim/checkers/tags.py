@@ -4,7 +4,7 @@ Workloads record their requests and the responses in `arena.histories`. Lists th
 appended to are judged exactly (`list_append.py`), others by a search with a budget
 (`linearizability.py` with `tag_model.py`); histories that it cannot decide are counted.
 
-    B5  no acknowledged append is lost or doubled, and every tag is linearizable
+    B5  no acknowledged append is lost or duplicated, and every tag is linearizable
     R7  the same, of operations that change and read and depend on versions
     R8  a repeated request with the same number is applied once
 """
@@ -19,12 +19,7 @@ from peerdisco_sim.run.arena import Arena
 
 
 class TagChecker:
-    """B5, R7 and R8 of the list in `__init__.py`.
-
-    Attributes:
-        histories: How many there were to judge.
-        undecided: Those that could not be judged within their budget.
-    """
+    """Checks B5, R7 and R8, and counts the histories that were `undecided` within their budget."""
 
     name = "tags"
 

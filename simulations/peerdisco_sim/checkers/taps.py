@@ -1,8 +1,8 @@
 """Observes calls of methods of one node's objects.
 
 A tap replaces a method on one instance by a wrapper that calls an observer and changes nothing
-else. Nodes are built anew at each boot, so a tap ends with its process. Observers get the arguments
-as they were given; what they raise is a bug of the checker.
+else. Nodes are rebuilt at each boot, so a tap ends with its process. Observers get the original
+arguments; an exception that they raise is a bug in the checker.
 """
 
 from __future__ import annotations

@@ -12,11 +12,11 @@ from peerdisco_sim.world.recorder import TimedEvent
 DATAGRAMS_PER_S = 400.0
 DATAGRAM_BYTES_PER_S = 256 * 1024.0
 CALLS_PER_S = 2000.0
-"""Of one node to all others together; a busy one with ten clients needs three hundred."""
+"""From one node to all others together; a busy node with ten clients needs 300."""
 
 
 class TrafficChecker:
-    """M6 and B8 of the list in `__init__.py`."""
+    """Checks M6 and B8."""
 
     name = "traffic"
 
@@ -30,7 +30,7 @@ class TrafficChecker:
         arena.recorder.subscribe(self._happened)
 
     def at_rest(self) -> None:
-        """Nothing: the limits hold at all times."""
+        """Nothing to check: the limits are checked continuously."""
 
     def _observe(self, name: str, node: Node) -> None:
         world, storage = self._arena.world, node.storage

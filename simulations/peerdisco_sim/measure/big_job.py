@@ -1,8 +1,9 @@
 """One large job on a large cluster of real daemons, whose callbacks cost CPU time.
 
 All daemons start and agree on a layout at no cost. Then the meter runs, one node accepts the job,
-and a client on another follows its status. The tasks only take time: no worker's code runs. Some
-machines that hold no log of the job may be killed meanwhile, whose ports then refuse connections.
+and a client on another follows its status. The tasks only take time: no worker code runs. Some
+machines that do not hold the job's log may be killed meanwhile; their ports then refuse
+connections.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ START_S_MAX, JOB_S_MAX = 300.0, 600.0
 STEP_S = 0.25
 STATUS_WAIT_S = 5.0
 JOIN_AFTER_S = 2.0
-"""The measurement begins after the start, which may as well be short."""
+"""Shortens the startup, which is not measured."""
 T = TypeVar("T")
 
 
@@ -45,13 +46,10 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The job and the cluster.
 
     Attributes:
-        nodes: Machines of the cluster.
-        slots: Tasks that each runs at a time.
-        tasks: Tasks of the job.
-        task_s: How long each takes.
-        killed: Machines that are killed, none of which holds the job's log.
+        slots: Per node.
+        task_s: The duration of each task.
+        killed: The number of machines to kill; none of them holds the job's log.
         killed_at: When, in seconds after the submission.
-        seed: Names all random streams.
     """
 
     nodes: int = 200
@@ -90,10 +88,9 @@ class Measurements(msgspec.Struct, frozen=True):
     Attributes:
         makespan_s: From the submission to its end, as a client sees it.
         terms: How many coordinators the job has had.
-        callback_ms_max: The longest that an event loop was held.
+        callback_ms_max: The longest time for which an event loop was blocked.
         busiest_s: CPU seconds of the busiest node's loop.
-        slowest: The slowest callbacks.
-        digest: Of all that was sent, and when.
+        digest: Covers all network traffic and its times.
     """
 
     makespan_s: float
@@ -105,7 +102,7 @@ class Measurements(msgspec.Struct, frozen=True):
 
 
 class Sleeper:
-    """A worker whose tasks take time, but no code."""
+    """A worker whose tasks take time but run no code."""
 
     done = encode(Completed(Finished(()), again=True))
 
@@ -113,7 +110,7 @@ class Sleeper:
         del files
 
     def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
-        """Answer at once: the machine adds the time."""
+        """Respond immediately: the simulated process adds the time."""
         del frame
         yield self.done
 
@@ -179,7 +176,7 @@ def _setting(name: str, default: T) -> T:
 
 
 def _agree(ready: ReadyNodes, nodes: int) -> bool:
-    """Whether all nodes know a layout of all."""
+    """Whether every node has a layout that includes all nodes."""
     known = ready.nodes.values()
     return len(known) == nodes and all(len(node.storage.layout.nodes) == nodes for node in known)
 
@@ -206,7 +203,7 @@ def pack_of(inputs: Iterable[str]) -> bytes:
 
 
 async def follow(node: Node, job: str = JOB) -> JobStatus:
-    """The job's last status, as a client that waits for it gets it."""
+    """The job's final status, as a waiting client gets it."""
     jobs = node.coordination.jobs
     status = await jobs.status(job)
     while status.status is JobPhase.ACTIVE:

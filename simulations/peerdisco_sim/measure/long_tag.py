@@ -1,6 +1,7 @@
 """Measures how soon a job with a very long tag starts, when callbacks cost CPU time.
 
-A thousand blobs exist, and the tag lists each as often as it takes: a job reads each entry.
+A thousand blobs exist, and the tag repeats them until it has the wanted length; a job reads every
+entry.
 """
 
 from __future__ import annotations
@@ -19,13 +20,12 @@ STATUS_WAIT_S = 0.2
 
 
 class StartTimes(msgspec.Struct, frozen=True):
-    """How the job began.
+    """How quickly the job started.
 
     Attributes:
         start_s: From the submission until its first task runs.
         listed_s: From the submission until all its inputs are known.
         terms: How many coordinators the job has had until then.
-        slowest: The slowest callbacks.
     """
 
     start_s: float
@@ -35,7 +35,7 @@ class StartTimes(msgspec.Struct, frozen=True):
 
 
 def measure(inputs: int, meter: Meter) -> StartTimes:
-    """Submit one job on three nodes and watch it from another node than its coordinator's."""
+    """Submit one job on three nodes and watch it from a node other than its coordinator."""
     with World(1) as world:
         cluster, ready = started(world, Plan(nodes=3, slots=2, tasks=inputs, task_s=JOB_S_MAX))
         filling = cluster.node("n1").spawn(_fill(ready.nodes["n1"], inputs))
@@ -63,7 +63,7 @@ def measure(inputs: int, meter: Meter) -> StartTimes:
 
 
 async def _fill(node: Node, inputs: int) -> None:
-    """Make the tag."""
+    """Create the tag."""
     storage = node.storage
     blobs = [
         blob_url((await storage.blobs.put_bytes(b"%d" % number)).id) for number in range(BLOBS)

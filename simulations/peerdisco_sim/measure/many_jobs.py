@@ -19,11 +19,11 @@ from peerdisco_sim.world.world import World
 
 
 class Throughput(msgspec.Struct, frozen=True):
-    """How the jobs went.
+    """How quickly the jobs finished.
 
     Attributes:
         makespan_s: From the submissions to the end of the last job.
-        cpu_ms: CPU time of all event loops for each job.
+        cpu_ms: CPU time of all event loops per job.
     """
 
     makespan_s: float

@@ -1,11 +1,12 @@
 """`Meter`: charges each callback its CPU time, by the thread's clock.
 
-While a callback's cost lasts, its node handles nothing else. The costs are recorded, since no
-second run would measure the same ones: a replay charges the recorded costs and is exact. One byte
-holds a cost, on a logarithmic scale with steps of 7 %.
+For the duration of a callback's cost, its node handles nothing else. The costs are recorded, since
+no second run would measure the same ones: a replay charges the recorded costs and is exact. One
+byte holds a cost, on a logarithmic scale with steps of 7 %.
 
-What a callback sends leaves when the callback begins, not when it ends, so latencies are a little
-short; throughput is right. The garbage collector is off: the simulator collects between callbacks.
+What a callback sends leaves when the callback begins, not when it ends, so latencies are slightly
+too low; throughput is accurate. The garbage collector is off: the simulator collects between
+callbacks.
 """
 
 from __future__ import annotations
@@ -24,12 +25,12 @@ from peerdisco_sim.world.world import World
 STEP = 1.07
 COST_S_MIN = 1e-6
 COSTS_S = [COST_S_MIN * STEP**step for step in range(256)]
-"""The longest one is half a minute."""
+"""The largest is about half a minute."""
 SLOWEST_KEPT = 10
 
 
 class CostsExhausted(Exception):
-    """A replay ran more callbacks than were recorded: it is another run."""
+    """A replay ran more callbacks than were recorded: it has diverged."""
 
 
 @dataclass(order=True, slots=True)
@@ -47,7 +48,7 @@ class Meter:
     """Charges callbacks of a world from `start` on.
 
     Attributes:
-        recorded: Costs to charge, of an earlier run; empty to measure them.
+        recorded: The costs of an earlier run, to replay; empty to measure them.
         costs: What was charged, in the order of the callbacks.
         busy_s: CPU seconds of each node.
         slowest: The callbacks that took longest; `top` has them in order.
@@ -94,7 +95,7 @@ class Meter:
 
 
 def _name(handle: asyncio.Handle) -> str:
-    """The function of a callback, or where a task stands after its step."""
+    """The function of a callback, or the coroutine stack of a task after its step."""
     callback = handle._callback  # type: ignore[attr-defined]  # private to asyncio
     owner = getattr(callback, "__self__", None)
     if not isinstance(owner, asyncio.Task):

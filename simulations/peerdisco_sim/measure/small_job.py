@@ -1,8 +1,8 @@
-"""How many synced writes, one after the other, a user waits for with a small job.
+"""Measures how many sequential disk syncs a user waits for in a small job.
 
-All disks sync in the same time and do the rest in none. The same job runs on two kinds of disks;
-what it takes longer on the slower ones, in units of their syncs, is the number. Callbacks cost
-nothing here.
+Every sync takes the same time, and other disk operations take none. The same job runs with fast and
+with slow syncs; the difference in its duration, divided by the difference per sync, is the result.
+Callbacks cost nothing here.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from peerdisco_sim.world.world import World
 
 NODES = ("n1", "n2", "n3")
 SYNC_S = (0.05, 0.15)
-"""Both far above the time of messages, and below an election timeout."""
+"""Both are far above the network latency, and below an election timeout."""
 FORK_S = 0.03
 """Several times what a real node takes to fork a task's process and run a trivial task."""
 JOBS = 5
-"""Names decide which nodes are involved: the mean of some jobs counts."""
+"""A job's name determines which nodes are involved, so several jobs are averaged."""
 
 
 def measure() -> float:
-    """Syncs in series from the submission to the result, of two maps and a reduce."""
+    """The sequential syncs from submission to result, for two maps and a reduce."""
     with World(1) as world:
         free = WorkerCosts(start_s=FORK_S, frame_s=0.0, byte_s=0.0, jitter=0.0)
         cluster, ready = started(world, Plan(nodes=len(NODES), slots=2), Service, free)
@@ -38,7 +38,7 @@ def measure() -> float:
 
 
 def _seconds(world: World, cluster: Cluster, ready: ReadyNodes, sync_s: float) -> float:
-    """How long a job takes on disks of that kind, on average."""
+    """The mean duration of a job when each sync takes `sync_s`."""
 
     def duration(operation: str, size: int = 0) -> float:
         del size
@@ -48,7 +48,7 @@ def _seconds(world: World, cluster: Cluster, ready: ReadyNodes, sync_s: float) -
         disk_of(cluster.node(name)).duration = duration  # type: ignore[method-assign]
     total_s = 0.0
     for number in range(JOBS):
-        world.run_for(5.0)  # the job before is archived meanwhile
+        world.run_for(5.0)  # the previous job is archived meanwhile
         began, name = world.now, f"small@{round(1000 * sync_s)}:{number}"
         submission = ready.nodes["n1"].coordination.jobs.submit(small_pack(name))
         world.run_until_done(cluster.node("n1").spawn(submission), JOB_S_MAX)

@@ -1,10 +1,10 @@
 """The process-wide clocks, randomness and sockets, replaced by the world's while it runs.
 
 Unmodified libraries read `time.monotonic`, `os.urandom`, the module-level `random` functions or
-generators that they made at import, and they create sockets. While a world runs, all of these
-answer from the world and from the node that is being executed. The replacements stay harmless
-when they outlive a run (a module imported inside the world keeps them): without a running world
-they call the real thing.
+generators that they made at import, and they create sockets. While a world runs, all of these are
+served by the world and by the node that is being executed. The replacements stay harmless when they
+outlive a run (a module imported inside the world keeps them): without a running world they call the
+real thing.
 
 Not covered, because C code does not call Python: `datetime.now()` and OpenSSL's generator. The
 architecture test bans the first; the second is why peers speak authenticated plaintext here.
@@ -54,7 +54,7 @@ _REAL: dict[str, Callable[..., Any]] = {
 
 
 class _Running:
-    """The running world; at most one at a time in a process."""
+    """The running world; a process has at most one at a time."""
 
     world: World | None = None
 
@@ -103,7 +103,7 @@ def _sleep(seconds: float) -> None:
 
 
 def _unless_simulated(what: str, name: str) -> Callable[..., Any]:
-    """The real function, which code of a node may not call."""
+    """Wrap a real function so that a node's code may not call it."""
 
     def function(*args: Any, **options: Any) -> Any:
         world = _Running.world
@@ -117,7 +117,8 @@ def _unless_simulated(what: str, name: str) -> Callable[..., Any]:
 def _open(file: Any, mode: str = "r", *args: Any, **options: Any) -> Any:
     """Nodes may read any file, such as modules, but write only to their simulated disks.
 
-    A descriptor is that of a temporary file: OpenSSL takes certificates from files only.
+    A file descriptor is allowed: it belongs to a temporary file, as OpenSSL loads certificates from
+    files only.
     """
     world = _Running.world
     is_named = not isinstance(file, int) and not {*"wax+"}.isdisjoint(mode)
@@ -144,7 +145,7 @@ def _urandom(size: int, /) -> bytes:
 def _seed(self: random.Random, a: Any = None, version: int = 2) -> None:
     """`Random()` without a seed takes one from the operating system: here, from the world.
 
-    All get the same one, as generators made before the world began do: whether a module was
+    All get the same seed, as do generators created before the world began: whether a module was
     imported before or inside the world must make no difference.
     """
     if a is None and _Running.world is not None:
@@ -172,15 +173,15 @@ _START_PROCESS = _unless_simulated("a subprocess", "popen")
 
 
 class _Scan:
-    """What the last walk over the loaded modules found; repeated when modules were added."""
+    """The result of the last scan of loaded modules, which is repeated when modules are added."""
 
     modules: int = 0
     sites: list[tuple[dict[str, Any], str, str]] = []  # noqa: RUF012 - replaced, never changed
-    generators: list[weakref.ref[random.Random]] = []  # noqa: RUF012 - likewise
+    generators: list[weakref.ref[random.Random]] = []  # noqa: RUF012 - replaced, never changed
 
 
 def _scan() -> type[_Scan]:
-    """Finds names bound to the real functions and random generators made by libraries."""
+    """Find names bound to the real functions, and random generators created by libraries."""
     if _Scan.modules == len(sys.modules):
         return _Scan
     names = {id(real): name for name, real in _REAL.items() if name in _REPLACEMENTS}
@@ -206,12 +207,12 @@ class Ambient:
         self._found: type[_Scan] = _Scan
 
     def scan_modules(self) -> None:
-        """Find what the modules loaded so far hold; what is loaded later sees the world anyway."""
+        """Scan the modules loaded so far; those loaded later see the replacements anyway."""
         self._found = _scan()
 
     @contextmanager
     def installed(self) -> Iterator[None]:
-        """While this is entered, clocks, randomness and sockets are the world's."""
+        """Replace clocks, randomness and sockets by the world's for the duration of the block."""
         if _Running.world is not None:
             raise EscapedSimulation("a world is running already")
         found = self._found
@@ -223,9 +224,9 @@ class Ambient:
         outer_states = self._lend_generators(generators)
         random.setstate(self._global_state)
         socket.socket = self._world.socket_class  # type: ignore[misc,assignment]  # replaced on purpose
-        random.Random.seed = _seed  # type: ignore[method-assign]  # likewise
-        threading.Thread.start = _START_THREAD  # type: ignore[method-assign]  # likewise
-        subprocess.Popen.__init__ = _START_PROCESS  # type: ignore[method-assign]  # likewise
+        random.Random.seed = _seed  # type: ignore[method-assign]  # replaced on purpose
+        threading.Thread.start = _START_THREAD  # type: ignore[method-assign]  # replaced on purpose
+        subprocess.Popen.__init__ = _START_PROCESS  # type: ignore[method-assign]  # replaced on purpose
         _Running.world = self._world
         try:
             yield
@@ -246,7 +247,7 @@ class Ambient:
         for generator in generators:
             state = self._library_states.get(id(generator))
             if state is None:
-                # All alike: how many there are before this one depends on the host process.
+                # One seed for all: how many there are before this one depends on the host process.
                 _REAL["seed"](generator, f"{self._world.seed}/library")
             else:
                 generator.setstate(state)

@@ -1,7 +1,8 @@
-"""How a TCP connection comes about: SYN, SYN-ACK, ACK.
+"""The TCP handshake: SYN, SYN-ACK, ACK.
 
-A live node without a listener refuses at once; a node without power, a cut or a full backlog is
-silence, and the SYN is repeated after 1, 2, 4, ... seconds until the attempt is given up.
+A live node without a listener refuses immediately. A node without power, a cut link or a full
+backlog does not respond, and the SYN is retransmitted after 1, 2, 4, ... seconds until the attempt
+times out.
 """
 
 from __future__ import annotations
@@ -27,10 +28,9 @@ class Listener:
     """A listening socket that the loop serves.
 
     Attributes:
-        loop: The loop of the process that listens.
         accept: Hands an established connection to the node.
-        backlog: How many may wait to be accepted.
-        waiting: How many do.
+        backlog: The maximum number of connections that wait to be accepted.
+        waiting: The current number of such connections.
     """
 
     def __init__(self, loop: NodeLoop, accept: Callable[[End], None], backlog: int) -> None:

@@ -28,12 +28,12 @@ class Conditions:
     """How a link behaves.
 
     Attributes:
-        latency_s_min: Least one-way delay, in seconds.
-        latency_s_max: Greatest one-way delay; drawn evenly between the two.
+        latency_s_min: Minimum one-way delay.
+        latency_s_max: Maximum one-way delay; delays are uniformly distributed.
         loss: Probability that a packet is lost (a big datagram consists of several).
         duplicate: Probability that a datagram arrives twice.
         reorder: Probability that a datagram is held back for up to ten times its delay.
-        bytes_per_s: What the sender's link carries; 0 for no limit.
+        bytes_per_s: The bandwidth of the sender's link; 0 for no limit.
     """
 
     latency_s_min: float = 0.0002
@@ -69,7 +69,8 @@ class Network:
         self.traffic = Traffic()
         self.hosts: dict[str, SimNode] = {}
         self.tap: Callable[[Address, Address, bytes], bytes | None] | None = None
-        """Sees every datagram (source, target, data); returns what goes on, or None to drop it."""
+        """Sees every datagram (source, target, data); returns the data to forward, or None to drop
+        it."""
         self._links: dict[tuple[str, str], Conditions] = {}
         self._cuts: dict[tuple[str, str], int] = {}
         self._clogged_until: dict[str, float] = {}
@@ -79,15 +80,15 @@ class Network:
     # -- faults ------------------------------------------------------------------------------
 
     def set_link(self, source: SimNode, target: SimNode, conditions: Conditions) -> None:
-        """Give one direction of one link conditions of its own."""
+        """Override the conditions of one direction of one link."""
         self._links[source.ip, target.ip] = conditions
 
     def reset_link(self, source: SimNode, target: SimNode) -> None:
-        """Let one direction of one link behave like all others again."""
+        """Undo `set_link`."""
         self._links.pop((source.ip, target.ip), None)
 
     def cut(self, sources: Iterable[SimNode], targets: Iterable[SimNode]) -> None:
-        """Lose everything from any of the sources to any of the targets, one way."""
+        """Drop all packets from the sources to the targets, in that direction only."""
         targets = list(targets)
         for source in sources:
             for target in targets:
@@ -124,18 +125,18 @@ class Network:
     # -- losses and delays -------------------------------------------------------------------
 
     def route(self, source: SimNode, address: Address) -> tuple[SimNode | None, Address]:
-        """The node that an address means to `source`, and how that node knows the address."""
+        """The node that `source` reaches at an address, and that node's own form of the address."""
         ip, port = address
         if ip == ANY:
             ip = "127.0.0.1"
         return (source if is_loopback(ip) else self.hosts.get(ip)), (ip, port)
 
     def is_cut(self, source: str, target: str) -> bool:
-        """Whether packets from one address to the other are lost for now."""
+        """Whether packets from one address to the other are currently dropped."""
         return (source, target) in self._cuts
 
     def delay(self, source: str, target: str, size: int) -> float:
-        """Seconds until a packet of that many bytes arrives."""
+        """Seconds until a packet of `size` bytes arrives."""
         if source == target:
             return _LOOPBACK_S
         return self._delay(source, target, size, self._of(source, target), self._stream(source))
@@ -195,7 +196,7 @@ class Network:
 
 
 def _loss(loss: float, size: int) -> float:
-    """The probability that a packet is lost, whose every fragment may be."""
+    """The probability that at least one fragment of a packet is lost."""
     if size <= _FRAGMENT_BYTES:
         return loss
     return 1.0 - (1.0 - loss) ** math.ceil(size / _FRAGMENT_BYTES)

@@ -1,4 +1,4 @@
-"""What takes the place of `socket.socket` inside the world: a name for an address, without I/O.
+"""The replacement of `socket.socket` inside the world: it holds an address, and does no I/O.
 
 asyncio creates, binds and listens on sockets itself; all data moves through the transports of
 `udp.py` and `tcp_transport.py`. Reading or writing a socket directly raises EscapedSimulation.
@@ -60,7 +60,7 @@ class Ports:
         return found
 
     def release(self, address: Address, sock: SimSocket) -> None:
-        """Give a port back."""
+        """Release a port."""
         if self._bound.get(address) is sock:
             del self._bound[address]
 
@@ -70,7 +70,7 @@ class Ports:
 
 
 class SimSocket:
-    """An IPv4 socket of a node, as far as asyncio looks at one."""
+    """An IPv4 socket of a node, with only the methods that asyncio uses."""
 
     def __init__(
         self,
@@ -118,14 +118,14 @@ class SimSocket:
         self.local = self.ports.bind(self, ip, int(address[1]))
 
     def bind_towards(self, ip: str) -> Address:
-        """Make sure that there is a local address fit for talking to `ip`; returns it."""
+        """Bind to a local address that can reach `ip`, unless bound already; return it."""
         if self.local is None:
             own = LOCALHOST if is_loopback(ip) else self.node.ip
             self.local = self.ports.bind(self, own, 0)
         return self.local
 
     def connect_datagrams(self, address: Address) -> None:
-        """Fix the peer of a UDP socket."""
+        """Set the peer of a UDP socket."""
         self.bind_towards(address[0])
         self.peer = address
 
@@ -136,7 +136,7 @@ class SimSocket:
         self.listening = True
 
     def close(self) -> None:
-        """Give the address back. The connection itself belongs to the transport."""
+        """Release the address. The connection itself belongs to the transport."""
         self.listener = None
         if self.local is not None:
             self.ports.release(self.local, self)

@@ -1,13 +1,13 @@
 """A TCP connection between two kernels: ordered, reliable, with the failures of a real one.
 
 Loss costs retransmission time. A cut stalls; after a quarter of an hour without progress the
-sender's side ends with ETIMEDOUT, as on Linux: a caller without a deadline waits as long.
+sender's side ends with ETIMEDOUT, as on Linux: a caller without a timeout waits that long.
 A killed process resets its connections; a node without power is silent, and once it is back it
-answers old connections with a reset. When only the way back is cut, data arrives but its
-acknowledgement does not: the sender times out although the receiver has everything.
+resets old connections. When only the reverse direction is cut, data arrives but its acknowledgement
+does not: the sender times out although the receiver has everything.
 
 Between them the two kernels hold at most `PIPE_BYTES` per direction: a receiver that does not read
-stops the sender. Simplified: window updates travel for free, there is no congestion control.
+stops the sender. Simplified: window updates use no bandwidth, and there is no congestion control.
 The asyncio side is `tcp_transport.py`.
 """
 
@@ -32,13 +32,13 @@ _SEGMENT_BYTES_MAX = 64 * 1024
 _SPLIT_PROBABILITY = 0.05
 _RETRY_S_MIN, _RETRY_S_MAX = 0.2, 120.0
 _TIMEOUT_S = 924.0
-"""What Linux makes of its `tcp_retries2` of 15."""
+"""The timeout that results from Linux's default `tcp_retries2` of 15."""
 
 _WIRE_TCP = 2
 
 
 class Flag(enum.Enum):
-    """What travels beside bytes."""
+    """A segment without data."""
 
     ACK = b"ack"
     FIN = b"fin"
@@ -52,11 +52,10 @@ class End:
 
     Attributes:
         address: Own address as the peer sees it.
-        peer_address: The peer's.
-        transport: What asyncio attached, None before and after.
+        transport: The asyncio transport, while one is attached.
         received: Bytes that have arrived and were not read yet.
         held: Bytes accepted for sending that the peer's process has not read yet.
-        is_closed: The socket is gone; whatever arrives is answered with a reset.
+        is_closed: The socket is gone; arriving data causes a reset.
         saw_end: The peer's FIN has arrived.
         error: What the next read or write will raise.
     """
@@ -75,7 +74,7 @@ class End:
         self.saw_end = False
         self.error: OSError | None = None
         self._finished = False
-        # Sending: what waits, what is under way, and the number of the current transmission.
+        # Sending: queued segments, those in flight, and the number of the current transmission.
         self.waiting: collections.deque[Item] = collections.deque()
         self.in_flight: collections.deque[Item] = collections.deque()
         self.transmission = 0
@@ -91,11 +90,11 @@ class End:
         return not self.node.is_powered or self.node.kernel_boot != self.kernel_boot
 
     def free_bytes(self) -> int:
-        """How many bytes the kernel takes now."""
+        """The free space in the send buffer."""
         return PIPE_BYTES - self.held
 
     def send(self, data: bytes) -> None:
-        """Take bytes for sending; never more than `free_bytes`."""
+        """Accept bytes for sending; never more than `free_bytes`."""
         self.held += len(data)
         draws = self.node.segment_draws
         while data:
@@ -107,18 +106,18 @@ class End:
         self.connection.transmit(self)
 
     def finish(self) -> None:
-        """Say that nothing more will be sent. Idempotent."""
+        """Queue a FIN. Idempotent."""
         if not self._finished:
             self._finished = True
             self.waiting.append(Flag.FIN)
             self.connection.transmit(self)
 
     def consumed(self, size: int) -> None:
-        """The process has read that many bytes, so the peer may send more."""
+        """The process has read `size` bytes, so the peer may send more."""
         self.connection.confirm(self.connection.other(self), size)
 
     def close(self) -> None:
-        """Close the socket: a FIN after all that was sent, or a reset when bytes lie unread."""
+        """Close the socket: send a FIN after all data, or a reset if received data is unread."""
         if self.is_closed:
             return
         if self.received:
@@ -148,7 +147,7 @@ class End:
         self.wake()
 
     def wake(self) -> None:
-        """Something can be read."""
+        """Notify the transport that something can be read."""
         if self.transport is not None:
             self.transport.readable()
 
@@ -160,7 +159,7 @@ class End:
 
 
 class Connection:
-    """Two ends and what is under way between them."""
+    """Two ends and the segments in flight between them."""
 
     def __init__(
         self, world: World, client: tuple[SimNode, Address], server: tuple[SimNode, Address]
@@ -185,7 +184,7 @@ class Connection:
     # -- sending -----------------------------------------------------------------------------
 
     def transmit(self, end: End) -> None:
-        """Put everything that waits on the wire, unless the way is cut."""
+        """Send all queued segments, unless the link is cut."""
         network, world = self._network, self._world
         source, target = end.node.ip, self.other(end).node.ip
         while end.waiting:
@@ -206,7 +205,7 @@ class Connection:
             world.push(when, self._arrive, (end, end.transmission))
 
     def send_reset(self, end: End) -> None:
-        """Tell the other end that this one is gone; lost when the way is cut."""
+        """Send a reset to the other end; it is lost if the link is cut."""
         source, target = end.node.ip, self.other(end).node.ip
         if not self._network.is_cut(source, target):
             when = self._world.now + self._network.delay(source, target, HEADER_BYTES)
@@ -268,7 +267,7 @@ class Connection:
     # -- stalling ----------------------------------------------------------------------------
 
     def _take_back(self, sender: End) -> None:
-        """What was under way is lost: it will be sent again, in order."""
+        """The segments in flight are lost: queue them for retransmission, in order."""
         sender.waiting.extendleft(reversed(sender.in_flight))
         sender.in_flight.clear()
         sender.transmission += 1

@@ -22,7 +22,7 @@ _READ_BYTES_MAX = 256 * 1024
 
 
 class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
-    """One process's hold on one end of a connection."""
+    """The asyncio transport of one end of a connection."""
 
     _start_tls_compatible = True
     _sendfile_compatible = constants._SendfileMode.FALLBACK
@@ -39,8 +39,8 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         super().__init__(extra, loop)
         assert sock.end is not None, "the socket is not connected"
         self._extra["socket"] = trsock.TransportSocket(sock)  # type: ignore[attr-defined,arg-type]  # private to asyncio
-        self._extra["sockname"] = sock.getsockname()  # type: ignore[attr-defined]  # likewise
-        self._extra.setdefault("peername", sock.peer)  # type: ignore[attr-defined]  # likewise
+        self._extra["sockname"] = sock.getsockname()  # type: ignore[attr-defined]  # private to asyncio
+        self._extra.setdefault("peername", sock.peer)  # type: ignore[attr-defined]  # private to asyncio
         self._order = loop.world.next_order()  # servers keep transports in a set
         self._loop: NodeLoop = loop
         self._sock = sock
@@ -73,7 +73,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         return f"<TcpTransport {self._end.address} -> {self._end.peer_address}>"
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """Exchange the protocol, as TLS and WebSocket upgrades do."""
+        """Replace the protocol, as TLS and WebSocket upgrades do."""
         self._protocol: Any = protocol
         self._is_buffered = isinstance(protocol, asyncio.BufferedProtocol)
 
@@ -89,7 +89,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         self.readable_again()
 
     def readable(self) -> None:
-        """The kernel has something: bytes, the end, or an error. Never called by the process."""
+        """The kernel has data, an EOF or an error. Never called by the process."""
         if not self._reading or self._paused or self._closing or self._read_queued:
             return
         loop = self._loop
@@ -121,7 +121,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
             self._deliver_end()
 
     def readable_again(self) -> None:
-        """Go on reading when more is there, giving others their turn first."""
+        """Schedule another read if more is available, after other callbacks."""
         end = self._end
         if end.received or end.error is not None or (end.saw_end and not self._eof_seen):
             if self._paused or self._closing or self._read_queued:
@@ -152,7 +152,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
             self.close()
 
     def is_reading(self) -> bool:
-        """Whether data is passed on as it comes."""
+        """Whether data is delivered as it arrives."""
         return not self._paused and not self._closing
 
     def pause_reading(self) -> None:
@@ -161,7 +161,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
             self._paused = True
 
     def resume_reading(self) -> None:
-        """Take data again."""
+        """Deliver data again."""
         if self._paused and not self._closing:
             self._paused = False
             self.readable_again()
@@ -169,7 +169,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
     # -- writing -----------------------------------------------------------------------------
 
     def write(self, data: Any) -> None:
-        """Give bytes to the kernel, or keep those that it has no room for."""
+        """Pass bytes to the kernel, and buffer those that do not fit."""
         if not isinstance(data, bytes | bytearray | memoryview):
             raise TypeError(f"data argument must be bytes-like, not {type(data).__name__!r}")
         if self._eof_written:
@@ -196,7 +196,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         self.write(b"".join(list_of_data))
 
     def writable(self) -> None:
-        """The kernel has room again."""
+        """The kernel has free buffer space again."""
         if self._buffer and not self._write_queued and not self._lost:
             self._write_queued = True
             self._loop.call_soon(self._write_ready, context=self._context)
@@ -220,7 +220,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
             self._end.finish()
 
     def write_eof(self) -> None:
-        """Half close: the peer sees the end, we can still read."""
+        """Half-close: the peer sees an EOF, and this end can still read."""
         if self._closing or self._eof_written:
             return
         self._eof_written = True

@@ -1,6 +1,6 @@
 """Authentication of peers without TLS, whose randomness cannot be replayed.
 
-A caller names its node id and shows a MAC of it under a key derived from the cluster secret: a
+A caller names its node id and sends a MAC of it under a key derived from the cluster secret: a
 valid MAC needs the secret. It also names the intended node, and no other responds, as no other has
 the right certificate under TLS. It does not bind the proof to the connection, as TLS does; that is
 what the scenario under real TLS is for.
@@ -24,7 +24,7 @@ PROOFS_MAX = 1024
 
 
 class PlaintextSecurity:
-    """See `peerdisco.machine.TransportSecurity`."""
+    """The `peerdisco.machine.TransportSecurity` of simulated nodes."""
 
     def __init__(self, secret: bytes, private_key: bytes) -> None:
         self._key = ClusterSecret(secret).plaintext_key

@@ -1,7 +1,7 @@
-"""Datagrams: a transport that behaves like asyncio's, and the way of a packet to its target.
+"""UDP: a transport that behaves like asyncio's, and the delivery of datagrams.
 
-A packet meets loss, duplication and reordering in `network.py`. A socket's receive buffer is
-finite, as the kernel's is: what a paused node does not take in time is dropped. Sending to a live
+Loss, duplication and reordering are decided in `network.py`. A socket's receive buffer is
+finite, as the kernel's is: what a paused node does not read in time is dropped. Sending to a live
 node without a listener makes a connected sender see ConnectionRefusedError (ICMP).
 """
 
@@ -39,8 +39,8 @@ class UdpTransport(asyncio.DatagramTransport):
     ) -> None:
         super().__init__(extra)
         self._extra["socket"] = trsock.TransportSocket(sock)  # type: ignore[attr-defined,arg-type]  # private to asyncio
-        self._extra["sockname"] = sock.getsockname()  # type: ignore[attr-defined]  # likewise
-        self._extra["peername"] = sock.peer  # type: ignore[attr-defined]  # likewise
+        self._extra["sockname"] = sock.getsockname()  # type: ignore[attr-defined]  # private to asyncio
+        self._extra["peername"] = sock.peer  # type: ignore[attr-defined]  # private to asyncio
         self._loop = loop
         self._world = loop.world
         self._network = loop.world.network
@@ -158,7 +158,7 @@ class UdpTransport(asyncio.DatagramTransport):
         return self._protocol
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """Exchange the protocol that receives."""
+        """Replace the protocol that receives."""
         assert isinstance(protocol, asyncio.DatagramProtocol)
         self._protocol = protocol
 
@@ -171,7 +171,7 @@ class UdpTransport(asyncio.DatagramTransport):
         self.close()
 
     def close(self) -> None:
-        """Give the port back; `connection_lost` follows."""
+        """Release the port; `connection_lost` follows."""
         if self._closing:
             return
         self._closing = True

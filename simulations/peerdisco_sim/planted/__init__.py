@@ -1,4 +1,4 @@
-"""Bugs that are put into the product on purpose, to test whether the simulator finds them.
+"""Bugs that are planted in the product on purpose, to test whether the simulator finds them.
 
 Each is a function that replaces a method of the product by a plausible wrong one, with the rules
 that must report it. It is called in a forked process that runs one seed and ends. A simulator that

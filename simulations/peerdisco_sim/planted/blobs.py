@@ -32,7 +32,7 @@ def missing_sync() -> None:
 def missing_directory_sync() -> None:
     """A file's new name is lost by a power cut after the blob was acknowledged.
 
-    In the simulated disk, at the place where `peerdisco.host.disk` syncs the directory.
+    It is planted in the simulated disk, where `peerdisco.host.disk` syncs the directory.
     """
 
     def rename(self: SimDisk, source: str, target: str) -> Steps[None]:
@@ -66,7 +66,7 @@ def _collecting(seed: int) -> Schedule:
 
 @bug("B6", "B1", "B5", schedule=_collecting)
 def live_blob_collected() -> None:
-    """The garbage collection respects the trash time only, neither tags nor leases."""
+    """Garbage collection honours only the trash period, and ignores tags and leases."""
 
     def judge(row: BlobRow, terms: Terms, *, is_replica: bool, **known: bool) -> Finding:
         del known

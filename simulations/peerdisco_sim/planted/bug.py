@@ -1,4 +1,4 @@
-"""What a planted bug is, and how one is put into a class of the product."""
+"""The description of a planted bug, and the tools to plant one and to draw schedules for it."""
 
 from __future__ import annotations
 
@@ -22,9 +22,8 @@ class Bug:
     """A planted bug.
 
     Attributes:
-        name: For the command line.
         expected: Prefixes of the rules that may report it.
-        plant: Puts it in. It is never undone, so it is called in a process that ends soon.
+        plant: Patches the product. This is never undone, so it is called in a forked process.
         schedule: What is run for a seed: faults in a cluster with a workload that the bug affects.
             `swarm_schedule` is the general alternative, which takes more seeds.
     """
@@ -40,7 +39,7 @@ class Bug:
 
 
 def bug(*expected: str, schedule: Callable[[int], Schedule]) -> Callable[[Callable[[], None]], Bug]:
-    """Make a bug of the function that plants it, under the function's name."""
+    """Turn the function that plants a bug into a `Bug` of the same name."""
     return lambda plant: Bug(plant.__name__.replace("_", "-"), expected, plant, schedule)
 
 
@@ -73,15 +72,8 @@ def focused(
 ) -> Schedule:
     """The swarm's schedule of a seed, changed so that it reveals a bug more often.
 
-    Args:
-        seed: Determines everything else.
-        work: The workloads and their parameters, instead of the drawn ones.
-        kinds: Only these kinds of the drawn faults are kept; all when empty.
-        faults: Added to them.
-        knobs: Override the drawn ones.
-        network: Replaces the drawn conditions.
-        nodes: Size of the cluster, unless it is drawn.
-        duration_s: Length of the fault phase.
+    `work` (workloads with their parameters), `network` and `nodes` replace what was drawn. `faults`
+    and `knobs` are added to it. If `kinds` is given, drawn faults of other kinds are dropped.
     """
     drawn = generate(seed, work, duration_s=duration_s, nodes=nodes)
     kept = [fault for fault in drawn.faults if not kinds or fault.kind in kinds]

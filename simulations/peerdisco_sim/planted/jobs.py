@@ -123,7 +123,7 @@ def _lost_outputs(seed: int, *kinds: str) -> Schedule:
 
 @bug("J1 wrong result", schedule=lambda seed: _lost_outputs(seed, "scatter"))
 def stale_consumer() -> None:
-    """A finished task keeps its outputs although one that it has read has written others since."""
+    """A finished task keeps its outputs although a task that it read from has new ones."""
     original = JobState._undo
 
     def undo(self: JobState, key: TaskKey, at: float) -> None:

@@ -18,7 +18,7 @@ ONE_BY_ONE: dict[str, Value] = {"raft.append_entries_max": 1, "raft.inflight_app
 
 
 def _falling_leaders(seed: int) -> Schedule:
-    """Leaders that fail within a tenth of a second of their election, again and again.
+    """Leaders that repeatedly fail within a tenth of a second of their election.
 
     The bug needs a chain of leaders that each crash at the wrong moment, which random faults do
     not produce.
@@ -87,9 +87,10 @@ def _drained_in_turn(seed: int) -> Schedule:
 def lonely_candidate() -> None:
     """A member starts an election although it would not vote for itself.
 
-    It was once alone in its group, was replaced, and joins again: while it reads the log it is the
-    only member that it knows, and begins term after term. This happens to the layout's group when
-    three nodes are drained one after the other, since it has one voter meanwhile.
+    It was once alone in its group, was replaced, and joins again: while it replays the log it is
+    the only member that it knows of, and starts one term after another. This happens to the
+    layout's group when three nodes are drained one after the other, since it has one voter
+    meanwhile.
     """
     original = Candidate._count
 

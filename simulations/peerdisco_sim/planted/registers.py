@@ -40,7 +40,7 @@ def stale_read() -> None:
 
 @bug("B5", "R7", "B1", "J5", schedule=with_work("tags"))
 def lost_append() -> None:
-    """A new proposer continues from any answer of its quorum instead of the newest one."""
+    """A new proposer continues from any response of its quorum instead of the newest one."""
 
     def newest(answers: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
         return answers[min(answers)]
@@ -50,13 +50,13 @@ def lost_append() -> None:
 
 @bug("B5", "R8", schedule=with_work("tags"))
 def no_deduplication() -> None:
-    """An append that is repeated after a lost answer is applied twice."""
+    """An append that is repeated after a lost response is applied twice."""
     put(value, "_recall", lambda _sessions, _operation: None)
 
 
 @bug("T1", "B5", "R7", schedule=with_work("tags"))
 def early_promise() -> None:
-    """An acceptor answers before its row is durable."""
+    """An acceptor responds before its row is durable."""
     original = AcceptorRows._commit
 
     async def commit(self: AcceptorRows, writes: list[Write]) -> None:
@@ -72,7 +72,7 @@ def early_promise() -> None:
     schedule=lambda seed: focused(seed, work={"tags": {}}, nodes=3, duration_s=20.0),
 )
 def canary() -> None:
-    """Acceptors acknowledge and forget: so gross that every seed must find it."""
+    """Acceptors acknowledge without storing anything: every seed must find this."""
 
     def accept(row: AcceptorRow, request: Accept) -> tuple[AcceptorRow, AcceptorResponse]:
         promised = max(request.ballot, request.upcoming)

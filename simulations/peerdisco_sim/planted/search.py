@@ -1,4 +1,4 @@
-"""Looks for a planted bug: seed after seed until an expected rule is violated.
+"""Searches for a planted bug: runs one seed after another until an expected rule is violated.
 
 The schedule that found it is then run without the bug: if the rule is violated again, it has found
 something else, which proves nothing.
@@ -24,10 +24,8 @@ class SearchResult:
     """The result of a search.
 
     Attributes:
-        bug: Its name.
-        seeds: How many were run until it was found, or in vain.
+        seeds: The seed that found it; otherwise the number of seeds that were run.
         rule: The violated rule; empty when there was none.
-        cpu_s: Of all runs.
     """
 
     bug: str
@@ -36,7 +34,7 @@ class SearchResult:
     cpu_s: float
 
     def text(self) -> str:
-        """One line."""
+        """A one-line summary."""
         if not self.rule:
             return f"{self.bug}: NOT FOUND in {self.seeds} seeds, {self.cpu_s:.0f} CPU s"
         return f"{self.bug}: found by {self.rule!r}, seed {self.seeds}, {self.cpu_s:.0f} CPU s"
@@ -81,7 +79,7 @@ def _without_bug(bug: Bug, found: Result) -> Result:
 
 
 class _StopAt:
-    """Ends a run at a moment."""
+    """Stops a run at a given time."""
 
     def __init__(self, when: float) -> None:
         self._when = when

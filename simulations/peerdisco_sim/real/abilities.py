@@ -1,4 +1,4 @@
-"""What this machine can do to real daemons, found out by doing it once on a small scale.
+"""Probes which faults this machine can inject, by trying each once on a small scale.
 
 Without root, or without a tool, there are still kills, pauses and restarts; the rest is skipped,
 and listed in the report with the reason.
@@ -21,19 +21,14 @@ _PROBE_MIB = 16
 
 @dataclass(frozen=True, slots=True)
 class Abilities:
-    """Why not, or "" where it can.
-
-    Attributes:
-        no_network: Why hosts cannot be cut off from each other.
-        no_power: Why a disk cannot lose power.
-    """
+    """Why network faults and power cuts are unavailable; empty for those that are available."""
 
     no_network: str
     no_power: str
 
 
 def find_abilities(*, root: bool | None = None) -> Abilities:
-    """Try everything once. `root` says whether to try at all; by default, whether we are root."""
+    """Probe everything once. Nothing is tried unless `root`, which defaults to being root."""
     if root is None:
         root = os.geteuid() == 0
     if not root:
@@ -62,7 +57,7 @@ def _try_network() -> None:
 
 
 def _try_power() -> None:
-    """A file whose name and bytes were synced must survive, one that was not need not."""
+    """Check that a power cut loses a file that was not synced."""
     with tempfile.TemporaryDirectory(prefix=f"{PREFIX}-probe-") as directory:
         disk = PowerDisk(Path(directory), "probe", _PROBE_MIB)
         try:

@@ -1,8 +1,8 @@
-"""A cluster of real daemons, each on a host of its own where this machine allows that.
+"""A cluster of real daemons, each on its own host if this machine allows that.
 
 With namespaces every daemon has an address of its own and its REST port speaks TLS, as between real
-machines; without, all are on loopback. All know the cluster's secret from the start, so joining is
-a matter of addresses. `open_cluster` removes everything at the end.
+machines; without, all are on loopback. All know the cluster's secret from the start, so they need
+only addresses to join. `open_cluster` removes everything at the end.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class RealCluster:
 
     Attributes:
         daemons: By name, "n1" first.
-        client_wire: The clients' host; None for loopback.
+        client_host: The clients' host; None for loopback.
     """
 
     def __init__(self, root: Path, switch: Switch | None, abilities: Abilities) -> None:
@@ -66,12 +66,12 @@ class RealCluster:
         )  # fmt: skip
 
     def start(self, count: int) -> None:
-        """Start that many daemons. They form one cluster when `settled` returns."""
+        """Start `count` daemons. They are one cluster once `wait_settled` returns."""
         for _ in range(count):
             self.add()
 
     def add(self) -> Daemon:
-        """One more daemon, on a new host, that joins through the running ones."""
+        """Start another daemon on a new host; it joins through the running ones."""
         name = f"n{len(self.daemons) + 1}"
         host = self._switch.add() if self._switch is not None else None
         disk = None if self._abilities.no_power else PowerDisk(self._root, name)
@@ -89,7 +89,7 @@ class RealCluster:
         return daemon
 
     def rest(self, first: int = 0) -> Rest:
-        """A client of its own that knows all daemons; call it on the clients' host.
+        """A new client that knows all daemons; call this on the clients' host.
 
         It prefers the daemon number `first`, modulo their number.
         """
@@ -109,7 +109,7 @@ class RealCluster:
         return daemon.ask(path, response_type, self._context(), token)
 
     def settled(self) -> str:
-        """Why not all daemons agree that all are alive and hold data; "" when they do."""
+        """Why the daemons do not yet agree that all are alive and store data; empty if they do."""
         for daemon in self.daemons.values():
             if not daemon.is_running:
                 return f"{daemon.name} is down:\n{daemon.tail()}"
@@ -153,7 +153,7 @@ class RealCluster:
         return marked(f"{RUN_VARIABLE}={self._root}", *marks)
 
     def close(self) -> None:
-        """End every daemon and remove what belongs to it. Idempotent."""
+        """Kill every daemon and remove its resources. Idempotent."""
         for daemon in self.daemons.values():
             daemon.close()
         end_marked(f"{RUN_VARIABLE}={self._root}")
@@ -178,7 +178,7 @@ class RealCluster:
 
 @contextlib.contextmanager
 def open_cluster(abilities: Abilities) -> Iterator[RealCluster]:
-    """A cluster without daemons yet; all that is added to it is removed at the end."""
+    """An empty cluster; everything that is added to it is removed at the end."""
     root = Path(tempfile.mkdtemp(prefix=f"{PREFIX}-"))
     with contextlib.ExitStack() as stack:
         stack.callback(shutil.rmtree, root, ignore_errors=True)

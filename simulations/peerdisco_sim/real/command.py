@@ -1,4 +1,4 @@
-"""`peerdisco simulate real`: faults on real daemons, for minutes or from a file."""
+"""`peerdisco simulate real`: faults on real daemons, drawn at random or read from a file."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ def summary(reports: list[RealReport], abilities: Abilities) -> str:
 
 
 def _conclusion(reports: list[RealReport]) -> str:
-    """The whole campaign in one line, for people."""
+    """A one-line summary of the campaign."""
     hours = sum(report.lasted_s for report in reports) / 3600
     faults = sum(report.faults.total() for report in reports)
     jobs = sum(report.jobs for report in reports)
@@ -129,7 +129,7 @@ def _conclusion(reports: list[RealReport]) -> str:
 
 
 def _replay(file: str | None, schedule: Schedule, *, loopback: bool) -> str:
-    """The command that runs this once more, and nothing else."""
+    """The command that repeats only this run."""
     drawn = ["--seed", str(schedule.seed), "--nodes", str(schedule.nodes), "--minutes", "0.1"]
     words = ["peerdisco", "simulate", "real", *([file] if file else drawn)]
     return shlex.join([*words, "--loopback"] if loopback else words)
@@ -157,4 +157,4 @@ def _interrupt(_: int, __: FrameType | None) -> None:
 
 
 def _quiet(_: str) -> None:
-    """The report at the end is enough."""
+    """Discard progress messages: the final report is enough."""

@@ -1,4 +1,4 @@
-"""One real daemon on one host: started, killed, stopped for a while, its disk unplugged.
+"""One real daemon on one host, which can be started, killed, paused and powered off.
 
 The host is a network namespace with an address of its own, or this machine's loopback; the data
 directory is on a file system that can lose power, or an ordinary one.
@@ -57,9 +57,8 @@ class Daemon:
 
     Args:
         name: "n1", as in schedules.
-        root: A directory of the run.
-        wire: Its host; None for loopback.
-        disk: Its disk; None for an ordinary directory.
+        host: None for loopback.
+        disk: None for an ordinary directory.
     """
 
     def __init__(self, name: str, root: Path, host: Host | None, disk: PowerDisk | None) -> None:
@@ -87,7 +86,7 @@ class Daemon:
         return self._process is not None and self._process.poll() is None
 
     def prepare(self, secret: ClusterSecret) -> None:
-        """Make the data directory belong to the cluster."""
+        """Store the cluster's secret in the data directory."""
 
         async def save() -> None:
             with host_machine(self.data) as machine:
@@ -128,7 +127,7 @@ class Daemon:
             self._process.wait()
 
     def terminate(self) -> None:
-        """SIGTERM: it leaves the cluster and ends."""
+        """SIGTERM: it leaves the cluster and exits."""
         self.stop()
 
     def pause(self) -> None:
@@ -144,7 +143,7 @@ class Daemon:
         self._signal(signal.SIGCONT)
 
     def cut_power(self) -> None:
-        """First the network, so that no connection is reset; then the process and the disk."""
+        """Cut the network first, so that no connection is reset; then the process and the disk."""
         assert self.disk is not None
         if not self.is_powered:
             return
@@ -167,7 +166,7 @@ class Daemon:
         self.has_failed_disk = True
 
     def restart(self) -> None:
-        """Switch on what is off, and start the process unless it runs."""
+        """Restore power if necessary, and start the process unless it is running."""
         self.resume()
         if self.has_failed_disk:
             self.cut_power()
@@ -181,7 +180,7 @@ class Daemon:
             self.start()
 
     def stop(self) -> bool:
-        """End it in order; whether it ended by itself, and with status 0."""
+        """Stop it gracefully; whether it exited in time and with status 0."""
         if self._process is None or not self.is_running:
             return True
         self.resume()
@@ -206,7 +205,7 @@ class Daemon:
     def ask(
         self, path: str, response_type: type[T], context: ssl.SSLContext | None, token: str
     ) -> T:
-        """The immediate response of this very node to a GET. Raises OSError if there is none."""
+        """The response of this node to a GET, without retries. Raises OSError if there is none."""
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         connection = Connection(self.http_address, context)
         try:
@@ -221,13 +220,13 @@ class Daemon:
             connection.close()
 
     def descendants(self) -> list[Descendant]:
-        """Its workers, and what these have started."""
+        """Its workers and their descendants."""
         return (
             descendants(self._process.pid) if self._process is not None and self.is_running else []
         )
 
     def quiet_s(self) -> float:
-        """How long ago it wrote the last line of its log: the last thing before it ends."""
+        """Seconds since its last log line; a daemon logs just before it exits."""
         return time.time() - self.log.stat().st_mtime
 
     def tail(self) -> str:
@@ -237,7 +236,7 @@ class Daemon:
         return ""
 
     def tracebacks(self) -> list[str]:
-        """Unhandled exceptions in the log, those in groups too, each with where it arose."""
+        """Unhandled exceptions in the log, including those in groups, each with its origin."""
         try:
             text = self.log.read_text(errors="replace")
         except OSError:

@@ -1,8 +1,8 @@
-"""The processes below a daemon, found by the parent ids that the system records (Linux).
+"""The descendants of a daemon, found through the parent ids in /proc (Linux).
 
-No other process is ever sent a signal: none is found by its name, nor by a number that another may
-have by now. How a daemon arranges its workers does not matter: depth 1 is what it started itself,
-and so on down to what a task started.
+No other process is ever sent a signal: none is found by its name, nor by a pid that may have been
+reused. How a daemon arranges its workers does not matter: depth 1 is what it started itself, and so
+on down to what a task started.
 """
 
 from __future__ import annotations
@@ -20,13 +20,7 @@ _PROCESSES = Path("/proc")
 
 @dataclass(frozen=True, slots=True)
 class Descendant:
-    """A living process below another.
-
-    Attributes:
-        pid: Its number.
-        parent: The number of its parent.
-        depth: How many steps it is below.
-    """
+    """A live process, `depth` generations below another."""
 
     pid: int
     parent: int
@@ -34,7 +28,7 @@ class Descendant:
 
 
 def descendants(root: int) -> list[Descendant]:
-    """All processes below one, the nearest first; none where the system does not tell."""
+    """All descendants of a process, nearest first; empty on systems without /proc."""
     children: dict[int, list[int]] = {}
     for pid in _numbers():
         parent = _parent_of(pid)
@@ -60,7 +54,7 @@ def send(one: Descendant, number: signal.Signals) -> None:
 
 
 def marked(*marks: str) -> dict[int, str]:
-    """What runs with all these `NAME=value` in the environment that it was started with."""
+    """The command lines of the processes whose initial environment has all these `NAME=value`."""
     wanted = {mark.encode() for mark in marks}
     found = {}
     for pid in _numbers():
@@ -76,13 +70,13 @@ def end_marked(*marks: str) -> None:
     """Kill all that `marked` finds."""
     for pid in marked(*marks):
         with contextlib.suppress(ProcessLookupError), _held(pid) as deliver:
-            if pid in marked(*marks):  # still, so the handle is that process's
+            if pid in marked(*marks):  # checked again, so the handle is that process's
                 deliver(signal.SIGKILL)
 
 
 @contextlib.contextmanager
 def _held(pid: int) -> Iterator[Callable[[int], None]]:
-    """Sends signals to the process that has a number now, never to a later one."""
+    """Yield a function that signals the process that has this pid now, never a later one."""
     if not hasattr(os, "pidfd_open"):  # as in conda's builds: only the caller's check guards then
         yield partial(os.kill, pid)
         return
@@ -100,11 +94,11 @@ def _numbers() -> list[int]:
 
 
 def _parent_of(pid: int) -> int | None:
-    """The number of a process's parent; None when it has ended."""
+    """The pid of a process's parent; None if the process has exited."""
     try:
         text = (_PROCESSES / str(pid) / "stat").read_text(errors="replace")
     except OSError:
         return None
-    # The name before it may hold anything, also brackets and spaces.
+    # The command name before the state may contain anything, even brackets and spaces.
     state, parent = text.rpartition(")")[2].split()[:2]
     return None if state in "ZX" else int(parent)

@@ -1,7 +1,7 @@
-"""Draws schedules for real time: fewer faults than in the simulator, as nothing goes faster here.
+"""Draws schedules for real daemons, with fewer faults than in the simulator, as time is real.
 
-A different mix for every seed, only of kinds that make sense for real processes, and never so many
-at once that no majority is left: a cluster need not survive that.
+Each seed has a different mix, of kinds that apply to real processes. Concurrent faults always leave
+a majority: a cluster need not survive more.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ WEIGHTS = {
 }
 WORKER_GAP_S = (1.0, 4.0)
 WORKER_WEIGHTS = {"worker_kill": 8, "worker_crash": 1, "worker_hang": 1}
-"""These take no node away, so they come beside the others; each hits one process somewhere."""
+"""These take no node down, so they are drawn in addition to the others; each hits one process."""
 TARGETS = {"any": 5, "coordinator": 4, "follower": 2, "worker": 2}
 LASTING = ("back_s", "for_s")
 

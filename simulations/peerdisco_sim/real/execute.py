@@ -1,9 +1,9 @@
-"""Runs a schedule on real daemons, from the first start to the verdict.
+"""Runs a schedule on real daemons, from their start to the final checks.
 
-The fault phase is real time. After it everything is healed, all that is down is started, and within
-`SETTLE_S_MAX` the daemons must agree again, running jobs end exactly, and all acknowledged data be
-readable. A daemon that ends by itself, a traceback in a log or a daemon that does not stop when
-asked to are violations too.
+The fault phase runs in real time. Then everything is healed and restarted. Within `SETTLE_S_MAX`
+the daemons must agree again, running jobs must finish with exact results, and all acknowledged data
+must be readable. It is also a violation if a daemon exits by itself, logs a traceback, or does not
+stop when asked to.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ from peerdisco_sim.version import code_version
 
 SETTLE_S_MAX = 120.0
 END_S_MAX = 10.0
-"""How long after a job, or after its daemon, a process may still run."""
+"""The maximum time by which a process may outlive its job or its daemon."""
 WATCH_S = 0.5
 WAIT_S, LOOK_AGAIN_S = 6.0, 0.3
-"""How long a fault looks for a victim, as in the simulator; `wait_s` of a fault changes it."""
+"""How long a fault waits for a victim, as in the simulator; its `wait_s` overrides this."""
 
 Log = Callable[[str], None]
 
@@ -43,17 +43,15 @@ class RealReport:
     """The result of one run.
 
     Attributes:
-        seed: Of the schedule.
-        nodes: At the beginning.
-        replay: The command that runs it again.
-        lasted_s: From the first start to the verdict.
-        faults: Inflicted, by kind.
-        skipped: Faults that were not inflicted: kind and reason, with how often.
+        nodes: The initial size of the cluster.
+        replay: The command that reproduces the run.
+        faults: Counts of injected faults, by kind.
+        skipped: Counts of faults that were not injected, by kind and reason.
         violations: Rule and detail.
-        operations: Answered operations of clients, jobs included.
-        jobs: That ended with exact counts.
-        unknown: Operations without an answer.
-        depths: How many processes below daemons were ended: 1 for what these started, and so on.
+        operations: Client operations that got a response, including jobs.
+        jobs: Jobs that finished with exact counts.
+        unknown: Operations without a response.
+        depths: Counts of killed descendants of daemons, by depth; children have depth 1.
     """
 
     seed: int
@@ -69,7 +67,7 @@ class RealReport:
     depths: collections.Counter[int] = field(default_factory=collections.Counter)
 
     def text(self) -> str:
-        """For people."""
+        """A human-readable report."""
         head = (
             f"seed {self.seed}: {self.nodes} real nodes, {self.lasted_s:.0f} s, "
             f"{sum(self.faults.values())} faults, {self.operations} operations "
@@ -89,7 +87,7 @@ class RealReport:
 
 
 def execute_real(schedule: Schedule, abilities: Abilities, log: Log, replay: str) -> RealReport:
-    """Run it. Violations are in the report; raises only what keeps a cluster from starting."""
+    """Run a schedule and report violations; raises only if the cluster cannot start."""
     report = RealReport(schedule.seed, schedule.nodes, replay)
     report.skipped.update(left_out(schedule))
     began = time.monotonic()
@@ -143,7 +141,7 @@ class _RealExecution:
         self._began = 0.0
 
     def run(self) -> None:
-        """From start to verdict."""
+        """Go from the start of the daemons to the final checks."""
         self._cluster.start(self._schedule.nodes)
         self._cluster.wait_settled()
         self._log(f"{self._schedule.nodes} daemons are one cluster")
@@ -153,7 +151,7 @@ class _RealExecution:
         self._log("the fault phase is over: healing everything")
         injector.heal()
         try:
-            # A daemon whose disk was full at the end of the fault phase may end only now.
+            # A daemon whose disk was full at the end of the fault phase may exit only now.
             self._cluster.wait_settled(SETTLE_S_MAX, lambda: self._tick(injector))
         except PeerdiscoError as error:
             self._fail("no agreement", str(error))
@@ -189,7 +187,7 @@ class _RealExecution:
             self._skip(fault, "the fault phase was over")
 
     def _tick(self, injector: RealInjector) -> None:
-        """Inflict what is due, and check which daemons have ended."""
+        """Inject the faults that are due, and check which daemons have exited."""
         while self._agenda and self._agenda[0][0] <= self._now():
             self._act(heapq.heappop(self._agenda)[2])
         self._watch(injector)
@@ -225,7 +223,7 @@ class _RealExecution:
         self._log(f"{self._now():6.1f} s  skipped {fault.kind} of {victim}: {reason}")
 
     def _watch(self, injector: RealInjector) -> None:
-        """No daemon may end by itself, unless its disk failed."""
+        """No daemon may exit by itself, unless its disk failed."""
         for name, daemon in self._cluster.daemons.items():
             if daemon.is_running or name in injector.expected_down:
                 continue

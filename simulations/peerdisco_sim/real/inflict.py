@@ -1,6 +1,6 @@
-"""What each kind of fault means for real processes: the vocabulary and parameters of `faults.py`.
+"""The faults of `run/faults.py`, with the same names and parameters, for real processes.
 
-A kind that this machine or this harness cannot do raises `Skipped` with the reason.
+A kind that this machine or this harness cannot inject raises `Skipped` with the reason.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from peerdisco_sim.world.disk import ERROR_GRACE_S
 
 Params = Mapping[str, Value]
 Later = Callable[[float, Callable[[], None]], None]
-"""`later(seconds, action)`: do something else after that time."""
+"""`later(seconds, action)` schedules an action."""
 
 IMPOSSIBLE = {
     "crash_at_step": "no real disk counts its steps",
@@ -40,7 +40,7 @@ IMPOSSIBLE = {
     "worker_lie": "a real worker reports its actual progress",
     "worker_slow": "needs a CPU quota",
 }
-"""Faults that are not inflicted on real processes, and why."""
+"""Faults that are not injected into real processes, with the reasons."""
 
 BEYOND_LOSS = ("latency_s_max", "duplicate", "reorder", "bytes_per_s")
 UNUSED: Mapping[str, tuple[str, ...]] = {
@@ -55,29 +55,26 @@ UNUSED: Mapping[str, tuple[str, ...]] = {
 fails refuses everything, and the last good copy is never corrupted."""
 
 TASK_DEPTH_MAX = 3
-"""Further below a daemon are only programs that tasks started."""
+"""Deeper descendants of a daemon are programs that tasks started."""
 NODES_MORE_MAX = 2
 SUPERVISOR_S = 1.0
 
 GOOD_ELSEWHERE_MIN = 2
 SETTLED_S = 5.0
-"""A file that is younger may have no row in the index yet, and go with a crash."""
+"""A younger file may have no row in the index yet, and so be lost in a crash."""
 
 
 class RealInjector:
-    """Inflicts faults on a real cluster.
+    """Injects faults into a real cluster.
 
     Args:
-        cluster: The cluster.
-        abilities: What the machine can do.
-        targets: Finds victims.
-        later: Called for the ends of faults that last.
+        later: Schedules the end of a fault.
         draws: Makes choices that a schedule leaves open.
-        may_end_task: Asked before a process of a daemon is ended.
+        may_end_task: Called before a daemon's descendant is killed; it may refuse.
 
     Attributes:
-        meant_down: Daemons that are down because a fault wants it.
-        depths: How many processes below daemons were ended, by how far below.
+        expected_down: Daemons that are down because of a fault.
+        depths: Counts of killed descendants of daemons, by depth.
     """
 
     def __init__(
@@ -104,7 +101,7 @@ class RealInjector:
         self._nodes_max = len(cluster.daemons) + NODES_MORE_MAX
 
     def inflict(self, fault: Fault) -> str:
-        """Inflict a fault; returns its victims. Raises Skipped."""
+        """Inject a fault and return its victims. Raises Skipped."""
         kind = FAULTS.get(fault.kind)
         if kind is None:
             raise Skipped("unknown kind of fault")
@@ -116,20 +113,21 @@ class RealInjector:
         return hit or ", ".join(names)
 
     def left_out(self, fault: Fault) -> str:
-        """What a fault that was inflicted asks for beyond what is done here, by name."""
+        """The names of an injected fault's parameters that were ignored."""
         asked = {**FAULTS[fault.kind].params, **fault.params}
         names = (*UNUSED.get(fault.kind, ()), "after_s")
         return ", ".join(name for name in names if asked.get(name))
 
     def may_end(self, name: str, quiet_s: float = 0.0) -> bool:
-        """Whether a daemon may end by itself, because its disk refuses writes or has just done so.
+        """Whether a daemon may exit by itself, because its disk rejects writes or just did.
 
-        `quiet_s` is for how long it has said nothing: a late check goes by when it ended.
+        `quiet_s` is the time since its last log line, so that a late check uses the time of the
+        exit.
         """
         return time.monotonic() - quiet_s < self._refuses_until.get(name, 0.0)
 
     def supervise(self, daemon: Daemon) -> None:
-        """Start a daemon again that ended because its disk refused a write."""
+        """Restart a daemon that exited because its disk rejected a write."""
         self.expected_down[daemon.name] = None
         self._later(SUPERVISOR_S, lambda: self._start(daemon))
 
@@ -208,7 +206,7 @@ class RealInjector:
         self._cut(other, one, params)
 
     def _swizzle(self, daemons: list[Daemon], params: Params) -> None:
-        """Cut off one after the other; each comes back after a time of its own."""
+        """Isolate the victims one after the other; each returns after a random time."""
         # Must fail now if it cannot be done: later errors are not reported.
         self._hosts(self._others(daemons[:1]))
         span = float(params["for_s"]) / 3
@@ -218,7 +216,7 @@ class RealInjector:
             once: Params = {"clients": False, "for_s": until}
             self._later(
                 span * index / len(order),
-                lambda daemon=daemon, once=once: self._partition([daemon], once),  # type: ignore[misc]  # likewise
+                lambda daemon=daemon, once=once: self._partition([daemon], once),  # type: ignore[misc]  # mypy does not infer defaults of lambdas
             )
 
     def _degrade(self, _: list[Daemon], params: Params) -> None:
@@ -265,10 +263,10 @@ class RealInjector:
             self._excuse(daemon, params)
             daemon.disk.fill(float(params["free_share"]))
             self._full.add(daemon.name)
-            self._later(float(params["for_s"]), lambda daemon=daemon: self._empty_disk(daemon))  # type: ignore[misc]  # likewise
+            self._later(float(params["for_s"]), lambda daemon=daemon: self._empty_disk(daemon))  # type: ignore[misc]  # mypy does not infer defaults of lambdas
 
     def _empty_disk(self, daemon: Daemon) -> None:
-        """Only now, which may be late, does its time of trouble end."""
+        """Free the space; the grace period for disk errors counts from now, even if late."""
         assert daemon.disk is not None
         daemon.disk.empty()
         if daemon.name in self._full:
@@ -276,13 +274,13 @@ class RealInjector:
             self._excuse(daemon, {"for_s": 0.0})
 
     def _fail_disk(self, daemons: list[Daemon], params: Params) -> None:
-        """The daemon has to notice and to end; if it does not, it is ended with its disk."""
+        """The daemon should notice and exit; otherwise it is killed when its disk is restored."""
         if self._abilities.no_power:
             raise Skipped(self._abilities.no_power)
         for daemon in self._with_disks(daemons):
             self._excuse(daemon, params)
             daemon.fail_disk()
-            self._later(float(params["for_s"]), lambda daemon=daemon: self._start(daemon))  # type: ignore[misc]  # likewise
+            self._later(float(params["for_s"]), lambda daemon=daemon: self._start(daemon))  # type: ignore[misc]  # mypy does not infer defaults of lambdas
 
     def _excuse(self, daemon: Daemon, params: Params) -> None:
         until = time.monotonic() + float(params["for_s"]) + ERROR_GRACE_S
@@ -326,9 +324,9 @@ class RealInjector:
         return words
 
     def _choose_worker(self, daemons: list[Daemon]) -> tuple[Descendant, str]:
-        """Any process below the daemons, and what it is in words.
+        """A random descendant of the daemons, and its description.
 
-        Each depth is as likely, however many processes are there.
+        All depths are equally likely, however many processes each has.
         """
         found = [(one, daemon.name) for daemon in daemons for one in daemon.descendants()]
         if not found:
@@ -373,7 +371,7 @@ class Corruption:
         self._corrupted: dict[str, None] = {}
 
     def corrupt(self, disk: Path, others: Sequence[Path], count: int) -> int:
-        """Change a byte in so many files below a data directory, if `others` allow; how many."""
+        """Corrupt up to `count` blobs that have good copies in `others`; return how many."""
         names = sorted(path.name for path in (disk / BLOBS).glob("*/b3-*"))
         done = 0
         for blob in self._draws.sample(names, len(names)):

@@ -1,4 +1,4 @@
-"""Hosts that are network namespaces on one switch, and the packet filter that cuts them apart.
+"""Hosts that are network namespaces on one switch, and the packet filter that partitions them.
 
     switch namespace: bridge -- port1 port2 ...
     host namespace i: eth0, 10.99.0.i
@@ -36,7 +36,7 @@ _RANDOM_RANGE = 10_000
 
 
 class Host:
-    """One host: a namespace with one network card on the switch."""
+    """A network namespace with one interface on the switch."""
 
     def __init__(self, switch: str, run: str, number: int) -> None:
         self.namespace = f"{run}-{number}"
@@ -44,11 +44,11 @@ class Host:
         self._switch = switch
         self._port = f"port{number}"
         self._blocked: dict[str, int] = {}
-        """How many faults cut off each address."""
+        """The number of faults that block each address."""
         self._loss: dict[str, float] = {}
 
     def connect(self) -> None:
-        """Make the namespace and plug it in."""
+        """Create the namespace and connect it to the switch."""
         inside = ("ip", "-n", self.namespace)
         call("ip", "netns", "add", self.namespace)
         call(
@@ -61,7 +61,7 @@ class Host:
         call(*inside, "link", "set", "lo", "up")
 
     def enter(self) -> list[str]:
-        """The beginning of a command that runs on this host."""
+        """The prefix that runs a command on this host."""
         return ["nsenter", f"--net={_DIRECTORY / self.namespace}"]
 
     def block(self, sources: list[str]) -> None:
@@ -79,7 +79,7 @@ class Host:
         self._filter()
 
     def lose(self, probability: float, source: str = "") -> None:
-        """Lose packets that arrive, from one address or from all; 0 loses none."""
+        """Drop incoming packets with this probability, from one address or from all."""
         self._loss.pop(source, None)
         if probability > 0:
             self._loss[source] = probability
@@ -93,11 +93,11 @@ class Host:
         self.plug()
 
     def unplug(self) -> None:
-        """Pull the cable."""
+        """Take the link down."""
         call("ip", "-n", self._switch, "link", "set", self._port, "down")
 
     def plug(self) -> None:
-        """Put the cable back."""
+        """Bring the link up."""
         call("ip", "-n", self._switch, "link", "set", self._port, "up")
 
     def processes(self) -> list[int]:
@@ -105,7 +105,7 @@ class Host:
         return [int(line) for line in call("ip", "netns", "pids", self.namespace).split()]
 
     def kill_all(self) -> None:
-        """End every process on this host, and wait until none is left."""
+        """Kill every process on this host, and wait until none is left."""
         deadline = time.monotonic() + _GONE_S_MAX
         while found := self.processes():
             for pid in found:
@@ -116,7 +116,7 @@ class Host:
             time.sleep(0.02)
 
     def _filter(self) -> None:
-        """Write the filter anew as a whole: that is atomic."""
+        """Replace the whole filter, which is atomic."""
         rules = ["type filter hook input priority 0; policy accept;", "iif lo accept"]
         rules += [f"ip saddr {source} drop" for source in self._blocked]
         for source, probability in self._loss.items():
@@ -142,7 +142,7 @@ class Switch:
     """A switch and the hosts on it; `close` removes all of it.
 
     Args:
-        run: Begins the names of the namespaces; unique to one run.
+        run: The prefix of the namespaces' names; unique to one run.
     """
 
     def __init__(self, run: str) -> None:
@@ -151,7 +151,7 @@ class Switch:
         self._hosts: list[Host] = []
 
     def open(self) -> None:
-        """Make the switch. Raises ToolFailed when this machine cannot; nothing is left then."""
+        """Create the switch. Raises ToolFailed, leaving nothing behind, if this machine cannot."""
         try:
             call("ip", "netns", "add", self._namespace)
             call("ip", "-n", self._namespace, "link", "add", _BRIDGE, "type", "bridge")
@@ -161,7 +161,7 @@ class Switch:
             raise
 
     def add(self) -> Host:
-        """One more host."""
+        """Add a host."""
         number = len(self._hosts) + 1
         assert number <= HOSTS_MAX
         host = Host(self._namespace, self.run, number)
@@ -170,7 +170,7 @@ class Switch:
         return host
 
     def close(self) -> None:
-        """End what runs on the hosts and remove them. Idempotent."""
+        """Kill the processes on the hosts, and remove the hosts. Idempotent."""
         hosts, self._hosts = self._hosts, []
         for host in hosts:
             if (_DIRECTORY / host.namespace).exists():
@@ -181,7 +181,7 @@ class Switch:
 
 
 def run_inside(host: Host | None, function: Callable[[], T]) -> T:
-    """Call a function in a thread whose sockets are on that host; here when there is none.
+    """Call a function in a thread whose sockets are on the host; directly if it is None.
 
     Threads that it starts are on that host too.
     """
@@ -218,9 +218,9 @@ def _move_thread(host: Host) -> None:
 
 
 def sweep() -> list[str]:
-    """Remove what runs of this program left that were killed; the names of what was removed.
+    """Remove the namespaces that killed runs left behind, and return their names.
 
-    A run's namespaces carry its process id, so those of living runs stay.
+    A run's namespaces carry its process id, so those of live runs stay.
     """
     if not _DIRECTORY.is_dir():
         return []

@@ -1,6 +1,6 @@
-"""A disk that can lose power: an ext4 of its own in a file, mounted through a loop device.
+"""A disk that can lose power: an ext4 file system in a file, mounted through a loop device.
 
-`cut` is what a power cut is to a file system: what was not synced is gone, the journal is replayed
+`cut` has the effect of a power cut: what was not synced is lost, and the journal is replayed
 at the next mount. It uses ext4's own shutdown call (EXT4_IOC_SHUTDOWN without flushing the log),
 made for exactly such tests. Needs root, loop devices and e2fsprogs.
 """
@@ -23,13 +23,7 @@ _BALLOON = "balloon"
 
 
 class PowerDisk:
-    """One file system in one file.
-
-    Args:
-        root: A directory of the run; image and mount point are made in it.
-        name: Of the node.
-        size_mib: Of the file system; the file is sparse.
-    """
+    """One file system in a sparse file; the image and the mount point are created in `root`."""
 
     def __init__(self, root: Path, name: str, size_mib: int = 512) -> None:
         self._image = root / f"{name}.ext4"
@@ -43,7 +37,7 @@ class PowerDisk:
         return self._point / "data"
 
     def make(self) -> None:
-        """Make the file system and mount it."""
+        """Create the file system and mount it."""
         with self._image.open("xb") as image:
             image.truncate(self._size_bytes)
         self._point.mkdir()
@@ -53,17 +47,17 @@ class PowerDisk:
         _sync(self._point)
 
     def mount(self) -> None:
-        """Switch it on; the journal is replayed."""
+        """Mount it, which replays the journal."""
         if call("losetup", "--associated", str(self._image)):
             self._replace_image()
         call("mount", "-t", "ext4", "-o", "loop", str(self._image), str(self._point))
         self._mounted = True
 
     def _replace_image(self) -> None:
-        """Go on with a copy: another process keeps the file system without power busy.
+        """Continue with a copy of the image: another process keeps the old file system busy.
 
-        Whatever gets a view of its own of this machine's mounts, as containers do, has a copy of
-        ours, and the kernel would give us the same one again.
+        A process with its own mount namespace, such as a container, holds a copy of our mount, and
+        the kernel would give us the same shut-down file system again.
         """
         copy = self._image.with_suffix(".copy")
         call("cp", "--sparse=always", str(self._image), str(copy))
@@ -78,7 +72,7 @@ class PowerDisk:
             os.close(descriptor)
 
     def fill(self, free_share: float = 0.0) -> None:
-        """Leave so much free space; without any, writes that need some fail with ENOSPC."""
+        """Fill the disk until `free_share` of it is free; at 0, writes fail with ENOSPC."""
         kept = int(free_share * self._size_bytes)
         balloon = os.open(self._point / _BALLOON, os.O_WRONLY | os.O_CREAT, 0o600)
         try:
@@ -100,7 +94,7 @@ class PowerDisk:
             (self._point / _BALLOON).unlink()
 
     def unmount(self) -> None:
-        """Take it down, waiting for its last users to be gone."""
+        """Unmount it, waiting for its last users to exit."""
         deadline = time.monotonic() + _UNMOUNT_S_MAX
         while self._mounted:
             try:

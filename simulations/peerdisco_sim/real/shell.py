@@ -1,4 +1,4 @@
-"""Runs the system's own tools, and reports their output when they fail."""
+"""Runs system tools, and reports their output when they fail."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ TOOL_TIMEOUT_S = 30.0
 
 
 class ToolFailed(OSError):
-    """A tool of the system is missing, failed or hung; the message holds its output."""
+    """A system tool is missing, failed or hung; the message contains its output."""
 
 
 def call(*command: str, text: str = "") -> str:
-    """Run a command to its end; its standard output. Raises ToolFailed."""
+    """Run a command and return its standard output. Raises ToolFailed."""
     program = shutil.which(command[0], path=_PATH)
     if program is None:
         raise ToolFailed(f"{command[0]} is not installed")

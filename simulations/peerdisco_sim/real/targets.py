@@ -15,11 +15,11 @@ from peerdisco_webui.rest.jobs import JobView
 
 NEW_S = 15.0
 ASKED_MAX = 3
-"""So many nodes are asked about a job: the fault phase cannot wait for all of them to time out."""
+"""The number of nodes to query about a job: the fault phase cannot wait for all to time out."""
 
 
 class Skipped(Exception):
-    """This fault cannot be inflicted here or now; the message says why."""
+    """This fault cannot be injected here or now; the message says why."""
 
 
 class NotNow(Skipped):
@@ -29,10 +29,7 @@ class NotNow(Skipped):
 class RealTargetResolver:
     """Finds victims in a real cluster.
 
-    Args:
-        cluster: Where.
-        running_job: Names the job that the clients wait for; empty when there is none.
-        draws: Chooses among equal ones.
+    `running_job` returns the name of a job that the clients wait for, or an empty string.
     """
 
     def __init__(
@@ -87,7 +84,7 @@ class RealTargetResolver:
         return [newest.name] if time.monotonic() - newest.born < NEW_S else []
 
     def _job(self) -> JobView:
-        """The running job, as the first daemon that answers sees it."""
+        """The running job, as the first daemon that responds sees it."""
         job = self._running_job()
         if not job:
             raise NotNow("no job is running")

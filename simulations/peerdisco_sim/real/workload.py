@@ -37,8 +37,9 @@ from peerdisco_sim.rules.list_append import Append, Read, judge
 
 APPENDERS = 3
 COUNTERS = 2
-"""The first one's jobs have a Python function and a worker in another language by turns; the other
-one's tasks are a burden to their node, and every second of its jobs is not deterministic."""
+"""Clients that count words. The first alternates between Python functions and a worker in another
+language. The second has tasks that leave processes behind, and every other job of it is
+nondeterministic."""
 TAGS = 2
 APPENDS_PER_TAG = 60
 PAUSE_S = 0.05
@@ -48,10 +49,10 @@ PARTITIONS = 3
 WAIT_STEP_S = 5.0
 EVENTS_SHOWN = 40
 BLOB_BYTES, BLOBS_MAX = 200_000, 400
-"""Larger than what lies in the index: each copy is a file."""
+"""Too large to be stored in the index, so each copy is a file."""
 BLOB_PAUSE_S = 0.2
 PROCESSES_LOST_MAX = 3
-"""A task that loses a fourth process fails, as if it had ended them itself."""
+"""A task that loses a fourth process fails, as if it had crashed them itself."""
 TASK = "PDSIM_TASK=1"
 """Set in the environment of processes that tasks start."""
 NAP_S = 0.3
@@ -114,7 +115,7 @@ def add(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
 
 
 def scatter(line: str, params: object) -> Iterator[tuple[int, str]]:
-    """A map that is not deterministic: each word goes to any partition."""
+    """A nondeterministic map: each word goes to a random partition."""
     del params
     draws = random.Random(os.urandom(8))
     for word in line.split():
@@ -122,7 +123,7 @@ def scatter(line: str, params: object) -> Iterator[tuple[int, str]]:
 
 
 def gather(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
-    """Its reduce. Partitions take different times, so that some are done when a node dies."""
+    """The reduce of `scatter`. Partitions vary in duration, so some are done when a node dies."""
     del params
     time.sleep(NAP_S * this_partition())
     yield from Counter(word for _, word in pairs).items()
@@ -131,7 +132,7 @@ def gather(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
 def be_a_burden(entries: Any, params: object) -> None:
     """Before a task begins: print, start a program that would outlive it, and take some time.
 
-    The program has a session of its own, and its parent has ended.
+    The program has its own session, and its parent has exited.
     """
     del entries, params
     print("a task begins")
@@ -148,16 +149,14 @@ class Clients:
     """All clients of one run.
 
     Args:
-        rest: Makes a connection for one client.
-        seed: Of texts and operations.
         fail: Called with rule and detail of each violation.
 
     Attributes:
-        appends: Acknowledged.
-        reads: Answered.
+        appends: The number of acknowledged appends.
+        reads: The number of reads that got a response.
         unknown: Operations without a response.
-        jobs: That ended with exact counts.
-        blobs: Numbers of those that were acknowledged, by id.
+        jobs: Jobs that finished with exact counts.
+        blobs: The seed of each acknowledged blob's content, by id.
     """
 
     def __init__(self, rest: Callable[[], Rest], seed: int, fail: Fail) -> None:
@@ -181,7 +180,7 @@ class Clients:
 
     @property
     def operations(self) -> int:
-        """Answered operations, blobs and jobs."""
+        """The number of completed tag operations, blobs and jobs."""
         return self.appends + self.reads + len(self.blobs) + self.jobs
 
     @property
@@ -190,7 +189,7 @@ class Clients:
         return next(reversed(list(self._running)), "")
 
     def may_lose_process(self) -> bool:
-        """Whether every running job survives it if another process of its tasks ends; notes it."""
+        """Whether every running job can survive the loss of another process; counts the loss."""
         with self._lock:
             if any(lost >= PROCESSES_LOST_MAX for lost in self._running.values()):
                 return False
@@ -199,7 +198,7 @@ class Clients:
         return True
 
     def start(self) -> None:
-        """Begin."""
+        """Start all clients."""
         for thread in self._threads:
             thread.start()
 
@@ -268,7 +267,7 @@ class Clients:
             if tag is None:
                 history.reads.append(Read(began, ended, seen))
             else:
-                # The answer leaves a long list out, and one that could not be read just then.
+                # The response omits a list that is long or could not be read just then.
                 has_list = 0 < tag.entries == len(tag.urls)
                 append = Append(began, ended, (value,), seen=seen if has_list else None)
                 history.appends.append(append)
@@ -353,7 +352,7 @@ class Clients:
     def _judge_results(
         self, job: str, read: Callable[[], Counter[str]], truth: Counter[str]
     ) -> None:
-        """The results of a ready job exist. Faults can only put them out of reach."""
+        """The results of a ready job exist. Faults can only make them unreachable."""
         while True:
             is_healed = self._stopping.is_set()
             try:
@@ -435,6 +434,6 @@ def submit_foreign(rest: Rest, tag: str) -> Job:
 
 
 def foreign_counts(urls: ResultUrls) -> Counter[str]:
-    """What it counted."""
+    """The counts in the results of `submit_foreign`."""
     lines = (line.split() for line in result_iterator(urls, reader=records_or_lines))
     return Counter({word: int(number) for word, number in lines})

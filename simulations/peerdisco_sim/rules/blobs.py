@@ -23,9 +23,7 @@ class BlobRules:
     """Checks all blobs of a cluster.
 
     Args:
-        fail: Called with each violation.
-        now: The time.
-        lease_s: How long a blob is safe that no job owns and no tag names.
+        lease_s: How long a blob is kept if no job owns it and no tag names it.
 
     Attributes:
         acknowledged: Blobs that must not be lost, with their owners.
@@ -46,7 +44,7 @@ class BlobRules:
     def begun(self, blob: str) -> None:
         """A client is storing a blob with this content (B3).
 
-        Its lease counts from the first time: that a later put renews it is not checked.
+        Its lease counts from the first put; renewals by later puts are not checked.
         """
         self._begun.setdefault(blob, self._now())
 
@@ -72,7 +70,7 @@ class BlobRules:
                 self._released[blob, owner] = None
 
     def given_up(self, blob: str) -> None:
-        """The schedule itself takes the last copy: it may be gone until it is put again."""
+        """The schedule destroys the last copy: the blob may be gone until it is put again."""
         self.acknowledged.pop(blob, None)
 
     def must_live(self, blob: str) -> bool:
@@ -87,7 +85,7 @@ class BlobRules:
         return bool(owners) and (is_leased or any(blob in each for each in self._named.values()))
 
     def clock_jumped(self, by_s: float) -> None:
-        """A clock that is ahead ends a lease so much too early, one that is behind too late."""
+        """Shorten the lease: a clock jump in either direction can end one early by that amount."""
         self._lease_s -= abs(by_s)
 
     def dropped(self, node: str, blob: str) -> None:
@@ -103,7 +101,7 @@ class BlobRules:
                 known.setdefault(blob, generation)
 
     def changed(self, tag: str) -> None:
-        """A tag changes otherwise than by an append: its entries are unknown from now on."""
+        """A tag is changed other than by an append: its entries are unknown from now on."""
         self._changed[tag] = None
         self._named.pop(tag, None)
 

@@ -15,11 +15,11 @@ from peerdisco_sim.rules.list_append import Append, Read
 
 @dataclass(slots=True)
 class AppendHistory:
-    """Of a tag that is only appended to.
+    """The history of a tag that is only appended to.
 
     Attributes:
-        appends: All that were tried.
-        reads: All that were answered.
+        appends: All attempted appends.
+        reads: The reads that got a response.
         final: The final list, oldest first; None while it could not be read.
     """
 
@@ -50,16 +50,16 @@ class CallHistory:
         self.operations[number] = Operation(known.call, NEVER, NOTHING, None, known.process)
 
     def known(self) -> list[Operation]:
-        """All operations but those that did nothing."""
+        """All operations except those without an effect."""
         return [each for each in self.operations if each.action is not NOTHING]
 
 
 class TagHistory(CallHistory):
-    """Of a tag to which anything is done."""
+    """The history of a tag with all kinds of operations."""
 
 
 class JobHistory(CallHistory):
-    """Of a job, of all clients that submit, read, kill and purge it."""
+    """The history of a job, from all clients that submit, read, kill and purge it."""
 
 
 NOTHING = "nothing"

@@ -1,8 +1,8 @@
-"""The valid responses about one job, one operation after the other: the model for R7. Pure.
+"""The sequential specification of one job: the model for R7. Pure.
 
 A job is submitted once, ends once, by itself or because it is killed, and may be purged then.
-Its end by itself is no client's operation; the checker adds it, from when the job was
-submitted to when its end was committed and its results were stored.
+Its own end is not a client's operation. The checker adds it as one that lasts from the submission
+until the end is committed and the results are stored.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ class Submit:
 
 @dataclass(frozen=True, slots=True)
 class Finish:
-    """The job ended like this by itself, without having been killed."""
+    """The job ended in this phase by itself, without being killed."""
 
     phase: str
 
 
 @dataclass(frozen=True, slots=True)
 class Kill:
-    """End it; one that has ended stays as it is."""
+    """Kill the job; one that has ended is unchanged."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class GetStatus:
 
 
 class JobModel:
-    """See linearizability.Model. States are the words above."""
+    """A `linearizability.Model` whose states are the constants above."""
 
     def initial(self) -> Hashable:
         """It does not exist yet."""

@@ -1,7 +1,7 @@
-"""The rules for jobs, checked as events arrive. Pure and O(1) an event.
+"""The rules for jobs, checked as events arrive. Pure, O(1) per event.
 
 The events are log entries that a job's group has committed, attempts that nodes run, and responses
-to clients. `checkers/jobs.py` observes the real ones, tests make them up.
+to clients. `checkers/jobs.py` observes real events; tests construct them.
 
     F1  a node runs what was committed as assigned to it; only one may run ahead of a new log
     J2  an attempt runs at most once, and reads exactly the records that its producers wrote
@@ -24,13 +24,13 @@ from peerdisco_sim.rules.raft import Fail
 
 COPIES_MAX = SchedulerConfig().copies_max
 ATTEMPTS_MAX = 64 + STARVED_MAX
-"""Of one task: what the budgets of `coordination/state/` add up to, and a few backups."""
+"""Per task: the sum of the retry budgets in `coordination/state/`, plus a few backups."""
 
 LATE_START_S_MAX = 45.0
-"""So late may an assignment that was committed before the end still reach its node."""
+"""The maximum delay after a job's end until an earlier assignment reaches its node."""
 
 STORM_S, STORM_ATTEMPTS = 10.0, 20
-"""No task gets more attempts than that within that time, since retries are paced."""
+"""A window, and the maximum attempts of one task within it, since retries are paced."""
 
 TaskKey = tuple[int, int]
 
@@ -84,7 +84,7 @@ class JobRules:
         """How many of them were backups."""
 
     def job(self, name: str) -> _Job:
-        """The record of a job; begun when first asked for."""
+        """The record of a job, created on first use."""
         found = self.jobs.get(name)
         if found is None:
             found = self.jobs[name] = _Job()
@@ -103,7 +103,7 @@ class JobRules:
     def submitted(self, name: str, *, exact: bool, temporary: bool = False) -> None:
         """The job was submitted. `exact`: its functions read all of their input.
 
-        One whose results are temporary is ready before its last entry.
+        A job whose results are temporary is ready before its last entry.
         """
         self.job(name).exact, self.job(name).temporary = exact, temporary
 
@@ -163,7 +163,7 @@ class JobRules:
         job.running, job.release = {}, 0
 
     def changed(self, name: str, stage: int) -> None:
-        """A task has made other outputs than before: attempts of later stages may be stopped."""
+        """A task's outputs differ from earlier ones: attempts of later stages may be stopped."""
         running = self.job(name).running
         for key in [key for key in running if key[0] > stage]:
             del running[key]
@@ -189,7 +189,7 @@ class JobRules:
             self._fail("J3 died without a cause", name, "")
 
     def withheld(self, name: str) -> None:
-        """The end as ready is taken back, which no client may have seen (J4)."""
+        """The job's end as ready is retracted; no client may have seen it (J4)."""
         job = self.job(name)
         if job.reported[1]:
             self._fail("J4 end not final", f"{name}: {job.reported[1]}, then withheld", "")
@@ -200,7 +200,7 @@ class JobRules:
     def runs(
         self, name: str, attempt: int, key: TaskKey, node: str, now: float, *, busy: int, slots: int
     ) -> None:
-        """A node starts an attempt, its `busy`-th at a time (F1, J2, J6, J7)."""
+        """A node starts an attempt, and now runs `busy` of them (F1, J2, J6, J7)."""
         job = self.job(name)
         if job.may_run_ahead(attempt, node):
             job.ahead[attempt] = (key, node)
@@ -221,7 +221,7 @@ class JobRules:
         self.job(name).releases[attempt] = release
 
     def read(self, name: str, attempt: int, node: str, records: int, written: int) -> None:
-        """An attempt succeeded after reading so many of the records written for it (J2)."""
+        """An attempt succeeded after reading `records` of the `written` ones (J2)."""
         if self.job(name).exact and records != written:
             detail = f"{name}: attempt {attempt} read {records} of {written} records"
             self._fail("J2 records lost or doubled", detail, node)
@@ -253,11 +253,11 @@ class JobRules:
                 self._fail("J9 ready before stored", f"{name} in {where}: {blob[:15]}", node)
 
     def asked(self, name: str) -> SeenStatus:
-        """A client asks for the job's status; to be given to `reported`."""
+        """A client requests the job's status; pass the result to `reported`."""
         return SeenStatus(*self.job(name).reported)
 
     def reported(self, name: str, before: SeenStatus, version: int, phase: str, node: str) -> None:
-        """The answer (J4): not older than any response that a client had before the request."""
+        """The response (J4) is not older than any that a client had before the request."""
         job = self.job(name)
         is_final = phase != "active"
         if version < before.version:

@@ -1,10 +1,11 @@
-"""Is this history linearizable? A small decision procedure with a budget. Pure.
+"""Decides whether a history is linearizable, within a budget of states. Pure.
 
 A history is a list of operations with the times of their calls and returns; a model says what each
-does to a state. The search is that of Wing and Gong with Lowe's memo: lift operations one after the
-other out of a list of calls and returns, never past the return of one that still stands in it, and
-never twice into the same pair of (lifted operations, state). It is exponential at worst, so it
-stops after so many states and says that it does not know; the caller counts those.
+does to a state. The search is that of Wing and Gong with Lowe's memoization: lift operations one
+after the other out of a list of calls and returns, never past the return of one that is still in
+the list, and never twice into the same pair of (lifted operations, state). It is exponential at
+worst, so it stops after `STATES_MAX` states and reports the history as undecided; the caller counts
+those.
 
 An operation with an unknown outcome returns at infinity: it may take effect at any time after
 its call, or so late that it is never seen.
@@ -33,7 +34,7 @@ class Operation:
         end: When its outcome became known; NEVER when it did not.
         action: The request.
         result: The response; None when unknown.
-        process: The client, for people.
+        process: The client's display name.
     """
 
     call: float
@@ -49,7 +50,7 @@ class Operation:
 
 
 class Model(Protocol):
-    """What operations mean, one after the other."""
+    """A sequential specification of the operations."""
 
     def initial(self) -> Hashable:
         """The state before all operations."""
@@ -62,7 +63,7 @@ class Model(Protocol):
 
 
 class Linearizability(enum.StrEnum):
-    """What was found out."""
+    """The verdict on a history."""
 
     LINEARIZABLE = "linearizable"
     VIOLATION = "violation"
@@ -71,11 +72,10 @@ class Linearizability(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The answer.
+    """The result of a search.
 
     Attributes:
-        verdict: What was found out.
-        states: How many pairs of lifted operations and state were looked at.
+        states: The number of visited pairs of lifted operations and state.
         stuck: On a violation, the operation that fits no order: the first one whose return
             was reached in the longest order found.
     """
@@ -140,7 +140,7 @@ def decide(history: Sequence[Operation], model: Model, *, states_max: int = STAT
             else:
                 node = node.after
             continue
-        # The return of an operation that still stands: nothing further may come before it.
+        # The return of an operation that is not lifted yet: no later call may precede it.
         if node is not None and len(path) > furthest:
             furthest, stuck = len(path), history[node.number]
         if not path:
@@ -153,7 +153,7 @@ def decide(history: Sequence[Operation], model: Model, *, states_max: int = STAT
 
 
 def _linked(history: Sequence[Operation]) -> _Node:
-    """Calls and returns in order of time; of equal times calls come first, which allows more."""
+    """Calls and returns in time order; at equal times calls come first, which is more lenient."""
     events: list[tuple[float, int, int, _Node]] = []
     for number, operation in enumerate(history):
         assert operation.call <= operation.end, "an operation ended before it began"

@@ -1,9 +1,8 @@
-"""Is the history of a list to which unique values are appended linearizable? Exact, fast, pure.
+"""Decides exactly, without a search, whether appends of unique values are linearizable. Pure.
 
-Since every value is appended once, the list at the end names the order in which all appends took
-effect, and a read names its place in that order by what it saw. So there is nothing to search: a
-history is linearizable if and only if the places agree with real time. Values are in order of age,
-oldest first.
+Since every value is appended once, the final list gives the order in which all appends took effect,
+and the values of a read give its position in that order. A history is therefore linearizable if and
+only if the positions agree with real time. Values are in order of age, oldest first.
 """
 
 from __future__ import annotations
@@ -22,9 +21,7 @@ class Append:
     Attributes:
         call: When it was sent.
         end: When it was acknowledged; NEVER when its outcome is unknown.
-        values: What was appended.
-        process: The client.
-        seen: The list in the answer, up to these values; None when the answer had none.
+        seen: The list in the response, up to these values; None if the response had none.
     """
 
     call: float
@@ -36,7 +33,7 @@ class Append:
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """A read that answered with these values."""
+    """A read that returned these values."""
 
     call: float
     end: float
@@ -45,12 +42,10 @@ class Read:
 
 
 def judge(appends: Sequence[Append], reads: Sequence[Read], final: Sequence[str]) -> list[str]:
-    """What is wrong with a history, most telling first; nothing when it is linearizable.
+    """The anomalies of a history, most informative first; empty if it is linearizable.
 
-    Args:
-        appends: All that were tried.
-        reads: All that were answered.
-        final: What the list holds when everything has come to rest.
+    `appends` are all attempted appends, `reads` those that got a response, and `final` is the list
+    after the last operation.
     """
     with_list = [append for append in appends if append.seen is not None]
     reads = [*reads, *(Read(a.call, a.end, a.seen or (), a.process) for a in with_list)]
@@ -81,7 +76,7 @@ def judge(appends: Sequence[Append], reads: Sequence[Read], final: Sequence[str]
 def _torn(
     appends: Sequence[Append], reads: Sequence[Read], final: Sequence[str], places: dict[str, int]
 ) -> list[str]:
-    """Appends of several values that did not take effect as one."""
+    """Appends of several values that were not atomic."""
     inside: dict[int, Append] = {}
     for append in appends:
         there = [value for value in append.values if value in places]
@@ -100,10 +95,10 @@ def _torn(
 def _against_real_time(
     appends: Sequence[Append], reads: Sequence[Read], places: dict[str, int]
 ) -> list[str]:
-    """Pairs of operations whose places contradict the clock.
+    """Pairs of operations whose positions contradict real time.
 
-    An append has the odd place behind all that are older than it, a read of n values the even one
-    behind n appends. Whatever ended before an operation began must not have a later place.
+    An append after n values has position 2n + 1, and a read of n values has position 2n. An
+    operation that ended before another began must not have a later position.
     """
     operations: list[tuple[float, float, int, Append | Read]] = [
         (a.call, a.end, 2 * places[a.values[0]] + 1, a) for a in appends if a.values[0] in places

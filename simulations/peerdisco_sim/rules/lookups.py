@@ -1,7 +1,6 @@
 """The rule for a lookup in a Kademlia network without faults. Pure.
 
-B7  it finds the node nearest to the key, over no more hops than halving the distance takes and two
-    more, and without contacting all nodes
+B7  it finds the node nearest to the key in at most log2(nodes) + 2 hops, with bounded traffic
 """
 
 from __future__ import annotations
@@ -12,12 +11,12 @@ from dataclasses import dataclass, field
 
 HOPS_MORE = 2
 DATAGRAMS_BASE, DATAGRAMS_PER_NODE = 16, 6
-"""Datagrams that a node may send during one lookup, its answers to others included."""
+"""Datagrams that a node may send during one lookup, including its responses to others."""
 
 
 @dataclass(slots=True)
 class Trail:
-    """Over how many hops each contact of one lookup became known.
+    """The number of hops over which each contact of one lookup became known.
 
     Attributes:
         hops: By key; 1 for those that the node knew before.
@@ -26,32 +25,28 @@ class Trail:
     hops: dict[bytes, int] = field(default_factory=dict)
 
     def begun(self, seeds: Sequence[bytes]) -> None:
-        """It begins with these."""
+        """The lookup starts with these contacts."""
         self.hops = dict.fromkeys(seeds, 1)
 
     def reported(self, by: bytes, keys: Sequence[bytes]) -> None:
-        """One of them returned others."""
+        """A contact returned further contacts."""
         if by in self.hops:
             for key in keys:
                 self.hops.setdefault(key, self.hops[by] + 1)
 
 
 def hops_max(nodes: int) -> int:
-    """Hops that a lookup in a network of that many nodes may take."""
+    """The maximum number of hops of a lookup in a network of this size."""
     return math.ceil(math.log2(max(nodes, 1))) + HOPS_MORE
 
 
 def wrong_with(
     key: bytes, live: Sequence[bytes], found: Sequence[bytes], trail: Trail, datagrams: int
 ) -> str:
-    """What is wrong with a lookup; empty when nothing is.
+    """What is wrong with a lookup of `key`; empty if it is correct.
 
-    Args:
-        key: What was looked for.
-        live: All nodes of the core but the one that looks.
-        found: Those of them that it found, nearest first.
-        trail: How it learned of them.
-        datagrams: How many the node sent meanwhile.
+    `live` are the other nodes of the core, and `found` those of them that the lookup returned,
+    nearest first. `datagrams` is the number that the node sent meanwhile.
     """
     nearest = min(live, key=lambda node: distance(node, key))
     if list(found[:1]) != [nearest]:
@@ -65,5 +60,5 @@ def wrong_with(
 
 
 def distance(node: bytes, key: bytes) -> int:
-    """Kademlia's: the exclusive or."""
+    """Kademlia's XOR metric."""
     return int.from_bytes(node, "big") ^ int.from_bytes(key, "big")

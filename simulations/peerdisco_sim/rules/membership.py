@@ -1,6 +1,6 @@
-"""The rules for membership (SWIM with generations). Pure and O(1) an event.
+"""The rules for membership (SWIM with generations). Pure, O(1) per event.
 
-`checkers/membership.py` observes the real ledgers; tests make the events up.
+`checkers/membership.py` observes the real ledgers; tests construct the events.
 
     M4  numbers never decrease, only their owner raises them, and a restart exceeds all earlier ones
     M5  dead nodes and those that left do not return with the same numbers
@@ -19,7 +19,7 @@ Life = tuple[int, int]
 
 
 class Belief(enum.IntEnum):
-    """The state of a member in a view; as in the product, which a test compares."""
+    """The state of a member in a view; a test checks that it matches the product's."""
 
     ALIVE = 1
     SUSPECT = 2
@@ -86,11 +86,11 @@ class RetransmitRules:
         self._sends_max = 0
 
     def put(self, rumour: bytes) -> None:
-        """It was queued, perhaps again."""
+        """An update was queued, possibly again."""
         self._sent[rumour] = 0
 
     def took(self, rumours: list[bytes], sends_max: int) -> None:
-        """These are sent; none may have been sent that often before.
+        """These updates are sent; none may exceed the limit of transmissions.
 
         The limit depends on the largest size of the cluster so far.
         """

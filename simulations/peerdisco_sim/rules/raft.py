@@ -1,8 +1,8 @@
 """The rules for every Raft group (Ongaro's dissertation, figure 3.2). Pure.
 
 It gets the events of members, and calls `fail(rule, detail, node)` for violations. Every event
-costs O(1), or O(entries in it). `checkers/raft.py` observes the real groups; tests make the events
-up.
+costs O(1), or O(entries in it). `checkers/raft.py` observes the real groups; tests construct the
+events.
 
     R1  at most one leader per term                R2  log matching
     R3  committed entries are never lost           R4  all members apply the same
@@ -20,11 +20,10 @@ Fail = Callable[[str, str, str], None]
 """Rule, detail, node."""
 
 COMPLETE_LAST = 256
-"""So many of the last committed entries are compared when a leader is elected."""
+"""The number of most recent committed entries that a new leader's log is compared with."""
 
 TERMS_MAX = 100
-"""So many terms without a committed entry are not chance: a member starts elections again and
-again."""
+"""More terms than this without a commit are not chance: a member keeps starting elections."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +89,7 @@ class RaftRules:
         """How many entries were committed."""
 
     def group(self, name: str) -> _Group:
-        """The record of a group; begun when first asked for."""
+        """The record of a group, created on first use."""
         found = self._groups.get(name)
         if found is None:
             found = self._groups[name] = _Group()
@@ -114,7 +113,7 @@ class RaftRules:
     def forgotten(self, group: str, node: str, last: int = 0) -> None:
         """A member dissolved the group: if it returns, it is a new member.
 
-        Up to its `last` entry it may have acknowledged all before.
+        It may have acknowledged every entry up to `last`.
         """
         self.group(group).left[node] = last
         self.group(group).sent_term.pop(node, None)
@@ -140,7 +139,7 @@ class RaftRules:
             self._fail("R10 elections without end", detail, node)
 
     def sent(self, group: str, node: str, term: int) -> None:
-        """A message with this term left the node (not for pre-votes, which are not binding)."""
+        """The node sent a message with this term (not a pre-vote, which is not binding)."""
         known = self.group(group)
         if term > known.sent_term.get(node, 0):
             known.sent_term[node] = term
@@ -152,7 +151,7 @@ class RaftRules:
                 )
 
     def voted(self, group: str, node: str, term: int, candidate: str) -> None:
-        """A vote left the node, or it voted for itself (R5)."""
+        """The node granted a vote, or voted for itself (R5)."""
         other = self.group(group).votes.setdefault((node, term), candidate)
         if other != candidate:
             detail = f"{group}: in term {term} for {other} and for {candidate}"
@@ -200,7 +199,7 @@ class RaftRules:
     def wrote(
         self, group: str, node: str, index: int, item: LogEntry, previous_term: int | None
     ) -> None:
-        """A member put an entry into its log (R2); None when the term before is folded away."""
+        """A member put an entry into its log (R2); `previous_term` is None if compacted."""
         entries = self.group(group).entries
         key = (index, item.term)
         known = entries.get(key)
@@ -250,7 +249,7 @@ class RaftRules:
         self.group(group).members = members
 
     def snapshotted(self, group: str, node: str, index: int, term: int, state: object) -> None:
-        """A member folded its log into a snapshot, or took over one (R4)."""
+        """A member compacted its log into a snapshot, or installed one (R4)."""
         known = self.group(group)
         item = known.applied.get(index)
         if item is not None and item.term != term:

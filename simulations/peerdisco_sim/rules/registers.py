@@ -12,14 +12,14 @@ Ballot = tuple[int, str]
 
 
 class AcceptorRules:
-    """Checks all acceptors of a cluster, in O(1) for each answer."""
+    """Checks all acceptors of a cluster, in O(1) per response."""
 
     def __init__(self, fail: Fail) -> None:
         self._fail = fail
         self._promised: dict[tuple[str, str], Ballot] = {}
         self._epochs: dict[str, int] = {}
         self.accepted = 0
-        """How many acceptances were given."""
+        """The number of granted Accepts."""
 
     def asked(self, node: str, epoch: int) -> None:
         """An acceptor begins to respond under a layout (T2)."""

@@ -34,12 +34,12 @@ class Replace:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Let the tag exist no more."""
+    """Delete the tag."""
 
 
 @dataclass(frozen=True, slots=True)
 class Undelete:
-    """Let it exist again as it was, unless there is a tag or none was deleted."""
+    """Restore the deleted tag, unless the tag exists or none was deleted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,8 +60,7 @@ class Done:
     """A write was carried out, or refused for its condition.
 
     Attributes:
-        refused: Which of the two.
-        version: That it made, as its client knows; 0 when it does not.
+        version: The version that it created; 0 if its client does not know.
     """
 
     refused: bool = False
@@ -72,7 +71,7 @@ _ABSENT, _EMPTY = 0, 1
 
 
 class TagModel:
-    """See linearizability.Model. States are (list, version, deleted list)."""
+    """A `linearizability.Model` whose states are (list, version, deleted list)."""
 
     def __init__(self) -> None:
         self._children: dict[tuple[int, str], int] = {}

@@ -1,7 +1,8 @@
-"""Limits on rates and repetitions of messages. Pure and O(1) an event.
+"""Limits on rates and repetitions of messages. Pure, O(1) per event.
 
 They are far above what a healthy cluster needs and far below a retry storm, which multiplies
-traffic by hundreds (the `kademlia` package sent each of 2,008 stores 31 times, growing).
+traffic by hundreds (the `kademlia` package sent each of 2,008 stores 31 times, and the number kept
+growing).
 """
 
 from __future__ import annotations
@@ -12,13 +13,7 @@ WINDOW_S = 5.0
 
 
 class RateLimit:
-    """Counts events in windows of `WINDOW_S` and complains once when one has too many.
-
-    Args:
-        fail: Called when there were too many.
-        rule: The rule to report.
-        per_second: Limit, on average over a window.
-    """
+    """Reports `rule` once for each window of `WINDOW_S` whose mean rate exceeds `per_second`."""
 
     def __init__(self, fail: Fail, rule: str, per_second: float) -> None:
         self._fail = fail
@@ -30,7 +25,7 @@ class RateLimit:
         """The highest rate seen in a whole window, per second."""
 
     def add(self, who: str, now: float, amount: float = 1.0) -> None:
-        """Count so many events at one place now."""
+        """Count `amount` events of one node."""
         window = int(now / WINDOW_S)
         if self._window.get(who) != window:
             self._window[who], self._count[who] = window, 0.0

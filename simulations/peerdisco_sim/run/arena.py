@@ -1,4 +1,4 @@
-"""The arena: a cluster of real daemons with its clients, workloads, checkers and record.
+"""The arena: a cluster of real daemons with its clients, workloads, checkers and recorded events.
 
 Workloads and checkers use it; it depends on neither them nor faults. `campaign/execute.py` puts the
 parts together and runs a schedule. The protocols of checkers and workloads are at the end.
@@ -42,13 +42,8 @@ class Arena:
     """One run.
 
     Attributes:
-        world: Time, chance and the network.
-        cluster: The daemons' machines, and faults for them.
-        schedule: What is run.
-        ready: The product's nodes by name; prefer `node(name)`, which knows which are up.
-        recorder: What happened.
-        phase: Its current phase.
-        stopping: Whether workloads should come to an end.
+        ready: The product's nodes by name; prefer `node(name)`, which omits those that are down.
+        stopping: Whether workloads should finish.
         core: Names of the machines that were healed for the recovery phase; empty before.
         born: When each node's machine was added.
         writing: How many client writes each node is handling.
@@ -69,7 +64,7 @@ class Arena:
         self.writing: dict[str, int] = {}
         self.histories: dict[str, object] = {}
         self.settings: dict[str, dict[str, Value]] = {}
-        """Knobs of single nodes, from their next boot on."""
+        """Settings of individual nodes, effective from their next boot."""
         self.clients: list[Client] = []
         self._supervisors: list[Callable[[str], None]] = []
         self._clients: dict[str, Client] = {}
@@ -85,12 +80,12 @@ class Arena:
         return self.cluster.start(name, *self._arguments(name))
 
     def boot(self, name: str) -> None:
-        """Start a daemon again on its machine; ends the one that runs there."""
+        """Restart the daemon of a machine, killing it if it runs."""
         self.recorder.note("boot", "again", name)
         self.cluster.restart(name, *self._arguments(name))
 
     def _arguments(self, name: str) -> tuple[object, ...]:
-        """What `daemon` takes."""
+        """The arguments of `daemon` for a node."""
         knobs = {**self.schedule.knobs, **self.settings.get(name, {})}
         return self._seeds(name), self.ready, knobs, self.place(name)
 
@@ -100,7 +95,7 @@ class Arena:
         return places.get(name, Place())
 
     def on_ended(self, callback: Callable[[str], None]) -> None:
-        """Call back with the name of a node whose process ended by itself."""
+        """Call back with the name of each node whose process exits by itself."""
         self._supervisors.append(callback)
 
     def _seeds(self, name: str) -> tuple[Address, ...]:
@@ -124,24 +119,24 @@ class Arena:
         self._observers.append(callback)
 
     def name_of(self, node_id: str) -> str:
-        """The machine's name of a node id; the id's beginning when it is not known."""
+        """The name of a node's machine; a prefix of the id if it is unknown."""
         return self.ready.names.get(node_id, node_id[:8])
 
     def id_of(self, name: str) -> str:
-        """The newest id of a machine's node, as a lost disk takes the old one along; or empty."""
+        """The newest node id of a machine, which changes with a lost disk; empty if it has none."""
         ids = [node_id for node_id, known in self.ready.names.items() if known == name]
         return ids[-1] if ids else ""
 
     # -- clients -----------------------------------------------------------------------------
 
     def client(self, name: str) -> Client:
-        """The REST client of the machine of that name, which is made when first asked for."""
+        """The REST client of a client machine, created on first use."""
         if name not in self._clients:
             self._clients[name] = Client(self, self.machine(name))
         return self._clients[name]
 
     def machine(self, name: str) -> SimNode:
-        """A machine for clients; made when first asked for. It suffers no faults."""
+        """A machine for clients, created on first use. Faults do not affect it."""
         found = self.world.nodes.get(name)
         if found is None:
             found = SimNode(self.world, name)
@@ -153,7 +148,7 @@ class Arena:
     ) -> asyncio.Task[Any]:
         """Run a workload's process on a client machine; survives all crashes of nodes.
 
-        An exception that leaves it is a violation.
+        An unhandled exception in it is a violation.
         """
         task: asyncio.Task[Any] = self.machine(on).spawn(coroutine_function())
         task.add_done_callback(functools.partial(self._spawned_ended, on))
@@ -166,7 +161,7 @@ class Arena:
         self.world.fail(invariant, detail, node)
 
     def _note_failure(self, failure: Failure) -> None:
-        """The engine's own, as unhandled exceptions, belong in the record as well."""
+        """Record every failure, including the world's own, such as unhandled exceptions."""
         what = f"{failure.name}: {failure.gist}"
         self.recorder.note("violation", what, failure.node, invariant=failure.name)
 
@@ -210,7 +205,7 @@ class Checker(Protocol):
         """Install hooks before the first boot. A hook costs O(1) and calls `arena.fail`."""
 
     def at_rest(self) -> None:
-        """Called once, when the core has come to rest."""
+        """Run the final checks; called once, when the core has settled."""
 
 
 class Workload(Protocol):
@@ -219,7 +214,6 @@ class Workload(Protocol):
     Attributes:
         name: Its key in `workloads.WORKLOADS`.
         operations: How many client operations it has completed.
-        done: Whether its processes have ended.
     """
 
     name: str
@@ -229,4 +223,4 @@ class Workload(Protocol):
         """Work until done or until `arena.stopping`, on the machine `client-<name>`."""
 
     def verify(self) -> None:
-        """Compare the results with the truth, after the cluster came to rest."""
+        """Compare the results with the expected ones, after the cluster has settled."""

@@ -1,4 +1,4 @@
-"""A REST client of the cluster on a machine of its own.
+"""A REST client of the cluster on its own machine.
 
 It reaches each node's loopback listener as through an SSH tunnel. Checkers need to distinguish the
 outcomes: a response, a refusal (nothing changed), `Unavailable` (certainly nothing happened) and
@@ -39,12 +39,7 @@ class ClientError(Exception):
 
 
 class Refused(ClientError):
-    """A node refused the request; nothing was changed.
-
-    Attributes:
-        status: HTTP status, 400 to 499.
-        body: The response.
-    """
+    """A node refused the request with a status from 400 to 499; nothing was changed."""
 
     def __init__(self, status: int, body: bytes) -> None:
         super().__init__(f"{status}: {body[:300].decode(errors='replace')}")
@@ -53,7 +48,7 @@ class Refused(ClientError):
 
 
 class Unavailable(ClientError):
-    """No node took the request; certainly nothing happened. For reads also: no node answered."""
+    """No node accepted the request, so it had no effect; for reads also: none responded."""
 
 
 class Unknown(ClientError):
@@ -62,13 +57,7 @@ class Unknown(ClientError):
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """An answer with a status below 400.
-
-    Attributes:
-        status: HTTP status.
-        body: All of it.
-        node: The node that responded.
-    """
+    """A response of `node` with a status below 400."""
 
     status: int
     body: bytes
@@ -76,7 +65,7 @@ class Response:
 
 
 class Client:
-    """REST from one machine. All methods run in that machine's loop."""
+    """The REST client of one machine. All methods run in that machine's loop."""
 
     def __init__(self, arena: Arena, machine: SimNode) -> None:
         self.name = machine.name
@@ -99,7 +88,7 @@ class Client:
         """One request to one node, once. Raises Refused, Unavailable or Unknown.
 
         `path` begins with a slash; `timeout_s` bounds the whole exchange. 503 is Unknown for
-        changes: the node gave up after it had begun.
+        writes: the node gave up after it had begun.
         """
         address = self._arena.cluster.node(node).ip
         url = f"http://{address}:{HTTP_PORT}{path}"
@@ -142,7 +131,7 @@ class Client:
     ) -> Response:
         """One request to any node, and to the next one if that fails.
 
-        After an unknown outcome it goes on only when `repeatable` (default: for reads); otherwise
+        After an unknown outcome it retries only when `repeatable` (default: for reads); otherwise
         it raises Unknown at once. Raises Refused as soon as a node refuses, and Unavailable (or
         Unknown, if one attempt was) after `retry_for_s`.
         """
@@ -182,7 +171,7 @@ class Client:
         retry_for_s: float = RETRY_FOR_S,
         repeatable: bool | None = None,
     ) -> T:
-        """Like `request`, for an answer in JSON; `value` is sent as JSON, `body` as it is."""
+        """Like `request`, for a JSON response; `value` is sent as JSON, `body` as it is."""
         headers = {} if value is None else {"Content-Type": "application/json"}
         response = await self.request(
             method,
@@ -207,7 +196,7 @@ class Client:
             session._connector = None
 
     def _order(self) -> list[str]:
-        """The node that answered last, then the others in random order."""
+        """The node that responded last, then the others in random order."""
         names = self._arena.cluster.names
         others = [name for name in names if name != self._preferred]
         self._draws.shuffle(others)
@@ -219,7 +208,7 @@ class Client:
                 timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
                 cookie_jar=aiohttp.DummyCookieJar(),
             )
-            # aiohttp repeats PUT and DELETE on a fresh connection when a kept one breaks; a write
+            # aiohttp repeats PUT and DELETE on a fresh connection when a pooled one breaks; a write
             # that is carried out twice without a record would make the checkers wrong.
             self._session._retry_connection = False
         return self._session
@@ -230,5 +219,5 @@ def _no_response(method: str, reason: str) -> ClientError:
 
 
 def _body(data: bytes) -> bytes | io.BytesIO | None:
-    """What aiohttp sends: it wants big bodies as files."""
+    """The body for aiohttp, which warns about large ones unless they are files."""
     return io.BytesIO(data) if len(data) > _BIG_BYTES else data or None

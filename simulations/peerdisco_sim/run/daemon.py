@@ -25,7 +25,7 @@ SECRET = ClusterSecret(bytes(range(32)))
 PEER_PORT, HTTP_PORT = 8990, 8989
 SLOTS = 2
 UDP_PORTS = (UdpLibrary.AIOUDP, UdpLibrary.ASYNCIO)
-"""Machines take turns: both ports are exposed to all faults, and to understand each other."""
+"""Machines alternate between these: both meet all faults, and must interoperate."""
 
 _SERVICE = partial(Service, foreign=SimForeignTask)
 
@@ -49,11 +49,11 @@ class ReadyNodes:
     Args:
         observe: Called with each node when it is wired, before it runs.
         note: Called with each node when it is ready.
-        ended: Called with each process that ended by itself, and why.
+        ended: Called with each process that exited by itself, and the reason.
 
     Attributes:
-        nodes: By name, those that have become ready; a dead process's node stays until the next
-            boot; `of` leaves it out.
+        nodes: The ready nodes by name. A dead process's node stays until the next boot, but `of`
+            omits it.
         names: The machine's name of each node id that was ever wired.
     """
 
@@ -77,7 +77,7 @@ class ReadyNodes:
         return self.nodes.get(sim.name)
 
     def wired(self, sim: SimNode, node: Node) -> None:
-        """A node was put together."""
+        """A node was constructed, and has not started yet."""
         self.names[node.identity.node_id] = sim.name
         self.observe(sim.name, node)
 
@@ -95,10 +95,10 @@ async def daemon(
     knobs: Mapping[str, Value] | None = None,
     place: Place | None = None,
 ) -> None:
-    """Run a node of the cluster whose secret every machine here has.
+    """Run a node of the cluster, whose secret every machine has.
 
-    Ends when the node refuses to run or its disk fails, as the program does. A supervisor starts it
-    again.
+    Like the real program, it exits when the node refuses to run or its disk fails. A supervisor
+    restarts it.
     """
     ready.nodes.pop(sim.name, None)
     try:

@@ -37,7 +37,7 @@ NEVER = -1.0
 
 
 class NothingToDo(Exception):
-    """There is nothing to do: the victim is down already, nothing is stored there, ..."""
+    """The fault would have no effect: the victim is already down, stores nothing, ..."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,14 +45,13 @@ class FaultKind:
     """One kind of fault.
 
     Attributes:
-        summary: What happens, in words.
-        inflict: Does it.
+        summary: A human-readable description.
         params: All parameters with their defaults. `for_s`: how long until it is undone.
         needs_target: Whether it happens to machines rather than to the network.
-        keeps: Whether it may stay on a machine outside the core while the rest must finish.
-        lasting: How bad it is then: a machine that is extremely slow and never fails delays all
-            others, which is not a violation.
-        words: Allowed values of parameters that are strings.
+        keeps: Whether it may persist on a machine outside the core during the recovery phase.
+        lasting: Milder parameters for that case: a machine that is extremely slow and never fails
+            delays all others, which is not a violation.
+        choices: Allowed values of parameters that are strings.
     """
 
     summary: str
@@ -76,7 +75,7 @@ def _cut_power(injector: Injector, names: list[str], params: Params) -> None:
 
 
 def _crash_at_step(injector: Injector, names: list[str], params: Params) -> None:
-    """Lose the process or the power at the n-th step of the disk from now."""
+    """Kill the process or cut the power at the n-th disk step from now."""
     end = injector.cluster.cut_power if params["power"] else injector.cluster.kill
     for name in _running(injector, names):
         disk = disk_of(injector.cluster.node(name))
@@ -85,13 +84,13 @@ def _crash_at_step(injector: Injector, names: list[str], params: Params) -> None
 
 
 def _end_if_up(injector: Injector, name: str, end: Callable[[str], None], back_s: float) -> None:
-    """The step may have been the last one of a process that ends by itself."""
+    """The step may have been the last one of a process that exits by itself."""
     if injector.cluster.node(name).is_running:
         injector.take_down([name], end, back_s)
 
 
 class _Countdown:
-    """Ends a disk's machine at the n-th step, after the code that makes the step has returned."""
+    """Crashes a machine at the n-th disk step, after the code that began the step has returned."""
 
     def __init__(self, disk: SimDisk, steps: int, end: Callable[[], None]) -> None:
         self._disk = disk
@@ -107,14 +106,14 @@ class _Countdown:
 
 
 def _stop(injector: Injector, names: list[str], params: Params) -> None:
-    """SIGTERM: the daemon leaves the cluster and ends."""
+    """SIGTERM: the daemon leaves the cluster and exits."""
     for name in _running(injector, names):
         injector.hold(name, float(params["back_s"]))
         injector.cluster.node(name).stop()
 
 
 def _pause(injector: Injector, names: list[str], params: Params) -> Undo:
-    """SIGSTOP, a long collection, a virtual machine that moves."""
+    """SIGSTOP, a long garbage collection, or the migration of a virtual machine."""
     nodes = [injector.cluster.node(name) for name in _running(injector, names)]
     for node in nodes:
         node.pause(float(params["for_s"]))
@@ -155,7 +154,7 @@ def _join(injector: Injector, _: list[str], __: Params) -> None:
 
 
 def _partition(injector: Injector, names: list[str], params: Params) -> Undo:
-    """The victims on one side, all other nodes on the other; clients see both, unless told."""
+    """Separate the victims from all other nodes, and from the clients if `clients` is set."""
     others = _others(injector, names, clients=bool(params["clients"]))
     return _cut(injector, [(names, others), (others, names)])
 
@@ -179,7 +178,7 @@ def _clog(injector: Injector, names: list[str], params: Params) -> None:
 
 
 def _swizzle(injector: Injector, names: list[str], params: Params) -> Undo:
-    """Cut the victims off one after the other, then let them back in another random order."""
+    """Isolate the victims one after the other, then reconnect them in another random order."""
     span = float(params["for_s"]) / 3
     undos: list[Undo] = []
     draws = injector.draws
@@ -216,7 +215,7 @@ def _degrade(injector: Injector, _: list[str], params: Params) -> Undo:
 
 
 def _bad_link(injector: Injector, names: list[str], params: Params) -> Undo:
-    """All links of the victims, both ways, are bad."""
+    """Degrade all links of the victims, in both directions."""
     network = injector.world.network
     conditions = _conditions(injector.normal_conditions, params)
     nodes = [injector.cluster.node(name) for name in names]
@@ -246,7 +245,7 @@ def _disk_error(injector: Injector, names: list[str], params: Params) -> Undo:
 
 
 def _fill_disk(injector: Injector, names: list[str], params: Params) -> Undo:
-    """Other files take all but a share of the disk."""
+    """Other programs' files fill the disk until only `free_share` of it is free."""
     taken = []
     for files in (disk_of(injector.cluster.node(name)).files for name in names):
         kept = int(float(params["free_share"]) * files.capacity_bytes)
@@ -291,7 +290,7 @@ def _lose_disk(injector: Injector, names: list[str], params: Params) -> None:
     """The machine comes back with an empty disk, and is a new node with the old name.
 
     At most one in a run, and not while its disk has the only good copy of anything, unless
-    `last_copy` says so: losing more than replication protects from is no test.
+    `last_copy` says so: losing more than replication protects against tests nothing.
     """
     name = names[0]
     if injector.disks_lost or len(injector.cluster.names) < 3:
@@ -442,10 +441,10 @@ FAULTS: Mapping[str, FaultKind] = {
         "workers are slow", _worker_slow, {"for_s": 6.0, "factor": 20.0}, keeps=True
     ),
 }
-"""Every kind of fault, in the order in which they are listed for people."""
+"""Every kind of fault, in display order."""
 
 
-# -- help -----------------------------------------------------------------------------------
+# -- helpers --------------------------------------------------------------------------------
 
 
 def _running(injector: Injector, names: list[str]) -> list[str]:

@@ -1,9 +1,9 @@
 """Injects a schedule's faults into an arena, and heals it.
 
 A fault fires at its time, or a little later when its selector finds no node yet; it is undone
-`for_s` after. Machines that went down come back after `back_s`, and a daemon that gives up is
-started again, as a supervisor would. `recover` heals the core and leaves every other machine broken
-for good. Everything is recorded, with the victims' names.
+`for_s` after. Machines that went down come back after `back_s`, and a daemon that exits is
+restarted, as by a supervisor. `recover` heals the core and leaves every other machine permanently
+broken. Everything is recorded, with the victims' names.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.processes import SimProcesses, WorkerFaults
 
 POLL_S_MIN, POLL_S_MAX, POLL_GROWTH = 0.02, 0.1, 1.05
-"""How often a selector looks: more often would waste time when there is never a target."""
+"""The polling interval of a selector; it grows, since there may never be a target."""
 
 WAIT_S = 6.0
-"""How long a selector may look for a victim; `wait_s` of a fault changes it."""
+"""How long a selector waits for a victim; a fault's `wait_s` overrides this."""
 
 SUPERVISOR_S = 1.0
 JOINS_MAX = 3
@@ -50,13 +50,12 @@ class Injector:
     """Injects faults into one arena.
 
     Attributes:
-        fired: How often each kind happened.
-        missed: How often a kind has not happened: no target or nothing to do, or too late.
-        fired_faults: What happened, with the names of the victims and the times when it did.
-        usual_conditions: How the network behaves when nothing changes it.
-        disks_lost: Machines that lost their disk.
-        gone: Machines that were lost for good.
-        draws: The random stream of the fault that is being inflicted.
+        fired: The number of injected faults, by kind.
+        missed: The number of faults that had no target, had no effect, or were due too late.
+        fired_faults: The injected faults, with their actual times and the names of their victims.
+        normal_conditions: The conditions of the network between faults.
+        gone: Machines that were lost permanently.
+        draws: The random stream of the fault that is being injected.
         healings: How often the whole network was healed; older cuts are gone.
     """
 
@@ -83,13 +82,13 @@ class Injector:
     # -- the schedule ------------------------------------------------------------------------
 
     def begin(self, faults: Sequence[Fault]) -> None:
-        """Let all faults happen, counted from now."""
+        """Schedule all faults, with times relative to now."""
         self._began = self.world.now
         equals: collections.Counter[tuple[object, ...]] = collections.Counter()
         for fault in faults:
             check_fault(fault)
-            # Each fault draws from a stream of its own, whose name does not depend on the others:
-            # taking one away changes none but its equals. A file may say 3 where it means 3.0.
+            # Each fault draws from its own stream, whose name does not depend on the others:
+            # removing one affects only its duplicates. A file may say 3 where it means 3.0.
             name = (fault.kind, float(fault.at), fault.target)
             self.missed[fault.kind] += 1
             draws = self.world.stream("faults", *name, equals[name])
@@ -104,7 +103,7 @@ class Injector:
     def _look(
         self, fault: Fault, targets: TargetResolver, armed: Terms, deadline: float, poll_s: float
     ) -> None:
-        """Fire when the target is there; look again a little later while it is not."""
+        """Fire if the target exists; otherwise poll again."""
         if self._is_over:
             return
         names = targets.find(fault.target, armed) if fault.target else []
@@ -159,7 +158,7 @@ class Injector:
     # -- machines ----------------------------------------------------------------------------
 
     def take_down(self, names: list[str], end: Callable[[str], None], back_s: float) -> None:
-        """End the victims' processes; they come back after `back_s`, or never if it is negative.
+        """Stop the victims' processes; they return after `back_s`, or never if it is negative.
 
         Raises Moot when none of them runs.
         """
@@ -172,7 +171,7 @@ class Injector:
             self.hold(name, back_s)
 
     def hold(self, name: str, back_s: float) -> None:
-        """Keep a machine down until then, even against the supervisor."""
+        """Keep a machine down for `back_s`, even against the supervisor."""
         self._holds = hold = self._holds + 1
         self._held[name] = hold
         if back_s >= 0:
@@ -181,14 +180,14 @@ class Injector:
     def _release(self, name: str, hold: int) -> None:
         if self._held.get(name) != hold:
             return
-        if self.cluster.node(name).is_running:  # it was told to stop and has not finished
+        if self.cluster.node(name).is_running:  # it was asked to stop and has not finished
             self.later(SUPERVISOR_S, lambda: self._release(name, hold))
             return
         del self._held[name]
         self.arena.boot(name)
 
     def _ended(self, name: str) -> None:
-        """The supervisor: what ended by itself is started again, unless it is held down."""
+        """The supervisor: restart a daemon that exited by itself, unless it is held down."""
 
         def start() -> None:
             if name not in self._held and not self.cluster.node(name).is_running:
@@ -295,7 +294,7 @@ class Injector:
 
 
 def check_fault(fault: Fault) -> None:
-    """Raises BadSchedule for a kind, a parameter or a missing target that makes no sense."""
+    """Raise BadSchedule for an invalid kind, parameter, target or time."""
     kind = FAULTS.get(fault.kind)
     if kind is None:
         raise BadSchedule(f"unknown kind of fault {fault.kind!r}: {', '.join(FAULTS)}")

@@ -1,9 +1,9 @@
 """A schedule: everything that happens to a cluster, as data.
 
-One JSON file says how big the cluster is, its workloads, and which faults occur
-when. The generator (`swarm.py`) writes them, people do, and `shrink.py` makes them smaller; the
-simulator (`execute.py`) runs it, and real processes (`real/`) what they can of it. What a fault's
-`kind` means is in `faults.py`, what its `target` means in `targets.py`.
+One JSON file holds the size of the cluster, its workloads, and its faults with their times.
+Schedules are written by hand or by `campaign/swarm.py`, and reduced by `campaign/shrink.py`.
+`campaign/execute.py` runs one in the simulator, and `real/` runs what it can of one on real
+processes. `faults.py` defines a fault's `kind`, and `targets.py` its `target`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ DURATION_S_MAX = 7 * 86400.0
 Value = float | int | str | bool
 TYPE_NAMES = {int: "a number", float: "a number", str: "a word", bool: "true or false"}
 SIGNED = frozenset(("back_s", "by_s"))
-"""Never back, and backwards: all other numbers are at least 0."""
+"""These may be negative, meaning "never" and "backwards"; all other numbers are at least 0."""
 SHARES = frozenset(("loss", "duplicate", "reorder", "chance", "free_share"))
 """These are at most 1."""
 
@@ -53,7 +53,7 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
 
 
 class WorkloadSpec(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A workload that runs meanwhile.
+    """A workload that runs during the fault phase.
 
     Attributes:
         kind: A key of `workloads.WORKLOADS`.
@@ -68,7 +68,7 @@ class Place(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
     """The zone and capacity of a node.
 
     Attributes:
-        zone: Its failure domain, as configured by its operator; itself alone when empty.
+        zone: Its failure domain, as configured by its operator; if empty, the node is its own zone.
         capacity: Its share of the data, relative to others.
         stores: Whether it keeps data at all.
     """
@@ -84,23 +84,21 @@ class Schedule(
     """A whole run.
 
     Attributes:
-        format: Of this file.
-        seed: Names the random streams of what is not written here: delays, torn writes, draws.
-        nodes: How many daemons there are at the beginning.
-        places: Of the first nodes; all others are as usual.
+        format: The version of the file format.
+        seed: Seeds everything that is not listed here: delays, torn writes, draws.
+        nodes: The initial number of daemons.
+        places: For the first nodes; all others have the defaults.
         duration_s: Length of the fault phase, in virtual seconds.
         knobs: Settings of the product that differ from their defaults, by name.
         network: Fields of `network.Conditions` that hold while no fault changes them.
-        workloads: Requests to the cluster.
-        faults: What fails, in order of time.
+        faults: In order of time.
         checkers: Names of the checkers; empty for all.
-        trusting: Whether a machine is lost for good whenever the cluster reports that it can lose
+        trusting: Whether a machine is destroyed whenever the cluster reports that it can lose
             one; see `trust.py`.
-        heal: Whether a healthy core is healed after the fault phase and must come to rest.
+        heal: Whether a core of machines is healed after the fault phase, and must then settle.
         script: A function of `scenarios/` that runs this instead of workloads and faults.
         why: Why this schedule is kept: the failure that it found.
-        code: The code with which it was written; a hint, since a seed gives another run after a
-            change.
+        code: The version that wrote it; only a hint, since any change of the code changes the run.
     """
 
     format: int = FORMAT
@@ -120,13 +118,13 @@ class Schedule(
     code: str = ""
 
     def encode(self) -> bytes:
-        """The file: indented JSON, one field a line."""
+        """The file: indented JSON, one field per line."""
         stamped = msgspec.structs.replace(self, code=self.code or code_version())
         return msgspec.json.format(msgspec.json.encode(stamped), indent=1) + b"\n"
 
 
 def check_params(owner: str, params: Mapping[str, Value], defaults: Mapping[str, Value]) -> None:
-    """Raises BadSchedule for invalid values, and for parameters that `defaults` lacks."""
+    """Raise BadSchedule for invalid values, and for parameters that `defaults` lacks."""
     for name, value in params.items():
         if name not in defaults:
             raise BadSchedule(f"{owner} has no parameter {name!r}: {', '.join(defaults)}")

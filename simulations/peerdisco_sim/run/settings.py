@@ -1,10 +1,10 @@
-"""Buggify: which of the product's settings are turned, and how far it is safe to turn them.
+"""Which of the product's settings the swarm varies, and within which ranges ("buggify").
 
-Every number of a room's configuration passes through `Machine.setting` (`peerdisco.overrides`). The
-table here selects those whose value must never matter for safety, with the range in which the
-cluster must still make progress. A seed turns some of them, to their ends more often than to the
-middle: they reach rare branches. All nodes of a cluster get the same values, as from one settings
-file.
+Every number in a component's configuration can be overridden (`peerdisco.overrides`). The table
+here lists those whose value must never affect safety, each with the range in which the cluster must
+still make progress. A seed overrides some of them, preferring the ends of a range, which reach rare
+branches. All nodes of a cluster get the same values, as from one settings file. Schedules store
+them under `knobs`, FoundationDB's term.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ _AT_AN_END = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """From where to where a setting may be turned; floats for seconds and shares, ints else."""
+    """The bounds of a setting; floats for seconds and shares, otherwise ints."""
 
     least: float
     most: float
 
     def draw(self, draws: Stream) -> float | int:
-        """One of the ends, or something between, evenly on a logarithmic scale."""
+        """One of the bounds, or a log-uniform value between them."""
         if draws.random() < _AT_AN_END:
             return draws.choice((self.least, self.most))
         assert self.least > 0
@@ -100,13 +100,13 @@ RANGES: Mapping[str, Range] = {
     "coordination.records_cached_max": Range(1, 128),
     "coordination.summaries_cached_max": Range(1, 10_000),
 }
-"""Nodes ask for each at boot, which a test verifies: other names would have no effect."""
+"""Nodes look up each of these at boot, which a test verifies: other names would have no effect."""
 
 GUARANTEES = ("storage.lease_s",)
-"""These change the guarantees: a schedule may turn them together with workloads that expect it."""
+"""These change the guarantees: a schedule may set them together with workloads that expect it."""
 
 EXPLICIT_ONLY = ("coordination.job.retries",)
-"""Jobs may fail under these: no seed turns them, but a schedule may."""
+"""Jobs may fail under these: no seed sets them, but a schedule may."""
 
 
 SIMULATOR_DEFAULTS: Mapping[str, Value] = {
@@ -114,24 +114,24 @@ SIMULATOR_DEFAULTS: Mapping[str, Value] = {
     "coordination.garbage_interval_s": 20.0,
     "storage.scrub_period_s": 20.0,
 }
-"""What holds unless a schedule says otherwise: periodic tasks that run every ten minutes or every
-two weeks must run several times in one or two minutes."""
+"""Used unless a schedule overrides them: periodic tasks that normally run every ten minutes or
+every two weeks must run several times in a run of one or two minutes."""
 
 
 def lookup_of(values: Mapping[str, Value]) -> SettingLookup:
-    """The knob that answers with these values, else the usual ones, else the defaults."""
+    """A lookup that prefers these values, then the simulator's defaults, then the product's."""
     values = {**SIMULATOR_DEFAULTS, **values}
 
     def lookup(name: str, default: T) -> T:
         value = values.get(name, default)
-        # Ends of ranges come through JSON: 4 for 4.0.
+        # Values come from JSON, which may have 4 for 4.0.
         return type(default)(value) if value is not default else default  # type: ignore[call-arg]  # a number, see peerdisco.overrides
 
     return lookup
 
 
 def draw_settings(draws: Stream, share: float) -> dict[str, Value]:
-    """Values for about that share of all knobs."""
+    """Values for about this share of all settings."""
     chosen: dict[str, Value] = {}
     for name, allowed in RANGES.items():
         if draws.random() < share:

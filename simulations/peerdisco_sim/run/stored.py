@@ -36,7 +36,7 @@ def index_of(machine: SimNode) -> StoreFile | None:
 
 
 def blob_rows(machine: SimNode) -> list[tuple[str, BlobRow]]:
-    """All blobs in the machine's index, released ones included."""
+    """All blobs in the machine's index, including released ones."""
     store = index_of(machine)
     if store is None:
         return []
@@ -87,7 +87,7 @@ def _row(machine: SimNode, blob: str) -> BlobRow | None:
 
 
 def layout_of(machine: SimNode) -> Layout:
-    """The layout that the machine's node would begin with."""
+    """The layout that the machine's node would start with."""
     store = index_of(machine)
     row = None if store is None else store.get(LAYOUT_ROW)
     return Layout() if row is None else decode(row, Layout)
@@ -112,7 +112,7 @@ def blobs_in_files(cluster: Cluster, name: str) -> list[str]:
 
 
 def last_copies(arena: Arena, name: str) -> list[str]:
-    """Blobs, small ones included, that would be gone with a machine's disk."""
+    """Blobs, including small ones, that would be lost with a machine's disk."""
     return [
         blob
         for blob, row in blob_rows(arena.cluster.node(name))

@@ -3,10 +3,10 @@
 Random victims are rarely the interesting ones. Selectors read the state of the real nodes: which
 one coordinates the running job, was elected within the last 100 ms, holds the last copies of a
 blob, or is being written to. A selector that finds no node is tried again for a while. What it
-found is recorded, so that a schedule can be written down again with names only.
+found is recorded, so that a schedule can be written down again with node names only.
 
-    n3            that node              any, any:2     as many running nodes, by chance
-    n1,n4         those nodes            half, minority as many of all nodes, by chance
+    n3            that node              any, any:2     that many running nodes, at random
+    n1,n4         those nodes            half, minority that many of all nodes, at random
     coordinator   leads a running job    leader:new     was just elected, of any group
     follower      votes in a job's group leader:layout  leads the storage layout
     worker        runs an attempt        holder:last    hold the rarest blob
@@ -37,19 +37,14 @@ Terms = dict[str, int]
 
 
 class TargetResolver:
-    """Finds victims in one arena.
-
-    Args:
-        arena: Where.
-        draws: Chooses among equal ones.
-    """
+    """Finds victims in one arena; `draws` chooses among equal candidates."""
 
     def __init__(self, arena: Arena, draws: Stream) -> None:
         self._arena = arena
         self.draws = draws
 
     def terms(self) -> Terms:
-        """The newest term in which each group has a leader; what "new" is compared with."""
+        """The newest term in which each group has a leader; the baseline for `leader:new`."""
         terms: Terms = {}
         for _, node in self._nodes():
             for group in self._led(node, ""):
@@ -57,11 +52,9 @@ class TargetResolver:
         return terms
 
     def find(self, target: str, armed: Terms) -> list[str]:
-        """Names of the victims, in order; empty when no node matches at the moment.
+        """The names of the victims, in order; empty if no node currently matches.
 
-        Args:
-            target: As in the fault; see `check_target`.
-            armed: `terms()` of when the fault was due.
+        `armed` is the result of `terms()` at the time when the fault was due.
         """
         kind, _, argument = target.partition(":")
         if kind not in SELECTORS:
@@ -74,7 +67,7 @@ class TargetResolver:
     # -- selectors ---------------------------------------------------------------------------
 
     def any(self, argument: str) -> list[str]:
-        """That many running nodes."""
+        """The given number of running nodes; one by default."""
         return self._sample(self._arena.cluster.running, int(argument or "1"))
 
     def all(self, _: str) -> list[str]:
@@ -114,7 +107,7 @@ class TargetResolver:
         return self._one([name for name, node in self._nodes() if node.runner.running()])
 
     def holder(self, _argument: str) -> list[str]:
-        """All nodes that hold the blob of which there are fewest copies."""
+        """All nodes that hold the blob with the fewest copies."""
         holders: dict[str, list[str]] = {}
         for name, node in self._nodes():
             for blob, _size in node.storage.blobs.local(limit=ROWS_MAX):
@@ -133,7 +126,7 @@ class TargetResolver:
         born = self._arena.born
         return self._one([name for name, at in born.items() if now - NEW_S < at and at > 0])
 
-    # -- help --------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------
 
     def _newly_elected(self, armed: Terms) -> list[str]:
         found = []
@@ -194,9 +187,9 @@ _NAMES_AND_ARGUMENTS = re.compile(
 
 
 def check_target(target: str) -> None:
-    """Raises BadSchedule for a target that is neither a selector nor names of nodes.
+    """Raise BadSchedule for a target that is neither a selector nor a list of node names.
 
-    The named node may join during the run.
+    A named node need not exist yet: it may join during the run.
     """
     if target not in SELECTORS and not _NAMES_AND_ARGUMENTS.fullmatch(target):
         known = ", ".join(SELECTORS)

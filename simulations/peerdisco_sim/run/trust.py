@@ -1,9 +1,9 @@
 """Tests the status of the cluster: when it reports that a machine can be lost, one is destroyed.
 
-This begins at a random moment of the fault phase. After it all machines are healed, and the cluster
-has `WITHHELD_S_MAX` to report that it can lose as many as it has spare replicas; if no machine was
-lost before, one is now. Checkers and workloads find out whether data was lost, as after any lost
-disk.
+This begins at a random moment of the fault phase. After that phase all machines are healed, and the
+cluster has `WITHHELD_S_MAX` to report that it can lose as many machines as it has spare replicas;
+if no machine was lost before, one is now. Checkers and workloads find out whether data was lost, as
+after any lost disk.
 """
 
 from __future__ import annotations
@@ -22,18 +22,14 @@ if TYPE_CHECKING:
 
 LOOK_S = 0.5
 AGREED_S = 5.0
-"""After a loss, the nodes may take so long to notice it and to agree."""
+"""The time that the nodes have, after a loss, to notice it and to agree."""
 WITHHELD_S_MAX = 60.0
 GONE_SHARE = 0.5
-"""How often the machine is not replaced."""
+"""The probability that a lost machine is not replaced."""
 
 
 class Trust:
-    """Loses machines during a fault phase.
-
-    Attributes:
-        marks: Counts losses; see `checkers/marks.py`.
-    """
+    """Destroys machines during the fault phase, and counts them in `marks`."""
 
     def __init__(self, injector: Injector) -> None:
         self.marks: Counter[str] = Counter()
@@ -44,7 +40,7 @@ class Trust:
         self._lost_at = -AGREED_S
 
     def begin(self) -> None:
-        """Look from some moment on until the fault phase is over."""
+        """Poll the status from a random moment until the end of the fault phase."""
         duration_s = self._arena.schedule.duration_s
         self._injector.later(self._draws.uniform(0.0, duration_s), self._look)
 
@@ -89,7 +85,7 @@ class Trust:
         self._injector.later(LOOK_S, self._look)
 
     def _lose(self) -> None:
-        """Lose a machine, but none with a blob that is corrupt elsewhere: no status shows that."""
+        """Destroy a machine, unless its blobs are corrupt elsewhere: no status can show that."""
         arena, damaged = self._arena, corrupt_copies(self._arena)
         able = [
             name

@@ -6,7 +6,7 @@ lose power, processes are killed and paused, networks split, disks are slow, ful
 of all faults or more hit a leader. Members change and rejoin, and leadership is transferred.
 
 Checked: the rules of Raft (`rules/raft.py`), in cores and stores; that appends and reads are
-linearizable and no append is lost or applied twice; that all members are equal in the end; and that
+linearizable and no append is lost or duplicated; that all members are equal in the end; and that
 after the fault phase every group works again.
 """
 
@@ -73,7 +73,7 @@ class RaftRun:
 
     @staticmethod
     def _draw_config(draws: Stream) -> RaftConfig:
-        """Batches of one, quick snapshots and lazy notices each in some of the runs."""
+        """Some runs get batches of one, frequent snapshots or delayed commit notices."""
         return replace(
             CONFIG,
             append_entries_max=draws.choice([1, 3, 4096]),
@@ -85,7 +85,7 @@ class RaftRun:
         )
 
     def run(self) -> int:
-        """Fault phase, then recovery phase; the number of operations."""
+        """Run the fault phase, then the recovery phase; return the number of operations."""
         for name in self.names:
             node = self.cluster.start(name)
             self._addresses[name] = node.ip
@@ -112,7 +112,7 @@ class RaftRun:
                     tasks.create_task(self._client(group, f"{group}{number}"))
 
     async def _client(self, group: str, me: str) -> None:
-        """Work through the fault phase, and once more after it, within its time."""
+        """Send operations throughout the fault phase and once more after it, within a timeout."""
         history, draws = self.histories[group], self.world.stream("client", me)
         number = 0
         async with asyncio.timeout(FAULT_PHASE_S + RECOVERY_S):
@@ -129,7 +129,7 @@ class RaftRun:
                 await asyncio.sleep(draws.uniform(0.0, 0.12))
 
     async def _append(self, group: str, me: str, token: str, draws: Stream) -> None:
-        """Repeat until it is acknowledged."""
+        """Retry an append until it is acknowledged."""
         appends, began = self.histories[group].appends, self.world.now
         number = len(appends)
         appends.append(Append(began, NEVER, (token,), me))
@@ -153,7 +153,7 @@ class RaftRun:
         await asyncio.sleep(0.03)
         return None
 
-    # Injector.
+    # Faults.
 
     def _leader(self) -> str | None:
         """A node that leads a group, if any does."""
@@ -284,7 +284,7 @@ class RaftRun:
             self._revive(name)
         # Faults that are undone later have no further effect.
 
-    # The end.
+    # Final checks.
 
     def _compare(self) -> None:
         """All members of a group become equal, and its clients' histories are linearizable."""
@@ -333,5 +333,5 @@ async def _false_hint(process: RaftNode, about: str) -> None:
 
 
 def run(arena: Arena) -> int:
-    """See `scenarios.SCRIPTS`."""
+    """Run the scenario; return the number of operations."""
     return RaftRun(arena).run()

@@ -1,8 +1,8 @@
 """The program of a node in the Raft scenario: `Groups` over plain sockets, and a port for clients.
 
-Links are TCP connections with frames, heartbeats are UDP datagrams, clients send one request on a
-connection of their own. Nothing is encrypted: what is tested here is Raft. A failing disk ends the
-process, as it ends a daemon.
+Links are TCP connections with frames, heartbeats are UDP datagrams, and clients open a connection
+for each request. Nothing is encrypted: what is tested here is Raft. The process exits when its disk
+fails, as a daemon does.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ WORK_TIMEOUT_S = 2.0
 
 
 class LedgerRequest(Message, frozen=True, array_like=True):
-    """A client's command, or without one, a read of the ledger."""
+    """A client's command; None reads the ledger."""
 
     group: str
     command: bytes | None
 
 
 class LedgerResponse(Message, frozen=True, array_like=True):
-    """The ledger up to the command, or None, and a node that may know more."""
+    """The ledger up to the command; or None, and the leader if it is known."""
 
     entries: tuple[str, ...] | None = None
     leader: str = ""
@@ -43,7 +43,7 @@ class GroupPlan:
     """The intended members of a group.
 
     Attributes:
-        founders: Its first voters; the first of them leads at first.
+        founders: The initial voters; the first of them is the initial leader.
         wanted: Current voters, and those that are being added.
         floor: The commit index of a member when the latest of them was asked to join.
         left: Founders that have deleted the group.
@@ -78,12 +78,7 @@ class LedgerMachine:
 
 
 class RaftNode:
-    """One process of a node.
-
-    Attributes:
-        groups: Its Raft groups.
-        ledgers: Its state machines, by group.
-    """
+    """One process of a node, with its Raft groups and their state machines."""
 
     def __init__(
         self,
@@ -211,7 +206,7 @@ class RaftNode:
 
 
 class _Framed(asyncio.Protocol):
-    """Frames: four bytes of length, then that many."""
+    """Frames with a four-byte length prefix."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
@@ -237,7 +232,7 @@ class _Framed(asyncio.Protocol):
             self.transport.write(len(frame).to_bytes(4) + frame)
 
     def frame_received(self, frame: bytes) -> None:
-        """A frame has come."""
+        """Handle a complete frame."""
 
 
 class _Link(_Framed):

@@ -1,8 +1,8 @@
-"""One of ten machines is lost for good: all others must take part in rebuilding its blobs.
+"""One of ten machines is permanently lost: all others must take part in rebuilding its blobs.
 
-Real daemons store blobs, then their links become narrow and one machine dies. From the layout that
-drops it until the last blob has all its replicas, what each node sends and receives for repair is
-counted. Ideally all remaining links are full all the time.
+Real daemons store blobs, then their bandwidth is limited and one machine dies. Each node's repair
+traffic is counted from the layout that drops the machine until the last blob has all its replicas.
+Ideally all remaining links are saturated throughout.
 """
 
 from __future__ import annotations
@@ -22,10 +22,11 @@ BLOBS_PER_NODE, BLOB_BYTES = 100, 66_000
 """Many, so that chance distributes them evenly; just too large for the index."""
 LINK_BYTES_PER_S = 200_000.0
 SHARE_OF_LINKS_MIN = 0.5
-"""Of what the links allow together. 60 to 65 % are usual here: the beginning and the end take a
-second or two of so short a rebuild, and calls queue behind bulk on links without fair queues."""
+"""The minimum use of the total bandwidth. 60 to 65 % is typical here: ramping up and down take a
+second or two of this short rebuild, and calls queue behind bulk data, as links have no fair
+queueing."""
 SHARE_OF_MEAN_MIN, SHARE_OF_MEAN_MAX = 0.3, 2.5
-"""What one node may send or receive, compared with the mean."""
+"""The bounds of what one node sends or receives, relative to the mean."""
 START_S_MAX, DROP_S_MAX, REBUILD_S_MAX = 60.0, 60.0, 600.0
 STEP_S = 0.25
 
@@ -62,7 +63,7 @@ def run(arena: Arena) -> int:
 
 
 def _count_repair(arena: Arena) -> Mapping[str, dict[str, int]]:
-    """Bytes that each node in these two tables sends and receives for repair, each blob once."""
+    """Count the repair bytes of the nodes that the caller enters in the tables; each blob once."""
     sent: dict[str, int] = {}
     received: dict[str, int] = {}
     pushed: dict[tuple[str, str], None] = {}

@@ -3,7 +3,7 @@
 Every node runs the real membership over simulated datagrams, and nothing else of the daemon. They
 are not encrypted, which would take a sixth of the time; other scenarios do that, and let nodes join
 one by one. Here all know each other from the start. Then a few nodes lose power: all others must
-notice in time and must not suspect any other.
+notice in time and must not declare any other node dead.
 """
 
 from __future__ import annotations
@@ -46,17 +46,15 @@ def node_id(name: str) -> str:
 
 
 class PlainSeal(Seal):
-    """Packets with their sender's id in clear."""
+    """Packets with their sender's id in plaintext."""
 
     def __init__(self, me: str) -> None:
         super().__init__(KeyRing([bytes(KEY_BYTES)]), me, bytes(SALT_BYTES))
 
     def seal(self, payload: bytes) -> bytes:
-        """The packet."""
         return self._me + payload
 
     def open(self, packet: bytes) -> tuple[str, bytes] | None:
-        """Its sender and payload."""
         return id_from_bytes(packet[:ID_BYTES]), packet[ID_BYTES:]
 
 
@@ -126,7 +124,7 @@ def boot(arena: Arena) -> Views:
 
 
 def run(arena: Arena) -> int:
-    """See `scenarios.SCRIPTS`."""
+    """Run the scenario; return the number of views that were checked."""
     views = boot(arena)
     world, cluster, names = arena.world, arena.cluster, arena.cluster.names
     victims = world.stream("victims").sample(names, max(1, round(len(names) * VICTIMS_SHARE)))

@@ -1,8 +1,8 @@
 """Writes the page: a template with the style, scripts and timeline of the web pages, in one file.
 
-The content security policy allows this script and this style by their hashes and nothing else, so
-the page of a colleague cannot load anything, wherever it is opened. Without scripts it still has
-the verdict and a table of the events, the last `TABLE_ROWS_MAX` if there are more.
+The content security policy allows this script and this style by their hashes and nothing else, so a
+shared page cannot load anything, wherever it is opened. Without scripts it still has the verdict
+and a table of the events, the last `TABLE_ROWS_MAX` if there are more.
 """
 
 from __future__ import annotations
@@ -28,20 +28,13 @@ LOOKS: Mapping[str, Look] = {
     "violation": Look.FAILED,
     "leader": Look.CHANGE,
 }
-"""Of marks, by the kind of event; others are quiet."""
+"""The styles of marks, by kind of event; others are quiet."""
 
 _PLACE = re.compile(r"\{\{ (\w+) \}\}")
 
 
 def render(outcome: RunOutcome, sampler: Sampler, *, title: str, replay: str) -> str:
-    """The page about a run.
-
-    Args:
-        outcome: The result of the run.
-        sampler: What it has seen of the nodes.
-        title: What was run.
-        replay: The command that repeats it.
-    """
+    """The page of a run; `replay` is the command that reproduces it."""
     style = _asset("peerdisco_webui", "static/style.css")
     script = _asset("peerdisco_webui", "static/timeline.js") + _asset(__package__, "page.js")
     policy = (

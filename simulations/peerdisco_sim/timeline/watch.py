@@ -1,6 +1,6 @@
 """Samples the nodes of a run and records their messages, for the timeline.
 
-It changes nothing: samples are events outside of every node, and taps pass every call on as it is.
+It changes nothing: samples are events outside of every node, and taps forward every call unchanged.
 """
 
 from __future__ import annotations
@@ -35,15 +35,7 @@ LEADS, RUNS = Look.CHANGE, Look.ACTIVE
 
 @dataclass(frozen=True, slots=True)
 class SentMessage:
-    """One message when it was sent; it may have been lost.
-
-    Attributes:
-        at: Virtual second.
-        source: Name of the node.
-        target: Name of the node.
-        what: Its kind and subject.
-        size: Bytes.
-    """
+    """A message between two named nodes, at the time it was sent; it may have been lost."""
 
     at: float
     source: str
@@ -53,10 +45,7 @@ class SentMessage:
 
 
 class Sampler:
-    """Samples the nodes of a run; see `execute.Sampler`.
-
-    Args:
-        messages_max: How many of the last messages are kept.
+    """An `execute.Watcher` that samples the nodes of a run.
 
     Attributes:
         bars: By the node's name: its states without gaps, the groups that it led, its tasks.
@@ -76,7 +65,7 @@ class Sampler:
         self._sample()
 
     def finish(self, now: float) -> None:
-        """End all bars that are still open, and put them in order."""
+        """Close all open bars, and sort them."""
         for name in self.bars:
             self._note(name, {}, now)
             self.bars[name].sort(key=lambda bar: (bar.start, bar.text not in STATES))

@@ -21,12 +21,7 @@ INGEST_LINES = 400
 
 
 class BatchWork(Work):
-    """One program after the other, until the fault phase ends.
-
-    Args:
-        name: A key of `PROGRAMS`.
-        params: From the schedule.
-    """
+    """Runs jobs of `PROGRAMS[name]`, one after the other, until the fault phase ends."""
 
     def __init__(self, name: str, params: Mapping[str, Value]) -> None:
         super().__init__(name, params, DEFAULTS)
@@ -41,7 +36,7 @@ class BatchWork(Work):
                 return
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
-        """One job."""
+        """Run one job."""
         await JobRunner(self, client).run(job, PROGRAMS[self.name](draws))
 
 
@@ -88,7 +83,7 @@ class PipelineWork(BatchWork):
         self._draw = draw
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
-        """One pipeline, and what follows from it."""
+        """Run one pipeline; read and purge its results if they are temporary."""
         program, runner = self._draw(draws), JobRunner(self, client)
         finished = await runner.run(job, program)
         if not program.temporary:

@@ -1,6 +1,6 @@
 """Blobs of all sizes, put and read by concurrent clients, and named by one growing tag.
 
-Contents are drawn anew, sometimes shared by two clients. Every byte that a read returns is compared
+Contents are random, and sometimes shared by two clients. Every byte that a read returns is compared
 with what was put (B2), whole and in ranges. An acknowledged blob is appended to a tag afterwards;
 in the end, the core must be able to read all blobs that the tag names, and all acknowledged ones.
 """
@@ -26,13 +26,13 @@ DEFAULTS: Mapping[str, Value] = {"clients": 3, "pause_s": 0.8}
 TAG = "sim:blobs"
 RETRY_FOR_S = 20.0
 ATTEMPT_TIMEOUT_S = 5.0
-"""With one node; a node that is cut off from the others cannot respond, but others can."""
+"""Per node: a node that is cut off from the others cannot respond, but others can."""
 
 SIZES = (0, 1, 700, 5_000, 65_536, 65_537, 150_000, 400_000)
-"""In bytes; up to 64 KiB lie in the index, more in files."""
+"""In bytes; blobs of up to 64 KiB are stored in the index, larger ones in files."""
 
 BIG_CHANCE, BIG_BYTES = 0.04, (1 << 20) + 77
-"""Now and then a blob has two chunks."""
+"""Occasionally a blob has two chunks."""
 
 SHARED_CHANCE = 0.15
 REPLICAS_CHANCE, REPLICAS = 0.05, ("1", "2", "4", "5")

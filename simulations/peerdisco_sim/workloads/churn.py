@@ -1,15 +1,15 @@
 """Nodes join and leave, as in a cluster of borrowed machines, and as in a rolling upgrade.
 
-`churn` stops daemons with SIGTERM, which a supervisor starts again, and adds machines.
+`churn` stops daemons with SIGTERM, which a supervisor restarts, and adds machines.
 
 `upgrade` does so in turn to every node, which returns with the next version: each message and each
 row that it encodes, and each message within them, has one more field at its end than this version
-knows. Half of the nodes are taken back to this version later. Old and new must understand each
-other all the time, on the wire and on disk. The field is added where `msgspec` turns messages into
-plain values, which all packages use; this is undone when the world closes. Where the cluster began
-with an older wire version (`coordination.wire`), each node uses the newest from its upgrade on,
-also when it is taken back: jobs of both run side by side, and those of the older one start again
-when its last node is upgraded.
+knows. Half of the nodes are rolled back later. Both versions must interoperate throughout, on the
+wire and on disk. The field is added where `msgspec` turns messages into plain values, which all
+packages use; this is undone when the world closes. Where the cluster began with an older wire
+version (`coordination.wire`), each node uses the newest from its upgrade on, even after a rollback:
+jobs of both run side by side, and those of the older one start again when its last node is
+upgraded.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class ChurnWork(Work):
         super().__init__("churn", params, CHURN)
 
     async def work(self) -> None:
-        """Stop or add a node now and then."""
+        """Occasionally stop or add a node."""
         draws = self.draws()
         joins = self.number("joins_max")
         while not self.stopping:
@@ -70,7 +70,7 @@ class UpgradeWork(Work):
         self._restore: Callable[[], None] | None = None
 
     async def work(self) -> None:
-        """Upgrade one after the other, then take half of them back."""
+        """Upgrade the nodes one after the other, then roll half of them back."""
         draws = self.draws()
         world = self.arena.world
         self._restore = speak_next_version(world, self.upgraded)
@@ -84,7 +84,7 @@ class UpgradeWork(Work):
         await self._ask()
 
     async def _replace(self, name: str, *, upgraded: bool) -> None:
-        """Stop a node; it returns with the other version. Then wait until it is a member again."""
+        """Restart a node with the other version, and wait until it is a member again."""
         draws = self.draws(name)
         await self.pause(draws, self.seconds("pause_s"))
         if self.stopping:
@@ -94,7 +94,7 @@ class UpgradeWork(Work):
             stop(self, name)
             boot += 1
         self.arena.settings[name] = {"coordination.wire": WIRE}
-        # From now on, as the messages with which it leaves may have the next version already.
+        # Effective now: the messages that it sends while leaving may already be of the new version.
         if upgraded:
             self.upgraded[name] = None
         else:
@@ -132,7 +132,7 @@ class UpgradeWork(Work):
             msgspec.json.decode(response.body, type=ClusterView)
 
     def close(self) -> None:
-        """Use this version again, in this process."""
+        """Restore the encoder of this process."""
         if self._restore is not None:
             self._restore()
 
@@ -157,7 +157,7 @@ def speak_next_version(world: World, upgraded: Mapping[str, None]) -> Callable[[
     def restore() -> None:
         setattr(msgspec, "to_builtins", original)  # noqa: B010 - it is typed as a constant
 
-    setattr(msgspec, "to_builtins", to_builtins)  # noqa: B010 - likewise
+    setattr(msgspec, "to_builtins", to_builtins)  # noqa: B010 - it is typed as a constant
     return restore
 
 
@@ -165,7 +165,7 @@ def _grow(value: object, plain: Any) -> None:
     """Append a field to each message in a plain value, however deep it is."""
     if isinstance(value, msgspec.Struct):
         if not value.__struct_config__.array_like:
-            return  # such a thing is read by people and never sent
+            return  # such a struct is human-readable JSON, never sent between nodes
         fields = [getattr(value, name) for name in value.__struct_fields__]
         tagged = len(plain) - len(fields)
         for field, item in zip(fields, plain[tagged:], strict=True):

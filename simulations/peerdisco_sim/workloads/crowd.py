@@ -1,4 +1,4 @@
-"""Many small jobs at once, of several users; some are killed or purged on the way.
+"""Many small jobs at once, of several users; some are killed or purged while they run.
 
 The job checker finds what a killed job leaves on nodes; here its user must see that the job is
 dead, or was ready before. Some jobs are run twice, so that two own the same blobs: these must

@@ -10,8 +10,8 @@ from peerdisco_sim.world.recorder import TimedEvent
 from peerdisco_webui.rest.jobs import ErrorView
 
 LINGER_S = 10.0
-"""For so long after a fault, a job may still be affected by it: by a lost copy, or a worker that
-leaked."""
+"""The time after a fault during which it may still affect a job, through a lost copy or a worker
+that leaked memory."""
 
 ENDS_WORKERS = ("worker_crash", "worker_kill", "worker_hang", "worker_leak")
 DISKS = ("disk_error", "disk_full", "disk_low")
@@ -24,18 +24,13 @@ EXCUSES = {
 fails."""
 
 SPARE_DATA = (*ENDS_WORKERS, "worker_lie", "worker_slow", "clock_jump")
-"""Kinds of faults that keep no node from serving what it has stored."""
+"""Kinds of faults that never prevent a node from serving its data."""
 
 
 def is_excused(error: ErrorView, events: Iterable[TimedEvent], since: float) -> bool:
-    """Whether there was a fault that can cause this error while the job ran.
+    """Whether a fault since the job's submission at `since` can have caused its error.
 
-    A fault of a worker explains only errors on its own node. One of a disk affects others, too.
-
-    Args:
-        error: The error of the job.
-        events: The record until then.
-        since: When the job was submitted.
+    A worker fault explains only errors on its own node. A disk fault affects other nodes too.
     """
     for event in events:
         if event.kind != "fault":
@@ -50,7 +45,7 @@ def is_excused(error: ErrorView, events: Iterable[TimedEvent], since: float) -> 
 
 
 def hides_data(events: Iterable[TimedEvent], since: float) -> bool:
-    """Whether a node or its data may have been out of reach at some time since then."""
+    """Whether a node or its data may have been unreachable at some time since then."""
     down: dict[str, None] = {}
     until = -math.inf
     for event in events:
@@ -66,15 +61,15 @@ def hides_data(events: Iterable[TimedEvent], since: float) -> bool:
             down.pop(event.node, None)
             until = max(until, event.at)
         elif (event.kind, event.detail) == ("phase", Phase.FAULTS.value):
-            until = -math.inf  # the first start is no fault
+            until = -math.inf  # the first start is not a fault
     return bool(down) or until + LINGER_S > since
 
 
 def destroys_data(events: Iterable[TimedEvent]) -> bool:
-    """Whether there was a fault that can take a copy of a blob."""
+    """Whether there was a fault that can destroy a copy of a blob."""
     return any(event.kind == "fault" and event.data["kind"] in EXCUSES["input"] for event in events)
 
 
 def says_changed(job: str, message: str) -> bool:
-    """Whether a message, which clients may have cut, says that a job's outputs have changed."""
+    """Whether a message, possibly truncated by a client, says that a job's outputs changed."""
     return f"the outputs of job {job} have changed" in message

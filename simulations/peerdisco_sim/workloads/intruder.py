@@ -2,7 +2,7 @@
 
 It must have no effect: it never appears in a view (M7), no node logs an error or responds with 500
 (N1) or reveals anything to it, and all other requests succeed. The intruder records real datagrams
-and sends them again, as they are, cut, and with flipped bits.
+and replays them unchanged, truncated, and with flipped bits.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class IntruderWork(Work):
 
     def _record(self, source: Address, target: Address, data: bytes) -> bytes:
         del source, target
-        if not data:  # an empty one has nothing to cut or to flip
+        if not data:  # an empty one has nothing to truncate or flip
             return data
         if len(self._recorded) < RECORDED_MAX:
             self._recorded.append(data)

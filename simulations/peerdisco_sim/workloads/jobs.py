@@ -1,4 +1,4 @@
-"""Running jobs as a user does: submit, wait, fetch, compare with the truth (J1).
+"""Running jobs as a user does: submit, wait, fetch, compare with the expected result (J1).
 
 A submission is repeated until it is acknowledged, at any node: that is the same job. While it runs,
 the client reads its state from any node. The results must equal the single-process run, record for
@@ -34,31 +34,30 @@ WATCH_TIMEOUT_S = 150.0
 WAIT_S = 5.0
 RUN_S_MAX = 400.0
 RESULT_TIMEOUT_S = 120.0
-"""For a result that faults have put out of reach."""
+"""For a result that faults have made unreachable."""
 RESULT_PAUSE_S = 0.2
 READ_S = 3.0
 """For one read: even without faults, a lossy network may fail a connection."""
 
 GIVEN_UP = "was given up"
-"""After a minute, a node gives up an incomplete submission."""
+"""A node abandons an incomplete submission after a minute."""
 NAMES_MAX = 3
-"""A job is then submitted again, under so many names in turn."""
+"""An abandoned job is resubmitted under a new name; this is the maximum number of names."""
 VERSIONS_MAX = 20
-"""Of temporary results that one reader tries."""
+"""The maximum number of versions of temporary results that one reader tries."""
 
 
 class _Changed(Exception):
-    """Temporary results were made again, and differ."""
+    """Temporary results were recomputed, and differ."""
 
 
 @dataclass(frozen=True, slots=True)
 class FinishedJob:
-    """How a job ended.
+    """A job that succeeded, with its results.
 
     Attributes:
-        view: The last response to its user.
-        records: All that its results hold, in order, result by result.
-        urls: Their URLs.
+        view: The final status that its user got.
+        records: The records of each result, in order.
     """
 
     view: JobView
@@ -77,7 +76,7 @@ class JobRunner:
     async def run(
         self, name: str, program: SampleProgram, *, inputs: tuple[tuple[str, ...], ...] = ()
     ) -> FinishedJob | None:
-        """Run a program to its end and check it; None when it has no right result."""
+        """Run a program to its end and check it; None if it has no readable result."""
         began = self._work.now
         name = await self.submit(name, program, inputs=inputs)
         if not name:
@@ -131,7 +130,7 @@ class JobRunner:
         return ""
 
     async def wait(self, name: str) -> JobView | None:
-        """The job's last status; None when no node answered in time."""
+        """The job's last status; None when no node responded in time."""
         view: JobView | None = None
         end = self._work.now + RUN_S_MAX
         while view is None or not view.state.is_final:
@@ -150,7 +149,7 @@ class JobRunner:
         return view
 
     async def look(self, name: str, since: int, *, retry_for_s: float) -> JobView:
-        """The job's status, when it is newer than that, or soon; noted for R7. Raises ClientError.
+        """Long-poll for a status newer than `since`, and record it for R7. Raises ClientError.
 
         The response may be delayed: it is the state at any time since the request.
         """
@@ -219,11 +218,11 @@ class JobRunner:
         return FinishedJob(view, tuple(records), tuple(urls))
 
     async def _blob(self, job: str, url: str) -> bytes | None:
-        """A result of a ready job. It is asked for again only if faults explain the failure."""
+        """A result of a ready job. The read is retried only if faults explain the failure."""
         end = self._work.now + RESULT_TIMEOUT_S
         arena, is_kept = self._work.arena, url.startswith(JOB)
         while True:
-            # A kept output has one copy, which any fault since it was made may have taken.
+            # A kept output has one copy, which any fault since it was made may have destroyed.
             since = self.history(job).known()[0].call if is_kept else self._work.now
             try:
                 return await self._read(url)
@@ -284,7 +283,7 @@ class JobRunner:
                 self._work.wrong("J1 not sorted", finished.view.name)
 
     async def _judge_side_results(self, view: JobView, program: SampleProgram) -> None:
-        """The side results of tasks are there as well, once for each task."""
+        """Check that each task's side results are present exactly once."""
         found: dict[str, bytes] = {}
         for url in dict.fromkeys(url for _, url in view.side_results):
             body = await self._blob(view.name, url)

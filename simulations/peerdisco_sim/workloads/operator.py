@@ -18,12 +18,12 @@ from peerdisco_sim.workloads.work import API, Work
 from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 
 DEFAULTS: Mapping[str, Value] = {"pause_s": 4.0, "nodes_min": 5}
-"""Of five nodes, one may be drained and another one down, and three have copies."""
+"""With five nodes, one may be drained and another down, and three still have copies."""
 
 RETRY_FOR_S = 10.0
 
 AMBIGUOUS = 400
-"""Two nodes have that name: a machine has lost its disk, and is a new node since."""
+"""The status when two nodes have the name: a machine that lost its disk is a new node."""
 
 TRIES = {LayoutAction.DRAIN: 1, LayoutAction.REMOVE: 5, LayoutAction.ADD: math.inf}
 """How often each request is repeated, in this order: data takes time to move, and no other node is

@@ -1,7 +1,7 @@
 """Jobs while an operator pauses and resumes nodes, up to all but one at a time.
 
-Whatever is paused, every job must come out right. A paused node must request no tasks; at the end,
-all are resumed.
+Whatever is paused, every job must have the correct result. A paused node must request no tasks; at
+the end, all are resumed.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S
 PAUSE_S = 4.0
 RETRY_FOR_S = 10.0
 GRACE_S = 1.0
-"""So long after its pause a node may send a request that it has just prepared."""
+"""The time after its pause in which a node may still send a request that it had prepared."""
 
 
 class PausedWork(BatchWork):
@@ -28,7 +28,7 @@ class PausedWork(BatchWork):
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("wordcount", params)
         self._since: dict[str, float] = {}
-        """When each node that is paused now was asked to be."""
+        """When each paused node was asked to pause."""
 
     async def work(self) -> None:
         for name in self.arena.up:
@@ -55,7 +55,7 @@ class PausedWork(BatchWork):
                 self.wrong("L1 node stays paused", name)
 
     async def _pause(self, client: Client, name: str) -> None:
-        self._since[name] = self.now  # before the answer, which may get lost
+        self._since[name] = self.now  # before the response, which may be lost
         if await self._ask(client, name, "pause", RETRY_FOR_S):
             self._since[name] = self.now
 

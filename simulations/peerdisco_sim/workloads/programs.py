@@ -1,6 +1,6 @@
-"""The programs that simulated users run, and their right results, from a single process.
+"""The programs that simulated users run, and their expected results.
 
-Functions travel to the workers by reference, as this package is installed there. Inputs are made
+Functions are sent to workers by reference, as this package is installed there. Inputs are drawn
 from a random stream; `truth` computes in one process what the cluster computes in many.
 
 This file is part of what a run sends, and therefore of its digest:
@@ -32,7 +32,7 @@ Functions = Mapping[str, object]
 
 @dataclass(frozen=True, slots=True)
 class SampleProgram:
-    """A job with its inputs and its answer.
+    """A job with its inputs and its expected result.
 
     Attributes:
         functions: By Disco's names; see `peerdisco.jobpack.build`.
@@ -41,7 +41,7 @@ class SampleProgram:
         has_reduce: Whether there is a second stage.
         truth: All records of the result, in any order.
         ordered: Whether each result must be sorted by its keys.
-        fails: When the user's code is to blame: a part of the error's message.
+        fails: If the user's code must fail, a part of the error message.
         stages: A pipeline instead of map and reduce.
         options: About failures and resources.
         side_results: What its tasks `put`.
@@ -65,7 +65,7 @@ class SampleProgram:
 
 
 def count_words(text: str, params: object) -> Iterator[tuple[str, int]]:
-    """Map: each word once for each time that it stands there."""
+    """Map: one pair for each occurrence of a word."""
     del params
     for word in text.split():
         yield word, 1
@@ -81,7 +81,7 @@ def add_up(pairs: Iterator[tuple[str, int]], params: object) -> Iterator[tuple[s
 
 
 def word_count(draws: Stream, inputs: int = 6) -> SampleProgram:
-    """The usual example."""
+    """The classic example."""
     words = [f"w{number}" for number in range(draws.choice((3, 40, 300)))]
     texts = tuple(
         "\n".join(" ".join(draws.choices(words, k=8)) for _ in range(draws.choice((1, 20, 120))))
@@ -110,7 +110,7 @@ def same(pairs: Iterator[tuple[str, str]], params: object) -> Iterator[tuple[str
 
 
 def sort(draws: Stream, inputs: int = 5) -> SampleProgram:
-    """Every record has a number of its own, so a lost or doubled one shows."""
+    """Every record has a unique number, so a lost or duplicated one shows."""
     serial = 0
     texts = []
     truth: Counter[Any] = Counter()
@@ -200,7 +200,7 @@ def spread_rank(
 def gather_rank(
     pairs: Iterator[tuple[str, tuple[int, str]]], params: object
 ) -> Iterator[tuple[str, tuple[int, str]]]:
-    """Reduce: the new rank of each page. In whole numbers, so that no order matters."""
+    """Reduce: the new rank of each page. In integers, so that order does not matter."""
     del params
     ranks: dict[str, int] = {}
     links: dict[str, str] = {}
@@ -228,7 +228,7 @@ def next_ranks(ranks: Pairs) -> Pairs:
 # -- a pipeline with failures of its own ----------------------------------------------------
 
 FLAKY = 7
-"""One of so many attempts finds that a server has gone away."""
+"""One attempt in this many finds that a server is unavailable."""
 
 
 class Throttled(Exception):
@@ -253,7 +253,7 @@ def read_words(interface: Any, state: object, label: int, texts: Iterator[str]) 
 
 
 def double(interface: Any, state: object, label: int, pairs: Iterator[tuple[str, int]]) -> None:
-    """A stage that runs along with the first."""
+    """A stage that runs concurrently with the first."""
     del state
     for word, number in pairs:
         interface.output(label).add(word, 2 * number)
@@ -276,7 +276,7 @@ def no_totals(interface: Any, params: object) -> Counter[str]:
 def count_in(
     interface: Any, totals: Counter[str], label: int, pairs: Iterator[tuple[str, int]]
 ) -> None:
-    """Add one input, as soon as it is there."""
+    """Add one input, as soon as it is available."""
     del interface, label
     _ask_server()
     for word, number in pairs:
@@ -312,7 +312,7 @@ def pipeline(draws: Stream, inputs: int = 6) -> SampleProgram:
             "retry_on": Throttled,
             "retries": 20,
             "max_cores": cores,
-            "timeout": cores and 60,  # tasks that hang could leave no room for backups
+            "timeout": cores and 60,  # tasks that hang could leave no slot for backups
             "priority": draws.choice((None, 1)),
         }
     )
@@ -353,7 +353,7 @@ def foreign(draws: Stream) -> SampleProgram:
 
 
 def raise_on_poison(text: str, params: object) -> Iterator[tuple[str, int]]:
-    """Map: one record is more than it can take."""
+    """Map: raises an exception on one record."""
     del params
     for word in text.split():
         if word == "poison":
@@ -374,7 +374,7 @@ def stop_early(text: str, params: object) -> Iterator[tuple[str, int]]:
 
 
 def reduce_badly(pairs: Iterator[tuple[str, int]], params: object) -> Iterator[tuple[str, int]]:
-    """Reduce: reads all, then divides by nothing."""
+    """Reduce: reads everything, then divides by zero."""
     del params
     total = sum(number for _, number in pairs)
     yield "mean", total // (total - total)

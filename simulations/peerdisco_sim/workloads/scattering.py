@@ -1,6 +1,6 @@
-"""Programs whose outputs differ from attempt to attempt, judged by conservation.
+"""Programs whose outputs differ from attempt to attempt, checked by conservation of records.
 
-Every record has a number of its own, and each stage passes it on under a label that the attempt
+Every record has a unique number, and each stage passes it on under a label that the attempt
 draws. Whatever ran twice, each number must be in the results once. Some stages write plain text,
 in which only the index of the outputs can show damage.
 """
@@ -21,11 +21,11 @@ from peerdisco_sim.workloads.programs import SampleProgram
 
 INPUTS = 6
 FLAKY = 9
-"""One of so many attempts fails, so that stages are half done for a while."""
+"""One attempt in this many fails, so that stages stay half done for a while."""
 
 
 def scatter(interface: Any, labels: int, label: int, entries: Iterable[Any]) -> None:
-    """Pass numbers on: those of a text, or of the stage before. One attempt in two draws alike."""
+    """Pass on the numbers of a text or of the previous stage. Even attempts draw equal labels."""
     del label
     if Task.attempt % FLAKY == 0:
         raise ConnectionResetError("the server has restarted")
@@ -53,7 +53,7 @@ class _Lines:
         self._stream.write(b"%d\n" % key)
 
     def close(self) -> None:
-        """Nothing is held back."""
+        """Nothing is buffered."""
 
 
 def as_lines(stream: BinaryIO, label: int, url: str) -> _Lines:
@@ -62,7 +62,7 @@ def as_lines(stream: BinaryIO, label: int, url: str) -> _Lines:
 
 
 def scattered(draws: Stream) -> SampleProgram:
-    """Two to four stages of any groupings. With few records, labels come and go."""
+    """Two to four stages with random groupings. With few records, the set of labels varies."""
     each = draws.choice((1, 3, 40))
     numbers = range(INPUTS * each)
     texts = tuple(" ".join(map(str, numbers[first::INPUTS])) for first in range(INPUTS))

@@ -1,8 +1,8 @@
 """Tags under concurrent clients: lists that only grow, and tags with all operations.
 
 Everything is recorded in `arena.histories` and judged by `checkers/tags.py`. Appends carry the
-client's session and number, so that repeating one after an unknown outcome must not double it. Now
-and then an append brings so many entries that the head of the tag has to be compacted.
+client's session and number, so that repeating one after an unknown outcome must not duplicate it.
+Occasionally an append has so many entries that the head of the tag has to be compacted.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ from peerdisco_webui.rest.messages import TagPage, TagView
 DEFAULTS: Mapping[str, Value] = {"clients": 4, "lists": 2, "mixed": 2, "pause_s": 0.3}
 RETRY_FOR_S = 8.0
 SESSION_OPERATIONS = 40
-"""After so many a client begins a new session, as a new run of a program does."""
+"""After this many operations a client starts a new session, as a restarted program does."""
 
 BIG_CHANCE = 0.02
 BIG_ENTRIES = (60, 130, 300)
 MIXED_OPERATIONS_MAX = 250
-"""Of one mixed tag; a search for an order takes too long beyond."""
+"""Per mixed tag; with more, the search for a linearization takes too long."""
 
 
 class TagsWork(Work):
@@ -141,7 +141,7 @@ class _TagClient:
         try:
             view = await self._send("POST", name, body, repeatable=True)
         except Unavailable:
-            pass  # it stays unknown: an attempt before the last one may have been taken
+            pass  # it stays unknown: an attempt before the last one may have been applied
         except Refused as error:
             if error.status != 409:  # 409: a retry too late to be recognised
                 self._work.wrong("B5 append refused", f"{name}: {error}")
@@ -152,10 +152,10 @@ class _TagClient:
             history.appends[place] = Append(call, self._work.now, values, self._name)
             seen = values_of(view)
             if not seen:
-                return  # a long tag's entries are left out, and those of one that is slow to read
+                return  # entries are omitted if the tag is long, or slow to read
             if values[-1] not in seen:
                 self._work.wrong("B5 own write unread", f"{name} without {values[-1]}")
-            # The answer is a read after the append.
+            # The response is a read after the append.
             history.reads.append(Read(call, self._work.now, seen, self._name))
 
     async def _read(self, name: str, history: AppendHistory) -> None:
@@ -247,7 +247,7 @@ class _TagClient:
             if error.status == 404 and b"no deleted tag" in error.body:
                 history.ended(number, self._work.now, Done(refused=True))
             elif error.status == 404:
-                # Carried out; then another client deleted the tag before the answer was read.
+                # Carried out; then another client deleted the tag before the response was read.
                 history.ended(number, self._work.now, Done())
             elif error.status == 409 and b"operation on tag" not in error.body:
                 self._work.marks["tag.conflict"] += 1
@@ -261,7 +261,7 @@ class _TagClient:
         else:
             history.ended(number, self._work.now, Done(version=view.version))
 
-    # -- help --------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------
 
     async def _send(self, method: str, name: str, body: object, *, repeatable: bool) -> TagView:
         path = f"{API}/tags/{name}"

@@ -24,7 +24,7 @@ SHORT_LEASES: Mapping[str, Value] = {
     "storage.collection_interval_s": 4.0,
     "storage.mark_timeout_s": 3.0,
 }
-"""The knobs of such a run."""
+"""The settings of such a run."""
 
 NEWEST = "sim:newest"
 NAMING_DELAY_S = 2.0

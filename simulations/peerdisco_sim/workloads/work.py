@@ -1,4 +1,4 @@
-"""What all workloads share: clients, a pace, and patience that ends well before the run does."""
+"""What all workloads share: clients, pacing, and timeouts that expire before the run's own."""
 
 from __future__ import annotations
 
@@ -18,17 +18,14 @@ RECOVERY_TIMEOUT_S = 120.0
 
 
 class Work:
-    """A base for workloads: counts, parameters and clients. Raises BadSchedule for unknown ones.
+    """The base class of workloads. Raises BadSchedule for parameters that `defaults` lacks.
 
     Args:
         name: Its key in `WORKLOADS`.
-        params: From the schedule.
-        defaults: All parameters with their usual values.
 
     Attributes:
         operations: How many client operations were completed.
-        done: Whether it has ended.
-        params: All parameters, usual values included.
+        params: All parameters, including defaults.
     """
 
     def __init__(
@@ -49,11 +46,11 @@ class Work:
         return self._arena
 
     def number(self, key: str) -> int:
-        """A parameter that is a whole number."""
+        """An integer parameter."""
         return int(self.params[key])
 
     def seconds(self, key: str) -> float:
-        """A parameter that is a time."""
+        """A parameter that is a duration."""
         return float(self.params[key])
 
     async def run(self, arena: Arena) -> None:
@@ -66,9 +63,9 @@ class Work:
         raise NotImplementedError
 
     def verify(self) -> None:
-        """See Workload; most compare as they go."""
+        """Does nothing by default: most workloads check results as they get them."""
 
-    # -- help --------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------
 
     def client(self) -> Client:
         """Another client on this workload's machine, which prefers another node."""
@@ -79,7 +76,7 @@ class Work:
         return client
 
     def draws(self, *names: object) -> Stream:
-        """A random stream of this workload's own."""
+        """A random stream that belongs to this workload."""
         return self.arena.world.stream("workload", self.name, *names)
 
     @property
@@ -93,7 +90,7 @@ class Work:
         return self.arena.stopping
 
     async def pause(self, draws: Stream, mean_s: float) -> None:
-        """Wait for about that long, or until it is time to stop."""
+        """Wait for a random time with this mean, or until it is time to stop."""
         end = self.now + min(draws.expovariate(1.0 / mean_s), 10.0 * mean_s)
         while not self.stopping and (left := end - self.now) > 0.001:  # noqa: ASYNC110 - virtual time
             await asyncio.sleep(min(left, 0.25))
@@ -104,9 +101,9 @@ class Work:
             await asyncio.sleep(0.1)
 
     def wrong(self, rule: str, detail: str, node: str = "") -> None:
-        """A response was wrong."""
+        """Report a wrong response as a violation."""
         self.arena.fail(rule, f"{self.name}: {detail}", node)
 
     def timed_out(self, what: str, error: ClientError) -> None:
-        """The healed core did not respond in time."""
+        """Report that the healed core did not respond in time."""
         self.wrong("L1 no answer from a healed core", f"{what}: {error}")

@@ -1,6 +1,6 @@
 """A cluster of nodes that run one program, and its faults.
 
-The program is an async function; every boot calls it anew with the arguments of its node, so a
+The program is an async function; every boot calls it again with the arguments of its node, so a
 restarted node begins as a real daemon does: with its disk and nothing else. All methods may be
 called between runs, from `world.after` callbacks and from inside a node's code.
 """
@@ -26,14 +26,13 @@ class Cluster:
     """Nodes of one program in one world.
 
     Args:
-        world: Their world.
         main: Called as `main(node, *arguments)` at every boot; the daemon's main coroutine.
     """
 
     def __init__(self, world: World, main: Main) -> None:
         self.world = world
         self.faults: collections.Counter[str] = collections.Counter()
-        """How often each kind of fault was inflicted."""
+        """How often each kind of fault was injected."""
         self._main = main
         self._arguments: dict[str, tuple[Any, ...]] = {}
         self._clocks = world.stream("clocks")
@@ -42,7 +41,7 @@ class Cluster:
     # -- nodes -------------------------------------------------------------------------------
 
     def start(self, name: str, *arguments: Any) -> SimNode:
-        """Add a node with clocks of its own and boot it."""
+        """Add a node with its own clock drift and skew, and boot it."""
         drift = self._clocks.uniform(-_DRIFT_PPM_MAX, _DRIFT_PPM_MAX)
         skew = self._clocks.uniform(-_SKEW_S_MAX, _SKEW_S_MAX)
         node = SimNode(self.world, name, drift_ppm=drift, skew_s=skew)
@@ -77,7 +76,7 @@ class Cluster:
         self.node(name).cut_power()
 
     def restart(self, name: str, *arguments: Any) -> None:
-        """Boot a node again, with new arguments or those of last time; kills it if it runs."""
+        """Boot a node again, with new arguments or the previous ones; kills it if it runs."""
         self._count("restart")
         node = self.node(name)
         node.kill()
@@ -96,7 +95,7 @@ class Cluster:
         self.world.network.partition(map(self.node, left), map(self.node, right))
 
     def cut(self, sources: Iterable[str], targets: Iterable[str]) -> None:
-        """Lose everything in one direction."""
+        """Drop all packets in one direction."""
         self._count("one-way cut")
         self.world.network.cut(map(self.node, sources), map(self.node, targets))
 
@@ -117,7 +116,7 @@ class Cluster:
         self.world.network.conditions = conditions
 
     def jump_clock(self, name: str, seconds: float) -> None:
-        """Set a node's calendar forward or back."""
+        """Set a node's wall clock forward or back."""
         self._count("clock jump")
         self.node(name).wall_skew_s += seconds
 
@@ -128,7 +127,7 @@ class Cluster:
     # -- clients -----------------------------------------------------------------------------
 
     def client(self, function: Callable[[], Coroutine[Any, Any, T]], *, timeout: float) -> T:
-        """Run a coroutine on a machine of its own until it is done; its result or exception.
+        """Run a coroutine on a new machine; return its result or raise its exception.
 
         Raises TimeoutError when it takes more than `timeout` virtual seconds.
         """

@@ -1,8 +1,8 @@
 """A node's disk: the `Disk` of `peerdisco.machine` over a simulated file system.
 
-Every primitive step (write, sync, rename, sync of a directory) takes virtual time of its own, so a
+Every primitive step (write, sync, rename, sync of a directory) takes virtual time, so a
 crash can fall between any two. `before_step` lets a scenario crash the node at the n-th step.
-A call goes on when its caller was cancelled, as in the threads of `peerdisco.host.disk`, and ends
+A call continues when its caller was cancelled, as in the threads of `peerdisco.host.disk`, and ends
 with its process. Errors are switched on and off in `faults`. The disk outlives its processes.
 """
 
@@ -38,10 +38,10 @@ _SYNC_S_MIN, _SYNC_S_MAX = 0.5e-3, 5e-3
 
 CAPACITY_BYTES = 32 << 30
 DEVICE_ERRNOS = (errno.EIO, errno.ENOSPC)
-"""The errors of a disk that is present."""
+"""The errors that a simulated disk returns."""
 
 ERROR_GRACE_S = 10.0
-"""For so long after a disk error, a node may log it or end because of it."""
+"""The time after a disk error in which a node may log it or exit because of it."""
 
 
 @dataclass(slots=True)
@@ -62,7 +62,7 @@ class DiskFaults:
 
 
 class SimDisk:
-    """See `peerdisco.machine.Disk`."""
+    """The `peerdisco.machine.Disk` of a simulated node."""
 
     def __init__(self, node: SimNode, capacity_bytes: int = CAPACITY_BYTES) -> None:
         self.world = node.world
@@ -71,9 +71,9 @@ class SimDisk:
         """Called with the step (`write`, `sync`, `rename`, ...) and the path before each step."""
         self.steps = 0
         self.errors = 0
-        """How many errors the disk has given."""
+        """The number of errors that the disk has returned."""
         self.failed_at = -math.inf
-        """When it gave the last one."""
+        """The time of the last error."""
         self.files = FileSystem(node.world.stream(node.name, "disk"), capacity_bytes)
         self.files.metadata_bytes = reserve_of(capacity_bytes)
         self._durations = node.world.stream(node.name, "disk durations")
@@ -92,7 +92,7 @@ class SimDisk:
         await self.call(self._write(check_path(path), data))
 
     async def create(self, path: str, *, lasting: bool = False, cached: bool = True) -> SimWriter:
-        del lasting, cached  # no hurry, and all reading costs the same
+        del lasting, cached  # performance hints, which the simulated disk ignores
         step = ("create", check_path(path), 0)
         return SimWriter(self, path, await self.call(_after(step, lambda: self.files.create(path))))
 
@@ -166,11 +166,11 @@ class SimDisk:
         self.steps += 1
         if self.before_step is not None:
             self.before_step(operation, path)
-        # A timer of the process's loop would cost twice.
+        # A timer of the process's loop would take two steps instead of one.
         self.world.push(self.world.now + self.duration(operation, size), self._go_on, call)
 
     def _go_on(self, call: _Call) -> None:
-        """The device has done a step: its effect is there, even if no task waits for it."""
+        """The device has completed a step: it takes effect even if no task waits for it."""
         if call.loop.is_closed():
             return
         operation, path, _ = call.step
@@ -197,7 +197,7 @@ class SimDisk:
         return (base + size * _BYTE_S) * self.faults.slowness
 
     def error(self, operation: str) -> int:
-        """The errno that a step meets now, 0 for none. A full disk lets files go."""
+        """The errno with which a step fails now, 0 for none. A full disk still allows removals."""
         faults = self.faults
         number = 0
         if operation == "read":
@@ -213,7 +213,7 @@ class SimDisk:
         return number
 
     def count_error(self) -> None:
-        """The disk gives an error now."""
+        """Record that the disk returns an error now."""
         self.errors += 1
         self.failed_at = self.world.now
 
@@ -235,7 +235,7 @@ class SimDisk:
 
 
 class _Call:
-    """A call under way, in the process of that loop."""
+    """A call in progress, made by the process of `loop`."""
 
     def __init__(self, steps: Steps[Any], loop: asyncio.AbstractEventLoop) -> None:
         self.steps = steps
@@ -260,7 +260,7 @@ def sync(inode: Inode, path: str) -> Steps[None]:
 
 
 class SimWriter:
-    """See `peerdisco.machine.Writer`."""
+    """The `peerdisco.machine.Writer` of a simulated disk."""
 
     def __init__(self, disk: SimDisk, path: str, inode: Inode) -> None:
         self._disk = disk
@@ -273,7 +273,7 @@ class SimWriter:
         await self._disk.call(self._disk.append(self._inode, self._path, b"".join(chunks)))
 
     async def sync(self) -> None:
-        """See Writer. The name of a new file is durable only after `Disk.rename`."""
+        """Sync the bytes. The name of a new file is durable only after `Disk.rename`."""
         self._check()
         await self._disk.call(sync(self._inode, self._path))
 

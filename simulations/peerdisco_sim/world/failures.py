@@ -14,7 +14,7 @@ class Failure:
 
     Attributes:
         at: Virtual second.
-        name: Which rule was broken, a short stable word.
+        name: The violated rule, as a short stable name.
         detail: The observation, possibly many lines.
         node: Name of the node, empty when it concerns none in particular.
     """

@@ -53,7 +53,7 @@ class SimFiles:
         return cast("BinaryIO", io.BufferedWriter(_Writer(self, inode, path), _BUFFER_BYTES))
 
     def remove(self, path: str) -> None:
-        """Delete a file; a missing one is no error."""
+        """Delete a file; a missing one is not an error."""
         if not self.is_revoked:
             self.system.remove(check_path(path))
 
@@ -77,7 +77,7 @@ class SimFiles:
         return self._disk.files
 
     def check(self, operation: str, path: str) -> None:
-        """Raise what the disk's faults demand."""
+        """Raise the error that the disk's faults cause, if any."""
         number = 0 if self.is_revoked else self._disk.error(operation)
         if number:
             raise OSError(number, os.strerror(number), path)
@@ -135,7 +135,7 @@ class _Writer(_Raw):
 
 
 def _hide_frames(*owners: object) -> None:
-    """Let the frames of these look like the interpreter's own.
+    """Make the stack frames of these classes and modules look like the interpreter's own.
 
     On a real machine there is nothing between the product's call and the system's error, and the
     product blames a job's code for an OSError only when the call was made by that code.

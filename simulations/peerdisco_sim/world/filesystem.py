@@ -1,10 +1,10 @@
 """A file system with a page cache, and what a power cut leaves of it.
 
 Bytes are durable once their file was synced, names once a directory was. At a power cut every
-write that was not synced is lost, kept or torn at a sector, each for itself, and the changes of
-names survive up to a random point of the journal: so a rename may outlive the bytes it names.
-A failed sync forgets its bytes: a later one reports success although they never reach the disk,
-as Linux does.
+write that was not synced is lost, kept or torn at a sector, each independently, and directory
+changes survive up to a random point of the journal: so a rename may outlive the bytes it names. A
+failed sync forgets its bytes: a later one reports success although they never reach the disk, as
+Linux does.
 
 Synchronous and without time; `disk.py` gives it delays and errors, `files.py` a worker's view.
 """
@@ -25,7 +25,7 @@ _pure = functools.lru_cache(4096)(PurePosixPath)
 
 
 class Inode:
-    """The bytes of one file: as the processes see them, and as they are on the platter."""
+    """The bytes of one file: as processes see them, and as they are on the disk."""
 
     __slots__ = ("data", "durable", "pending")
 
@@ -50,7 +50,7 @@ class Inode:
         self.pending.clear()
 
     def lose_power(self, draws: random.Random) -> None:
-        """Decide for each write that was not synced what became of it."""
+        """Decide whether each unsynced write is lost, torn or kept."""
         for offset, size in self.pending:
             fate = draws.random()
             if fate < _LOST:
@@ -81,13 +81,13 @@ Change = Callable[["Tree"], None]
 
 
 class Tree:
-    """Names and what they stand for. Parents are made on demand."""
+    """Maps paths to files and directories. Parents are created on demand."""
 
     def __init__(self) -> None:
         self._root: Directory = {}
 
     def find(self, path: str) -> Inode | Directory | None:
-        """What a path stands for, None when there is nothing."""
+        """The entry at a path; None if there is none."""
         found: Inode | Directory = self._root
         for part in _parts(path):
             if not isinstance(found, dict) or part not in found:
@@ -109,7 +109,7 @@ class Tree:
         directory[name] = entry
 
     def unlink(self, path: str) -> None:
-        """Remove a name with all below it; a missing one is no error."""
+        """Remove a name with all below it; a missing one is not an error."""
         *parents, name = _parts(path)
         directory = self.find("/".join(parents)) if parents else self._root
         if isinstance(directory, dict):
@@ -128,7 +128,7 @@ class Tree:
         return _inodes(self._root)
 
     def copy(self) -> Tree:
-        """The same names for the same files."""
+        """A copy of the tree that shares its files."""
         copy = Tree()
         copy._root = _copy(self._root)
         return copy
@@ -158,7 +158,7 @@ class FileSystem:
 
     @property
     def unused_bytes(self) -> int:
-        """How much more the metadata may take."""
+        """The free space including the reserve, which only metadata may use."""
         used = self._used_bytes + self.reserved_bytes + self.foreign_bytes
         return max(0, self.capacity_bytes - used)
 
@@ -186,7 +186,7 @@ class FileSystem:
         return inode
 
     def write(self, inode: Inode, offset: int, data: bytes, *, is_metadata: bool = False) -> None:
-        """Write what fits; raises OSError (ENOSPC) after that when it was not all."""
+        """Write what fits; then raise OSError (ENOSPC) if that was not everything."""
         available = self.unused_bytes if is_metadata else self.free_bytes
         growth = max(0, offset + len(data) - len(inode.data))
         missing = growth - available
@@ -210,7 +210,7 @@ class FileSystem:
             self._used_bytes -= len(replaced.data)
 
     def remove(self, path: str) -> None:
-        """Remove a file or a whole directory; a missing one is no error."""
+        """Remove a file or a whole directory; a missing one is not an error."""
         found = self._tree.find(path)
         if found is None:
             return
@@ -231,13 +231,13 @@ class FileSystem:
         return sorted(found or {})
 
     def sync_names(self) -> None:
-        """Make every change of names so far durable: the journal is written in order."""
+        """Make all directory changes so far durable: the journal is written in order."""
         for change in self._journal:
             _replay(change, self._durable)
         self._journal.clear()
 
     def lose_power(self) -> None:
-        """Keep what is durable, and of the rest what chance leaves."""
+        """Keep what is durable, and a random part of the rest."""
         for change in self._journal[: self._draws.randint(0, len(self._journal))]:
             _replay(change, self._durable)
         self._journal.clear()
@@ -247,9 +247,9 @@ class FileSystem:
         self._used_bytes = sum(len(inode.data) for inode in self._tree.inodes())
 
     def corrupt(self, path: str) -> None:
-        """Flip one bit of a file, and of an older one whose place it has not taken durably yet.
+        """Flip one bit of a file, and of an older file that it has not durably replaced yet.
 
-        Otherwise that copy, which is about to go, would count as a good one.
+        Otherwise that copy, which is about to disappear, would count as a good one.
         """
         inode, older = self.open(path), self._durable.find(path)
         inode.corrupt(self._draws)

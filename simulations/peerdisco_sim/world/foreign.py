@@ -72,14 +72,14 @@ class SimForeignTask(Task):
             written = worker.send(payload_of(received))
 
     def _give(self, inputs: Inputs) -> None:
-        """Let the worker know of the inputs that have arrived."""
+        """Pass the inputs that have arrived to the worker."""
         for label, local in self.arrived:
             inputs.known.append(ForeignInput(label, (str(len(self._given)),)))
             self._given.append(local)
         self.arrived, inputs.complete = [], not self.lacks_inputs
 
     def _worker(self) -> Generator[bytes, object, None]:
-        """What it writes; it is sent the payloads of the replies."""
+        """Yields the frames that the worker writes, and is sent the payloads of the responses."""
         yield encode_frame("WORKER", {"version": VERSION, "pid": 1})
         task = yield encode_frame("TASK")
         assert isinstance(task, dict)

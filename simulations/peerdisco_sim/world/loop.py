@@ -1,9 +1,9 @@
-"""One node's event loop: the stock asyncio loop with another engine.
+"""One node's event loop: the stock asyncio loop on the world's clock, queues and network.
 
 Everything above the operating system is inherited from `BaseEventLoop` (servers, connecting,
 name resolution order, TLS, sendfile fallback, argument checks), so it cannot drift from what runs
-in production. Replaced are the clock and the queues, which are the world's, and the few private
-methods by which a stock loop reaches sockets. What is not simulated raises `EscapedSimulation`.
+in production. Only the clock, the queues, and the few private methods by which a stock loop reaches
+sockets are replaced. What is not simulated raises `EscapedSimulation`.
 """
 
 from __future__ import annotations
@@ -89,8 +89,8 @@ class NodeLoop(base_events.BaseEventLoop):
         timer = asyncio.TimerHandle(when, callback, args, self, context)
         node, now = self.node, self.world.now
         at = (when - node.clock_offset) / node.clock_rate
-        # Rounding must not let the timer fire a hair early: a caller that waits again for the
-        # rest would spin at one instant for ever.
+        # Rounding must not let the timer fire slightly early: a caller that waits again for the
+        # rest would spin at one instant forever.
         while at * node.clock_rate + node.clock_offset < when:
             at = math.nextafter(at, math.inf)
         self.world.push_timer(max(at, now), timer)
@@ -121,7 +121,7 @@ class NodeLoop(base_events.BaseEventLoop):
         context: contextvars.Context | None = None,
         **_: Any,
     ) -> asyncio.Task[T]:
-        """A task with a number; never eager, so that all versions run in the same order."""
+        """A task with a serial number; never eager, so that all versions run in the same order."""
         order = self.world.next_order()
         name = name or f"{self.node.name}#{order}"
         task = SimTask(coro, order=order, loop=self, name=name, context=context)
@@ -133,7 +133,7 @@ class NodeLoop(base_events.BaseEventLoop):
         return task
 
     def create_future(self) -> asyncio.Future[Any]:
-        """A future with a number."""
+        """A future with a serial number."""
         return SimFuture(loop=self)
 
     def run_in_executor(  # type: ignore[override]  # typeshed's variadic signature
@@ -187,7 +187,7 @@ class NodeLoop(base_events.BaseEventLoop):
         self.world.escaped("loop.stop")
 
     def get_debug(self) -> bool:
-        """Off: debug mode reads clocks and stack traces for every handle."""
+        """Off: debug mode reads clocks and stack traces forevery handle."""
         return False
 
     def run_forever(self) -> None:
@@ -384,7 +384,7 @@ class SimTask(asyncio.Task[T]):
 class SimFuture(asyncio.Future[T]):
     """A future that hashes to a serial number within the world.
 
-    It gets one when it is asked for, which is seldom: few futures are ever put into a set.
+    The number is assigned on first use, which is rare: few futures are ever put into a set.
     """
 
     __slots__ = ("_order",)

@@ -21,13 +21,9 @@ def sim_machine(
     costs: WorkerCosts | None = None,
     setting: SettingLookup = default_setting,
 ) -> Machine:
-    """The environment of a process on this node.
+    """The environment of a process on this node; call it once per boot, after the boot began.
 
-    Args:
-        node: Its node; call this once per boot, after it has begun.
-        service: Makes the code inside a worker process.
-        costs: How long that code takes in virtual time.
-        setting: Looks up the overrides of settings.
+    `service` creates the code inside a worker process, and `costs` is its virtual running time.
     """
     disk = disk_of(node)
     if "processes" not in node.devices:
@@ -50,7 +46,7 @@ def sim_machine(
 
 
 def disk_of(node: SimNode) -> SimDisk:
-    """The node's disk; made when first asked for."""
+    """The node's disk, created on first use."""
     if "disk" not in node.devices:
         node.devices["disk"] = SimDisk(node)
     disk = node.devices["disk"]
@@ -59,7 +55,7 @@ def disk_of(node: SimNode) -> SimDisk:
 
 
 def open_store(node: SimNode, name: str) -> Store:
-    """The node's store of that name; made when first asked for."""
+    """The node's store of that name, created on first use."""
     key = f"store {name}"
     if key not in node.devices:
         node.devices[key] = StoreFile(node, disk_of(node), name)

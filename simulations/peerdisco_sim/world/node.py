@@ -43,12 +43,11 @@ class SimNode:
     Attributes:
         name: Host name, unique in the world.
         number: From 1, in order of creation.
-        ip: Its address.
         boot_number: How many processes were started here.
         kernel_boot: How often the machine was switched on, from 1.
         loop: The loop of the newest process, None before the first.
         main: The main task of the newest process.
-        wall_skew_s: How far its calendar is ahead of the world's.
+        wall_skew_s: How far its wall clock is ahead of the world's.
         clock_rate: How fast its monotonic clock runs.
         devices: What survives the process, by kind.
     """
@@ -89,11 +88,11 @@ class SimNode:
         return self.world.now * self.clock_rate + self.clock_offset
 
     def wall_time(self) -> float:
-        """This machine's calendar, in seconds since the epoch."""
+        """This machine's wall clock, in seconds since the epoch."""
         return self.world.epoch + self.world.now + self.wall_skew_s
 
     def stream(self, name: str) -> Stream:
-        """The random stream `seed/node/boot/name`; the same object when asked again."""
+        """The random stream `seed/node/boot/name`; cached for this boot."""
         key = f"{self.boot_number}/{name}"
         found = self._streams_of_boot.get(key)
         if found is None:
@@ -110,9 +109,9 @@ class SimNode:
     # -- processes ---------------------------------------------------------------------------
 
     def boot(self, main: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
-        """Start a process; its end, with or without an exception, ends everything it has open.
+        """Start a process; when it exits, normally or not, everything that it has open is closed.
 
-        An exception that leaves `main` is a failure of the world.
+        An unhandled exception in `main` is a failure of the world.
         """
         task = self._start_process(main)
         task.add_done_callback(self._main_ended)
@@ -157,7 +156,7 @@ class SimNode:
     # -- faults ------------------------------------------------------------------------------
 
     def pause(self, seconds: float) -> None:
-        """Give the process no CPU for a while, as SIGSTOP or a long collection would."""
+        """Give the process no CPU for a while, as SIGSTOP or a long garbage collection would."""
         if self.loop is not None:
             self.loop.busy_until = max(self.loop.busy_until, self.world.now + seconds)
 
@@ -169,7 +168,8 @@ class SimNode:
     def stop(self) -> None:
         """Ask the process to end, as SIGTERM does.
 
-        Asking again changes nothing: it would end a real daemon at once, which is `kill`.
+        Asking again changes nothing: a second SIGTERM ends a real daemon at once, which `kill`
+        models.
         """
         if self.main is not None and not self.main.cancelling():
             self.main.cancel()

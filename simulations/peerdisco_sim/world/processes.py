@@ -1,7 +1,7 @@
 """Task processes inside the world: the real worker's code, run in process, in virtual time.
 
 A worker is a `Service`: one request frame in, response frames out, synchronously. Each response
-leaves after a modelled cost: a base, plus so much per byte of the request and of the files that
+leaves after a modelled cost: a base, plus a cost per byte of the request and of the files that
 were read and written for it. A worker can be killed, hang or crash, and it ends with its node's
 daemon. Between response and pipe nothing is lost: what was written before a kill can still be read,
 as from a real pipe.
@@ -68,7 +68,7 @@ class WorkerFaults:
     Attributes:
         hang: Probability that the worker stops responding.
         crash: Probability that it dies with a segmentation fault.
-        leak: Share of the memory that it may have which it loses with each response; when nothing
+        leak: Share of its memory limit that it leaks with each response; when nothing
             is left, the kernel kills it.
         lie: Probability that it first claims progress that it has not made.
         slowness: Factor on every duration.
@@ -82,7 +82,7 @@ class WorkerFaults:
 
 
 class SimProcesses:
-    """See `peerdisco.machine.Processes`."""
+    """The `peerdisco.machine.Processes` of a simulated node."""
 
     def __init__(
         self,
@@ -108,7 +108,7 @@ class SimProcesses:
         pass
 
     async def close(self) -> None:
-        """See Processes. The pool has ended them."""
+        """Nothing to do: the pool has already stopped the workers."""
 
     async def start_worker(self, pack: str, path: str) -> SimProcess:
         del pack, path
@@ -119,7 +119,7 @@ class SimProcesses:
         return process
 
     def duration(self, size: int) -> float:
-        """How long a response takes for which that many bytes were handled."""
+        """The time of a response for which `size` bytes were handled."""
         return self._jittered(self.costs.frame_s + size * self.costs.byte_s)
 
     def fate(self) -> str:
@@ -131,7 +131,7 @@ class SimProcesses:
         return "run"
 
     def lies(self) -> Iterator[bytes]:
-        """What it claims before the next response: frames of the worker's protocol."""
+        """False progress frames that a worker sends before its next response."""
         if self.faults.lie and self._draws.random() < self.faults.lie:
             yield encode(Progress(self._draws.choice(_LIES), self._draws.choice(_LIES)))
 
@@ -149,7 +149,7 @@ class SimProcesses:
 
 
 class SimProcess:
-    """See `peerdisco.machine.Process`."""
+    """The `peerdisco.machine.Process` of a simulated worker."""
 
     def __init__(
         self, processes: SimProcesses, pid: int, files: SimFiles, factory: ServiceFactory
@@ -214,14 +214,14 @@ class SimProcess:
         self._hanging = True
 
     def crash(self, status: int = -signal.SIGSEGV) -> None:
-        """End by itself."""
+        """Exit abnormally."""
         self._printed.write(f"worker {self._pid} ended with status {status}\n")
         self._end(status)
 
     # -- computing ---------------------------------------------------------------------------
 
     def _continue(self) -> None:
-        """Compute the next response if there is one to compute and room for it."""
+        """Compute the next response, if one is due and the outbox has space."""
         if self._computing or self._status.done() or self._hanging:
             return
         needs_frame = self._responses is None or self._wants_input
@@ -231,7 +231,7 @@ class SimProcess:
         self._world.push(self._world.now, self._compute, None)
 
     def _compute(self, _: None) -> None:
-        """Let the worker's code run until its next response; it leaves when its time is over."""
+        """Run the worker's code until its next response, which is sent after the modelled time."""
         if self._status.done() or self._hanging:
             return
         before = self._files.traffic_bytes

@@ -1,7 +1,7 @@
 """The events of a run, in order, for the timeline and the checkers.
 
-Append-only, in virtual time. Not every message is here (turn those on in `timeline.py`): only the
-important events, such as faults, elections, changes of members, phases of jobs, operations and
+Append-only, in virtual time. Network messages are not recorded here (`timeline/watch.py` samples
+those), only important events: faults, elections, changes of members, phases of jobs, operations and
 violations.
 """
 
@@ -27,8 +27,8 @@ class TimedEvent:
         node: Name of the machine; empty for the world.
         kind: A short stable word: `fault`, `phase`, `boot`, `ready`, `down`, `member`, `leader`,
             `job`, `operation`, `violation`, ...
-        detail: One line for people.
-        data: The same for programs.
+        detail: One human-readable line.
+        data: The same, machine-readable.
     """
 
     at: float
@@ -63,7 +63,7 @@ class Recorder:
 
 
 class _RecordingHandler(logging.Handler):
-    """Notes each log record as an event of kind `log`."""
+    """Records each log record as an event of kind `log`, with the name of its machine."""
 
     def __init__(self, world: World, recorder: Recorder, level: int) -> None:
         super().__init__(level)

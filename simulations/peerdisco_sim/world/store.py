@@ -1,8 +1,9 @@
 """The metadata store: the `Store` of `peerdisco.machine` with a commit that takes time.
 
 What `StoreFile` holds is on the disk and outlives processes. A commit that returned is durable;
-the group that was being synced when the process or the power went is there wholly or not at all,
-by chance; so is one whose commit failed, and the store fails until it is opened again.
+the group that was being synced during a crash or power cut is applied entirely or not at all, at
+random. The same holds for a group whose commit failed, and the store then fails until it is
+reopened.
 """
 
 from __future__ import annotations
@@ -73,18 +74,18 @@ class StoreFile:
         return [(key, self._values[key]) for key in keys[:limit]]
 
     def begin(self, batches: Sequence[WriteBatch]) -> None:
-        """The batches are on their way to the disk: from now on a crash decides about them."""
+        """The batches are being written: a crash from now on may keep or lose them."""
         self._undecided = list(batches)
 
     def finish(self) -> None:
-        """They are durable."""
+        """The batches are durable."""
         batches, self._undecided = self._undecided, []
         for batch in batches:
             for key, value in batch.writes:
                 self._apply(key, value)
 
     def process_died(self) -> None:
-        """Decide about the commit in flight."""
+        """Keep or lose the commit in flight."""
         self._opened = None
         self._decide()
 
@@ -111,7 +112,7 @@ class StoreFile:
 
 
 class SimStore:
-    """See `peerdisco.machine.Store`."""
+    """The `peerdisco.machine.Store` of a simulated node."""
 
     def __init__(self, file: StoreFile) -> None:
         self._file = file
@@ -147,7 +148,7 @@ class SimStore:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._pending.append(WriteBatch(tuple(writes), done))
         self._start()
-        await done  # a cancelled caller stops waiting; the writes go on
+        await done  # a cancelled caller stops waiting; the writes continue
 
     async def close(self) -> None:
         if self.is_closed:
@@ -191,7 +192,7 @@ class SimStore:
         self._start()
 
     def _check_readable(self) -> None:
-        """No cache helps: every read of the node needs the disk. Onlookers see what is there."""
+        """There is no cache: a node's reads fail with its disk. Checkers can always read."""
         disk = self._file.disk
         if not disk.faults.read_error or disk.world.current is None:
             return

@@ -1,12 +1,12 @@
 """The world: one clock, one heap of events, one ready queue, one seed.
 
-Every node has an event loop of its own, but all loops put their handles into this world's queues,
+Every node has its own event loop, but all loops put their handles into this world's queues,
 so a whole cluster runs on one thread in one order. Time is virtual: it jumps to the next event.
 Everything random comes from streams named after the seed. The digest covers all wire bytes, their
 times and the order in which nodes were dispatched; equal seeds must give equal digests.
 
-The world does not depend on disks, processes or peerdisco. Read `loop.py` next, then `network.py`
-and `node.py`; `cluster.py` is what scenarios use.
+The world does not depend on disks, processes or peerdisco. Read `loop.py` next, then `node.py` and
+`network/network.py`; `cluster.py` is what scenarios use.
 """
 
 from __future__ import annotations
@@ -59,13 +59,13 @@ _CLOSES_MAX = 10
 class World:
     """A deterministic universe for nodes.
 
-    Use it as a context manager: garbage collection is taken over while it lives, and leaving it
+    Use it as a context manager: it controls garbage collection while it is open, and leaving it
     ends every task inside.
 
     Args:
-        seed: Names every random stream; the whole run follows from it.
+        seed: Seeds every random stream, and so determines the whole run.
         conditions: How the network behaves unless a link says otherwise.
-        epoch: Calendar time at virtual second 0.
+        epoch: Wall-clock time at virtual second 0.
     """
 
     socket_class = SimSocket
@@ -81,7 +81,7 @@ class World:
         self.current: SimNode | None = None
         self.failures: list[Failure] = []
         self.on_failure: Callable[[Failure], None] = lambda _: None
-        """Called for each."""
+        """Called with each failure."""
         self.run_handle: Callable[[NodeLoop, asyncio.Handle], None] | None = None
         """Runs callbacks in place of the world, to measure them."""
         self.steps = 0
@@ -116,7 +116,7 @@ class World:
         self.push(max(when, self.now), self._outside_call, callback)
 
     def after(self, delay: float, callback: Callable[[], object]) -> None:
-        """Call back that many virtual seconds from now, outside of every node."""
+        """Call back `delay` virtual seconds from now, outside of every node."""
         self.at(self.now + delay, callback)
 
     def run_until(self, when: float) -> None:
@@ -126,7 +126,7 @@ class World:
             self.now = max(self.now, when)
 
     def run_for(self, seconds: float) -> None:
-        """Let that many virtual seconds pass; returns early when a failure is recorded."""
+        """Advance virtual time by `seconds`; returns early when a failure is recorded."""
         self.run_until(self.now + seconds)
 
     def run_until_done(self, future: asyncio.Future[T], timeout: float) -> T:
@@ -214,7 +214,7 @@ class World:
             self.current = None
 
     def resume(self, loop: NodeLoop) -> None:
-        """Give a process the processor before its time."""
+        """Resume a paused process early."""
         loop.busy_until = min(loop.busy_until, self.now)
         self._release(loop)
 
@@ -234,7 +234,7 @@ class World:
         raise EscapedSimulation(f"{what} is not simulated")
 
     def wall_time(self) -> float:
-        """Calendar time of the node that is being executed."""
+        """Wall-clock time of the node that is being executed."""
         skew = 0.0 if self.current is None else self.current.wall_skew_s
         return self.epoch + self.now + skew
 
@@ -307,7 +307,7 @@ class World:
                 self._housekeep()
 
     def _hold(self, loop: NodeLoop, handle: asyncio.Handle) -> None:
-        """Keep a handle until its process gets the processor, behind those that wait already."""
+        """Queue a handle of a busy process, behind those that already wait."""
         if not loop.held:
             self.push(loop.busy_until, self._release, loop)
         loop.held.append(handle)
@@ -337,7 +337,7 @@ class World:
         self._digest_all()
 
     def _digest_all(self) -> None:
-        """Take into the digest what has gathered: hashing many small pieces is slow."""
+        """Hash the buffered data; it is buffered because hashing many small pieces is slow."""
         self._ordered += len(self._order)
         self._order_digest.update(self._order.tobytes())
         self._wire_digest.update(self._wire)
@@ -364,7 +364,7 @@ class World:
             gc.freeze()
 
     def close(self) -> None:
-        """End every task, without judging what they do on the way. Idempotent."""
+        """End every task, without checking what they do meanwhile. Idempotent."""
         if self.closing:
             return
         self._final_digest = self.digest
@@ -402,7 +402,7 @@ class World:
 
 
 def _oldest_first(loop: NodeLoop, handle: asyncio.Handle) -> asyncio.Handle:
-    """The first of those that wait, which goes before this one: no real loop turns them round."""
+    """Queue a handle and return the oldest waiting one: a real loop never reorders them."""
     loop.held.append(handle)
     while (first := loop.held.popleft())._cancelled:
         pass
@@ -438,9 +438,9 @@ def tear_down(world: World, run: Callable[[float], None]) -> None:
 
 
 def _tasks(world: World, loops: list[NodeLoop]) -> list[asyncio.Task[Any]]:
-    """Those that are not done, loop by loop, the oldest first.
+    """The unfinished tasks, loop by loop, oldest first.
 
-    Last come those of processes that were started since the end began, as by a scheduled restart.
+    Last come those of processes that were started during the teardown, as by a scheduled restart.
     """
     rank: dict[object, int] = {loop: number for number, loop in enumerate(loops)}
     left = [
@@ -452,7 +452,7 @@ def _tasks(world: World, loops: list[NodeLoop]) -> list[asyncio.Task[Any]]:
 
 
 def _close(task: asyncio.Task[Any]) -> None:
-    """Close the coroutine and all that it awaits, again and again while closing makes it wait."""
+    """Close a coroutine and everything that it awaits, repeatedly if closing makes it wait."""
     task._log_destroy_pending = False  # type: ignore[attr-defined]  # private to asyncio
     chain: list[Coroutine[Any, Any, Any]] = []
     link: Any = task.get_coro()
