@@ -211,7 +211,7 @@ def find(
     files: DDFS,
     output: Output,
 ) -> None:
-    """List all tags reachable from the given ones, with their entries."""
+    """List all tags reachable from the given ones. Shows their entries."""
     roots = expanded(files, tags, prefix=prefix)
     if walk:
         visits = [

@@ -75,7 +75,7 @@ def _repair(repair: RepairView) -> str:
 @click.option("--now", is_flag=True, help="Start on every node now instead of on schedule.")
 @client_command
 def scrub(now: bool, cluster: Cluster, output: Output) -> None:
-    """Show how far each node has verified its copies, and how many are corrupt."""
+    """Show how far each node has verified its copies. Counts corrupt ones."""
     from peerdisco_webui.present import moment
 
     view = cluster.scrub() if now else cluster.scrubs()
