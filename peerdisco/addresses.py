@@ -1,6 +1,6 @@
-"""Where a node is reached: a host and a port, and how they are written.
+"""Network addresses: a host and a port, and their text form.
 
-Clients on loopback import this and nothing that costs more.
+Clients on loopback import this module, so it must stay cheap to import.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ def format_address(address: Address) -> str:
 
 
 def dns_name(host: str) -> str:
-    """The host as DNS, certificates and HTTP know it, in ASCII; empty when it is none.
+    """The ASCII form of a host for DNS, certificates and HTTP; empty if it is invalid.
 
-    To `a..b` the resolver would only raise UnicodeError.
+    For a host such as `a..b` the resolver would raise a bare UnicodeError.
     """
     try:
         if host.isascii():
@@ -33,7 +33,7 @@ def dns_name(host: str) -> str:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach the host; of names only `localhost` is believed."""
+    """Whether only this machine can reach the host; the only name that counts is `localhost`."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

@@ -1,6 +1,6 @@
 """Access to a node's client port: tokens, and users of its machine.
 
-A token is an expiry that the cluster has signed, so every node takes it and none keeps a list.
+A token is an expiry time signed by the cluster, so every node accepts it and none keeps a list.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ LOCAL_USERS_PATH = "local-users"
 
 
 class ClientAccess:
-    """The rules of one node."""
+    """The access rules of one node."""
 
     def __init__(self, machine: Machine, config: NodeConfig, secret: ClusterSecret) -> None:
         self._machine = machine
@@ -52,7 +52,7 @@ class ClientAccess:
         return self._machine.wall_time
 
     def token(self, life_s: float) -> str:
-        """A token that holds for so long."""
+        """A token that is valid for `life_s` seconds."""
         expires_at = self._machine.wall_time() + life_s
         return make_grant(self._secret, PURPOSE, expires_at, self._machine.entropy(8))
 
@@ -116,7 +116,7 @@ def left_open(living: Sequence[Member]) -> tuple[str, ...]:
 
 
 def open_to_network(living: Sequence[Member]) -> tuple[str, ...]:
-    """A warning that names the nodes that answer Disco's programs anywhere; empty without any."""
+    """A warning that names the nodes that serve remote Disco clients; empty if none does."""
     facts = {name_of(one): facts_of(one.metadata.get(FACTS_KEY)) for one in living}
     names = [name for name, fact in facts.items() if fact.trusts_network]
     if not names:

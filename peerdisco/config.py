@@ -13,7 +13,7 @@ TASK_MEMORY_BYTES = 256 << 20
 
 
 class UdpLibrary(enum.StrEnum):
-    """What the UDP port is built on; both behave the same."""
+    """The library of the UDP port; both behave the same."""
 
     AIOUDP = "aioudp"
     ASYNCIO = "asyncio"
@@ -27,11 +27,11 @@ class LocalUsers(enum.StrEnum):
     ALL = "all"
     """Every user of the machine, by configuration."""
     STILL_ALL = "still all"
-    """The same, since an earlier release created the data and no setting has changed it."""
+    """Every user, because an earlier release created the data and no setting has changed it."""
 
 
 class DiscoClients(enum.StrEnum):
-    """Which of Disco's programs are answered: they bring no token."""
+    """Which of Disco's clients are served; they send no token."""
 
     LOCAL = "local"
     """Those on this machine, as their users."""
@@ -44,11 +44,11 @@ class NodeConfig:
     """Settings of one node.
 
     Attributes:
-        name: For people; never identity.
+        name: The display name; never used as identity.
         listen_host: Interface of the peer port; None for all of them.
         peer_port: UDP and TCP port for other nodes.
         advertise: Where other nodes reach this one.
-        names: By which clients may call this node, beside its addresses.
+        names: Further host names by which clients may reach this node.
         http_host: Interface of the client port.
         http_port: Port for REST and the web UI.
         slots: Tasks that run at the same time.
@@ -59,10 +59,10 @@ class NodeConfig:
         seeds: Addresses of nodes to find the cluster through.
         local: Timings for a cluster on one machine instead of a network.
         task_memory_bytes: What one task may hold before it spills to disk.
-        record_memory_bytes: What all tasks may hold, if the slots are raised while it runs.
+        record_memory_bytes: What all tasks together may hold, if the slots are raised at run time.
         udp: Which library serves the UDP port.
         local_users: Users that need no token on loopback.
-        disco_clients: Whether Disco's programs on other machines are answered.
+        disco_clients: Whether Disco's clients on other machines are served.
         local_token: Stored in a file for programs of the node's user; empty for none.
     """
 

@@ -1,4 +1,4 @@
-"""Why a connection was not made, in words for a person."""
+"""Human-readable reasons for failed connections."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import ssl
 
 
 def reason_of(error: BaseException) -> str:
-    """The operating system's words where it has some; also for what aiohttp wraps."""
+    """The operating system's message if there is one, also for errors that aiohttp wraps."""
     cause = getattr(error, "os_error", error)
     if isinstance(cause, ssl.SSLCertVerificationError):
         return f"the certificate there is not accepted: {cause.verify_message.rstrip('.')}"
-    # The numbers of these two are not the system's: OpenSSL's 1 would read as a lack of rights.
+    # These two have their own error numbers: OpenSSL's 1 would be read as EPERM.
     if isinstance(cause, OSError) and not isinstance(cause, ssl.SSLError | socket.gaierror):
         number = cause.errno or 0
         return os.strerror(number) if number in errno.errorcode else str(cause) or _name(cause)

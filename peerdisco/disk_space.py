@@ -1,9 +1,8 @@
 """Disk space that stays free for a node's metadata.
 
-A file of data that does not fit fails by itself, while a store that cannot write ends its node. So
-blobs, spools and segments leave a *margin* of the disk free. Other programs do not, so the node
-holds a *reserve*, a file that it shrinks step by step when commits find no other space
-(`host/reserve.py`).
+A data file that does not fit fails alone, but a store that cannot write stops its node. So blobs,
+spools and segments leave a *margin* of the disk free. Other programs do not, so the node holds a
+*reserve*: a file that it shrinks step by step when commits find no other space (`host/reserve.py`).
 """
 
 from __future__ import annotations
@@ -15,29 +14,29 @@ MARGIN_BYTES_MAX = 256 << 20
 """Each of the two metadata stores has a log of `LOG_BYTES_MAX` or more, see `host/store.py`, which
 stays while it is copied into the database."""
 MARGIN_PART = 50
-"""The margin is this fraction of the file system, at most `MARGIN_BYTES_MAX`: of 10 GB as much as
-the logs mostly take. Below it a node takes no puts either, see `StorageConfig.read_only_share`."""
+"""The margin is 1/50 of the file system, at most `MARGIN_BYTES_MAX`: on 10 GB about the usual size
+of the logs. Below it a node accepts no puts either; see `StorageConfig.read_only_share`."""
 
 RESERVE_BYTES_MAX = 64 << 20
 RESERVE_PART = 16
-"""The reserve is this fraction of the file system, at most `RESERVE_BYTES_MAX`."""
+"""The reserve is 1/16 of the file system, at most `RESERVE_BYTES_MAX`."""
 
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
-"""What the system answers when the disk, or this user's share of it, is full."""
+"""The error numbers of a full disk and of an exhausted user quota."""
 
 
 def margin_of(total_bytes: int) -> int:
-    """What bulk data leaves free of a file system of that size."""
+    """The bytes that bulk data leaves free on a file system of this size."""
     return min(MARGIN_BYTES_MAX, total_bytes // MARGIN_PART)
 
 
 def reserve_of(total_bytes: int) -> int:
-    """What a node reserves of a file system of that size."""
+    """The bytes that a node reserves on a file system of this size."""
     return min(RESERVE_BYTES_MAX, total_bytes // RESERVE_PART)
 
 
 def check_room(descriptor: int, size_bytes: int) -> None:
-    """Raises OSError with ENOSPC when the margin would be touched by so many bytes more."""
+    """Raises OSError with ENOSPC if writing `size_bytes` more would use up part of the margin."""
     system = os.fstatvfs(descriptor)
     total = system.f_blocks * system.f_frsize
     if not total:

@@ -25,12 +25,12 @@ class StoreFailed(PeerdiscoError):
 
 
 class DataError(PeerdiscoError):
-    """Data could not be read. A task of Disco that raises it is tried again, on another node.
+    """Data could not be read. A Disco task that raises it is retried on another node.
 
     Attributes:
         msg: What happened.
         url: Where; empty when the message says it.
-        code: The status of the HTTP answer; None when there was none.
+        code: The status of the HTTP response; None if there was none.
     """
 
     def __init__(self, msg: str = "", url: str = "", code: int | None = None) -> None:
@@ -45,7 +45,7 @@ class DataError(PeerdiscoError):
 
 
 class CommError(DataError):
-    """The cluster did not do what it was asked: it refused, or did not answer."""
+    """The cluster refused a request, or did not respond."""
 
 
 class NoCluster(CommError):
@@ -67,6 +67,6 @@ class JoinFailed(PeerdiscoError):
 
 
 class JoinRefused(JoinFailed):
-    """The cluster or the node itself refuses; trying again changes nothing."""
+    """The cluster or the node itself refused; retrying will not help."""
 
     exit_code = 78

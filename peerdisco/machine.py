@@ -1,8 +1,8 @@
 """The seam between a node and the machine it runs on.
 
 The asyncio event loop already is a node's clock and its network. What asyncio does not
-virtualise is handed in here as one frozen value, `Machine`: files, the metadata store, worker
-processes, randomness, transport security and the calendar. `peerdisco.host` makes the real one;
+virtualise is passed in as one frozen value, `Machine`: files, the metadata store, worker processes,
+randomness, transport security and the calendar. `peerdisco.host` makes the real one;
 `peerdisco_sim` makes a simulated one, and the node cannot tell them apart.
 
 This module holds only the interfaces. Start reading the real side in `peerdisco/host/`.
@@ -29,7 +29,6 @@ class Space:
 
     Attributes:
         free_bytes: Space left for data, without the reserve for metadata.
-        total_bytes: What there is.
         where: The data directory, for messages.
     """
 
@@ -67,10 +66,8 @@ class Disk(Protocol):
     async def create(self, path: str, *, lasting: bool = False, cached: bool = True) -> Writer:
         """A writer for a new, empty file; an existing file is replaced.
 
-        Args:
-            path: Its name.
-            lasting: It will be synced, which may begin while it is still being written.
-            cached: It is likely to be read soon, and had better stay in memory.
+        A `lasting` file will be synced, so syncing may begin while it is still being written. A
+        `cached` one is likely to be read soon, and should stay in the page cache.
         """
 
     async def sync(self, path: str) -> None:
@@ -116,7 +113,7 @@ class Store(Protocol):
     def scan(
         self, start: bytes, end: bytes, *, limit: int = 1000, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        """Up to `limit` pairs with start <= key < end, in key order or against it."""
+        """Up to `limit` pairs with start <= key < end, in key order or in reverse."""
 
     async def commit(self, writes: Sequence[Write]) -> None:
         """Apply all writes or none; durable when this returns.
@@ -131,10 +128,10 @@ class Store(Protocol):
 
 
 class Output(Protocol):
-    """Takes what a process prints."""
+    """Receives what a process prints."""
 
     def write(self, data: bytes, /) -> object:
-        """Take the next bytes."""
+        """Receive the next bytes."""
 
 
 class Process(Protocol):
@@ -147,7 +144,7 @@ class Process(Protocol):
         """
 
     async def receive(self) -> bytes | None:
-        """The worker's next frame, or None when it has ended. All that it printed came before."""
+        """The worker's next frame, or None once it has ended. Earlier output is delivered first."""
 
     def kill(self) -> None:
         """End the process and all that it started, at once. Idempotent."""
@@ -163,13 +160,13 @@ class Processes(Protocol):
     """Starts worker processes."""
 
     async def prepare(self) -> None:
-        """Do ahead what the first `start_worker` would have to do. Raises OSError."""
+        """Do the set-up of the first `start_worker` in advance. Raises OSError."""
 
     async def start_worker(self, pack: str, path: str) -> Process:
-        """A process for tasks of the job whose pack, a blob, lies at that path. Raises OSError."""
+        """A process for tasks of the job whose pack, a blob, is at that path. Raises OSError."""
 
     def forget(self, pack: str) -> None:
-        """No process of the job will be asked for any more, and none is needed."""
+        """Release the job's resources: it needs no more processes."""
 
     async def close(self) -> None:
         """End all processes."""
@@ -224,14 +221,14 @@ class Machine:
         open_store: Opens the named metadata store ("log" or "index") of this node.
         processes: Starts workers.
         rng: A named random stream; equal names give equal streams in a replay. Never for keys.
-        entropy: That many unpredictable bytes, for keys, salts and tokens.
-        wall_time: Seconds since the epoch. For people only: nothing is ordered by it.
+        entropy: Returns the given number of unpredictable bytes, for keys, salts and tokens.
+        wall_time: Seconds since the epoch. For display only: nothing is ordered by it.
         transport_security: Makes the peers' TCP security from a cluster secret and the node's
             private key (both raw 32 bytes).
-        from_own_user: Whether a connection within this machine is one of the user that runs the
-            node, or of root; given the addresses of its client and of its server.
+        from_own_user: Whether a local connection belongs to root or to the user that runs the node,
+            given the addresses of its client and its server.
         setting: Looks up the value of a setting; see `peerdisco.overrides`.
-        own_host: Where the machine is reached now, given where it was; asked again and again.
+        own_host: The machine's current address, given its previous one; polled regularly.
     """
 
     disk: Disk

@@ -1,6 +1,6 @@
 """Folders for the data of jobs and tags, which only the node may read.
 
-The mode of the folder keeps others out, so that files in it may have the mode that they come with.
+The folder's mode keeps other users out, so the files in it can keep any mode.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ MODE = 0o700
 
 
 def make_private(directory: Path) -> None:
-    """Make a directory that no other user enters, and those above it that are missing."""
+    """Make a directory that no other user can enter, and any missing parents."""
     try:
         directory.mkdir(MODE, exist_ok=True)
     except FileNotFoundError:

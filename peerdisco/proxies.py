@@ -1,9 +1,9 @@
-"""URLs of inputs on the web: how they are written, and through which proxy they are fetched.
+"""The URLs of inputs on the web: their encoding, and the proxy through which they are fetched.
 
-The proxy is that of the environment, of a node or of a program. The variables mean what they mean
-to Python's `urllib`: `http_proxy`, `https_proxy` and `no_proxy`, in small letters before capitals.
-Beyond that, `all_proxy` stands in for the first two, and `no_proxy` may name networks. `.netrc` is
-not read: jobs would log in with the passwords of the user that runs the node.
+The proxy comes from the environment of the node or program. The variables are those of Python's
+`urllib`: `http_proxy`, `https_proxy` and `no_proxy`, lower case before upper case. In addition,
+`all_proxy` is the default for the first two, and `no_proxy` may name networks. `.netrc` is not
+read: jobs would log in with the passwords of the user that runs the node.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from urllib.request import getproxies_environment, proxy_bypass
 from yarl import URL
 
 SCHEMES = ("http", "https")
-"""Of the proxies that can be used."""
+"""The supported schemes of proxies."""
 
 _WRITTEN_OUT = re.compile("[!-~]+")
 """A URL that can be sent as it is. It may be signed, so it must not be rewritten."""
@@ -27,7 +27,7 @@ def parsed(url: str) -> URL:
 
 
 def proxy_for(url: URL) -> URL | None:
-    """The proxy to ask for the URL; None to go there directly. Raises OSError for a strange one."""
+    """The proxy for a URL; None for a direct connection. Raises OSError for an unsupported one."""
     proxies = getproxies_environment()
     text = proxies.get(url.scheme) or proxies.get("all")
     if not text or _is_exempt(url, proxies.get("no", "")):
@@ -43,19 +43,19 @@ def proxy_for(url: URL) -> URL | None:
 
 
 def by_way_of(proxy: URL | None) -> str:
-    """What an error adds when there was a proxy, without its password."""
+    """The suffix of an error message that names the proxy, if there was one."""
     return f" via the proxy {shown(proxy)}" if proxy else ""
 
 
 def shown(proxy: URL) -> str:
-    """A proxy as people may see it."""
+    """A proxy's URL without credentials."""
     return str(proxy.with_user(None))
 
 
 def _is_exempt(url: URL, names: str) -> bool:
     """Whether `no_proxy` names the host, a domain that it is in, or its network."""
     host = url.raw_host or ""
-    if proxy_bypass(f"{host}:{url.port}"):  # it looks at the same variables
+    if proxy_bypass(f"{host}:{url.port}"):  # it reads the same variables
         return True
     try:
         address = ipaddress.ip_address(host)

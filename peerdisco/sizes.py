@@ -1,4 +1,4 @@
-"""Sizes as people write them, such as `512M`, `2GB` or `1.5 gib`. Units are powers of 1024."""
+"""Human-readable sizes, such as `512M`, `2GB` or `1.5 gib`. Units are powers of 1024."""
 
 from __future__ import annotations
 

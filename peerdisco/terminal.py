@@ -19,12 +19,12 @@ _IN_A_LINE = re.compile(f"[{_CONTROL}\t\r\n]")
 
 
 def escape_text(text: str) -> str:
-    """A text of lines that only shows."""
+    """Escape control characters, but keep line breaks and tabs."""
     return _IN_TEXT.sub(_escape_sequence, text)
 
 
 def escape_line(text: str) -> str:
-    """A text that stays in its line and in its column."""
+    """Escape control characters, line breaks and tabs."""
     return _IN_A_LINE.sub(_escape_sequence, text)
 
 
@@ -33,7 +33,7 @@ def _escape_sequence(found: re.Match[str]) -> str:
 
 
 class EscapingStream:
-    """A terminal on which whatever is printed only shows.
+    """A terminal stream that escapes control characters.
 
     rich draws with control characters of its own, so it gets the terminal itself; what it is given
     to draw must be escaped already.
@@ -43,21 +43,20 @@ class EscapingStream:
         self.rich_proxied_file = terminal
 
     def write(self, text: str) -> int:
-        """Print; a return goes to the beginning of the line, as progress is shown."""
+        """Write text; a carriage return is kept, since progress displays use it."""
         return self.rich_proxied_file.write(_ANYWHERE.sub(_escape_sequence, text))
 
     def writelines(self, lines: Any) -> None:
-        """Print several texts."""
         for line in lines:
             self.write(line)
 
     def __getattr__(self, name: str) -> Any:
-        """All else is the terminal's."""
+        """Delegate everything else to the terminal."""
         return getattr(self.rich_proxied_file, name)
 
 
 def guard_terminal() -> None:
-    """From now on nothing that this process prints steers the terminal; pipes get it exactly."""
+    """Escape everything that this process prints to a terminal; pipes are unaffected."""
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
         if stream is not None and stream.isatty():
@@ -66,7 +65,7 @@ def guard_terminal() -> None:
 
 @contextmanager
 def unguarded_terminal() -> Iterator[None]:
-    """While it lasts, a program of the user prints on its own terminal, and may colour it."""
+    """Suspend the escaping while a user's program runs, so that it can use colours."""
     streams = sys.stdout, sys.stderr
     sys.stdout, sys.stderr = (getattr(one, "rich_proxied_file", one) for one in streams)
     try:

@@ -1,7 +1,7 @@
 """REST of blobs: stream in, stream out, byte ranges.
 
-A blob never changes, so its answers may be cached for ever. A stream that breaks on our side
-breaks the connection: a short answer never looks complete.
+A blob never changes, so responses can be cached indefinitely. If a stream fails on our side the
+connection is aborted, so that a truncated response never looks complete.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from peerdisco_webui.rest.file_names import printable_name
 from peerdisco_webui.rest.messages import UPLOAD_HEADER, BlobView, UploadView
 
 COUNT_MAX = 1 << 53
-"""Of copies: the storage knows how many are too many."""
+"""A bound for parsing `replicas`; the storage enforces the real limit."""
 OWNER_MAX = 255
 OFFSET_MAX = 1 << 60
 READER_SILENCE_S = 3600.0
@@ -56,18 +56,13 @@ log = logging.getLogger(__name__)
 
 
 class BlobsApi:
-    """The blobs of the cluster, on whatever nodes.
-
-    Attributes:
-        uploads: Resumable puts.
-    """
+    """The blobs of the cluster, wherever they are stored."""
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
         self.uploads = Uploads()
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         upload = "/api/v1/uploads/{name}"
         return (
             Route("POST", "/api/v1/blobs", self._put, Access.WRITE),
@@ -77,13 +72,13 @@ class BlobsApi:
         )
 
     async def _put(self, request: web.Request) -> web.Response:
-        """Store the body; `replicas` is how many copies to make at once, `owner` says for whom.
+        """Store the body for an `owner`, with `replicas` copies made at once.
 
         `durability` sets what the response guarantees; its default is that of the tag.
 
-        What belongs to a job goes when the job is purged. `tag` says where the blob will be named,
-        so that quotas can refuse it before it is sent. With a name in `X-Peerdisco-Upload` the
-        put survives its connection, see `uploads.py`.
+        A job's blobs are deleted when the job is purged. `tag` is the tag that will list the blob,
+        so that quotas can refuse it before it is sent. With a name in `X-Peerdisco-Upload` the put
+        can be resumed on a new connection; see `uploads.py`.
         """
         replicas = query_int(request, "replicas", 0, most=COUNT_MAX)
         owner = request.query.get("owner", "")
@@ -115,7 +110,7 @@ class BlobsApi:
         return json_response(UploadView(size=size))
 
     async def _resume(self, request: web.Request) -> web.Response:
-        """Go on with an upload from the byte `offset`; answers as the put itself."""
+        """Resume an upload at byte `offset`; the response is that of the put."""
         offset = query_int(request, "offset", 0, most=OFFSET_MAX)
         blob = await self.uploads.resume(request.match_info["name"], offset, request)
         return json_response(blob, status=201)
@@ -173,9 +168,9 @@ class BlobsApi:
     ) -> BlobView:
         """Store a stream durably for an owner. If the source raises, nothing is stored.
 
-        `tag` is where it will be named and `size` how long it is, as far as that is known: quotas
-        go by them, and raise OverQuota before the first byte. Without `durability` the tag's
-        attribute `ddfs:durability` counts.
+        `tag` is the tag that will list it and `size` its length, as far as they are known: quotas
+        use them to raise OverQuota before the first byte. `durability` defaults to the tag's
+        attribute `ddfs:durability`.
         """
         with translated("new blobs"):
             info = await self._storage.put(
@@ -199,14 +194,14 @@ class BlobsApi:
     ) -> BlobView:
         """Store whole lines as one chunk, in the form in which jobs and clients read texts.
 
-        The chunk is, to the byte, what `peerdisco ddfs chunk` makes of it.
+        The chunk is byte for byte what `peerdisco ddfs chunk` would make.
         """
         lines = _utf8(lines)
         file = io.BytesIO()
         writer = LinesWriter(file)
         for block in blocks_of_lines(io.BytesIO(lines), len(lines), FRAME_BYTES):
             writer.write(block)
-            await asyncio.sleep(0)  # a frame takes some milliseconds, for which others wait
+            await asyncio.sleep(0)  # a frame takes milliseconds: do not block the loop
         writer.close()
         stored = file.getvalue()
         return await self.put(
@@ -229,14 +224,14 @@ class BlobsApi:
     async def open(
         self, blob: str, *, offset: int, size: int
     ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """That many verified bytes from the offset. Fails with OSError, never short."""
+        """`size` verified bytes from the offset. Raises OSError rather than end early."""
         with translated(f"the blob {blob}"):
             async with self._storage.blobs.get(blob, offset=offset, size=size) as pieces:
                 yield pieces
 
 
 def _utf8(text: bytes) -> bytes:
-    """A text without a byte order mark; raises BadRequest for what is none in UTF-8."""
+    """A text without its byte order mark; raises BadRequest unless it is UTF-8 text."""
     if is_compressed(text[:HEAD_BYTES]):
         raise BadRequest(
             "the body is compressed or an archive, not text: send its contents, set "
@@ -255,7 +250,7 @@ async def _once(data: bytes) -> AsyncIterator[bytes]:
 
 
 async def _give(response: web.StreamResponse, piece: bytes) -> None:
-    """Raises TimeoutError when the client does not take it."""
+    """Write a piece; raises TimeoutError if the client stops reading."""
     for part in slices(piece):
         async with asyncio.timeout(READER_SILENCE_S):
             await response.write(part)
@@ -272,7 +267,7 @@ def _headers(blob: BlobView, filename: str) -> dict[str, str]:
 
 
 def _filename(name: str) -> str:
-    """A name under which a browser saves a file (RFC 6266); it leads to no other folder."""
+    """The name under which a browser saves a file (RFC 6266), without any directory."""
     name = printable_name(name).rpartition("/")[2].replace("\\", "_")
     if name in ("", ".", ".."):
         return ""
@@ -285,7 +280,7 @@ def _filename(name: str) -> str:
 def _range(request: web.Request, blob: BlobView, *, lenient: bool) -> tuple[int, int] | None:
     """The requested range as (start, end), end exclusive; None for all.
 
-    A range means something in a GET only.
+    Ranges apply to GET only.
     """
     if request.method != hdrs.METH_GET or not range_holds(request.headers, blob.id):
         return None

@@ -1,7 +1,7 @@
-"""Where clients reach a node: its client port, and one for Disco's programs if that is wanted.
+"""The ports for clients: the client port, and optionally one for Disco's clients.
 
-Those bring no tokens and speak no TLS. On loopback the client port takes them for the user that
-runs them; others are answered only where the operator trusts the network.
+Disco's clients send no tokens and speak no TLS. On loopback the client port identifies them by
+their user; remote ones are served only if the operator trusts the network.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ async def client_ports(
     logins: Logins,
     context: ssl.SSLContext | None,
 ) -> AsyncIterator[None]:
-    """Serve REST and pages within. Raises ConfigurationError when a port is taken."""
+    """Serve REST and pages while the block runs. Raises ConfigurationError if a port is taken."""
     app = make_app(
         api,
         api.routes(),

@@ -42,10 +42,10 @@ from peerdisco_webui.verdict import summarize
 
 
 class Door(Protocol):
-    """Issues grants, which expire."""
+    """Issues credentials, which expire."""
 
     def join_command(self) -> str:
-        """What to type on another machine so that it joins."""
+        """The command that joins another machine."""
 
     def client_string(self) -> str:
         """A value for PEERDISCO."""
@@ -55,12 +55,9 @@ class ClusterApi:
     """This node and its view of the others.
 
     Args:
-        identity: The node's.
-        config: The node's configuration.
         members: The members of the cluster, and how busy each one is.
         layout: Which nodes store data.
-        door: Issues join commands and client strings.
-        awaited: Names of the nodes that do not respond and without which some tags are unavailable.
+        awaited: Names of unresponsive nodes without which some tags are unavailable.
         now: The loop's clock.
     """
 
@@ -87,7 +84,6 @@ class ClusterApi:
         members.subscribe(self._on_member)
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         return (
             Route("GET", "/healthz", self._healthz, Access.PUBLIC),
             Route("GET", "/readyz", self._readyz, Access.PUBLIC),

@@ -51,7 +51,7 @@ from peerdisco_webui.rest.jobs import JobSummary as JobLine
 
 LIST_MAX = 1000
 PAGE_TRIES = 3
-"""A page that took too long to read from the archive gets further with each try."""
+"""Tries for a page of the archive; one that timed out gets further with each try."""
 WAIT_S_MAX = 30.0
 """A long poll ends after this time at the latest."""
 
@@ -63,7 +63,7 @@ STATES = {
 }
 
 _PREDECESSOR = re.compile(r"(?<=^Took over from )\w+")
-"""The one id of a node in the text of events."""
+"""The only node id that occurs in the text of events."""
 
 
 class JobsApi:
@@ -86,7 +86,6 @@ class JobsApi:
         self._pack = pack
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         job = "/api/v1/jobs/{name}"
         return (
             Route("GET", "/api/v1/jobs", self._list, Access.READ),
@@ -102,7 +101,7 @@ class JobsApi:
     async def _submit(self, request: web.Request) -> web.Response:
         """The body is a job pack, or describes a job of commands in JSON.
 
-        Repeating the submission of a pack, at any node, is the same job.
+        Submitting the same pack again, at any node, yields the same job.
         """
         body = await read_body(request, jobpack.PACK_BYTES_MAX)
         pack = await self._pack(body, caller_of(request))
@@ -173,7 +172,7 @@ class JobsApi:
         return await self._directory.active()
 
     async def all_jobs(self) -> Sequence[JobLine]:
-        """All jobs, newest first, for those who cannot be told of gaps. Raises Unavailable."""
+        """All jobs, newest first, for callers that need a complete list. Raises Unavailable."""
         jobs: list[JobLine] = []
         after = ""
         while True:
@@ -193,7 +192,7 @@ class JobsApi:
             return self._view(await self._directory.status(name))
 
     async def wait(self, name: str, since: int, timeout_s: float) -> JobView:
-        """The status once its version exceeds `since`, the job ends, or the time is over."""
+        """The status once its version exceeds `since`, the job ends, or the timeout expires."""
         with translated_jobs():
             return self._view(await self._directory.wait(name, since=since, timeout_s=timeout_s))
 
@@ -301,7 +300,7 @@ def _error(error: TaskError) -> ErrorView:
 
 
 def _input(error: TaskError) -> str:
-    """The input that a task failed at; the URL of a segment means nothing to people."""
+    """The input at which a task failed; a segment's URL would mean nothing to users."""
     if error.input.startswith("segment://"):
         return error.origin or "the output of an earlier task"
     return f"{error.origin} ({error.input})" if error.origin else error.input

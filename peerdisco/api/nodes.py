@@ -26,7 +26,6 @@ class NodesApi:
         self._slots = slots
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         node = "/api/v1/nodes/{name}"
         return (
             Route("POST", f"{node}/pause", self._pause, Access.ADMIN),
@@ -35,7 +34,7 @@ class NodesApi:
 
     async def _pause(self, request: web.Request) -> web.Response:
         wanted = await read_json(request, PauseRequest) if request.can_read_body else PauseRequest()
-        await self._cluster.refresh()  # operators go by the number of tasks that still run
+        await self._cluster.refresh()  # the response shows how many tasks still run
         return json_response(await self.pause(request.match_info["name"], wanted.reason))
 
     async def _resume(self, request: web.Request) -> web.Response:
@@ -55,7 +54,7 @@ class NodesApi:
         return await self._order(name, "")
 
     async def set_slots(self, name: str, slots: int) -> None:
-        """Have a node run so many tasks at once; those that it runs continue."""
+        """Set how many tasks a node runs at once; running tasks continue."""
         node = self._living(name)
         try:
             await self._slots.order(node.id, slots)

@@ -1,7 +1,7 @@
-"""REST of what a job's tasks left beside its results: outputs of stages, and side results.
+"""REST of the outputs of a job's stages.
 
-The URL of an output that a job keeps says which it is, not where: `/api/v1/outputs` finds it, and
-has it checked. Wherever it is found, it has the same bytes, so a broken download can be resumed.
+The URL of a kept output identifies it but has no location: `/api/v1/outputs` locates and verifies
+it. It has the same bytes wherever it is found, so a broken download can be resumed.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from peerdisco_webui.rest import errors
 from peerdisco_webui.rest.jobs import OutputList, OutputView
 
 ReadSegment = Callable[[str, int], AsyncGenerator[bytes, None]]
-"""Gets the URL of a segment and an offset; yields its size in 8 bytes, and what follows."""
+"""Takes a segment's URL and an offset; yields its size in 8 bytes, then the data."""
 CheckSegment = Callable[[str, str, int], Awaitable[None]]
-"""Gets the URL of a segment, its digest and an offset; raises OSError unless it is intact."""
+"""Takes a segment's URL, its digest and an offset; raises OSError unless it is intact."""
 
 MADE_AGAIN = "the output cannot be read now and is being made again; retry later"
 
@@ -41,7 +41,6 @@ class OutputsApi:
         self._check = check
 
     def routes(self) -> tuple[Route, ...]:
-        """All that can be reached."""
         return (
             Route("GET", "/api/v1/jobs/{name}/stages/{stage}", self._list, Access.READ),
             Route("GET", "/api/v1/outputs", self._find, Access.READ),
@@ -68,7 +67,7 @@ class OutputsApi:
         return json_response(OutputList(outputs=urls))
 
     async def _find(self, request: web.Request) -> web.Response:
-        """Where the output with this `url` is now; with `pending=1`, nowhere while it is lost."""
+        """The current location of the output `url`; with `pending=1`, an empty one while lost."""
         place = await self.locate(request.query.get("url", ""))
         if place is None and request.query.get("pending") != "1":
             raise errors.Unavailable(MADE_AGAIN)
@@ -76,7 +75,7 @@ class OutputsApi:
         return json_response(OutputView(path=path))
 
     async def locate(self, url: str, offset: int = 0) -> str | None:
-        """The intact segment that an output's URL stands for; None while it is being made again.
+        """The intact segment for an output's URL; None while it is being recomputed.
 
         `offset` says where a reader continues. Raises BadRequest and NotFound.
         """
@@ -122,7 +121,7 @@ class OutputsApi:
             if not response.prepared:
                 raise errors.Unavailable(f"cannot read the output: {error}") from error
             if request.transport is not None:
-                request.transport.abort()  # an end would look complete
+                request.transport.abort()  # a normal close would look complete
         return response
 
     async def _range(self, request: web.Request, url: str) -> tuple[int, int] | None:
@@ -131,5 +130,5 @@ class OutputsApi:
             return None
         async with aclosing(self._read(url, 0)) as pieces:
             size = int.from_bytes(await anext(pieces), "big")
-        # Disco's clients read everything in ranges, also what is empty.
+        # Disco's clients read everything in ranges, even empty files.
         return byte_range(request.headers[hdrs.RANGE], size) if size else None

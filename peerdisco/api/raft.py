@@ -1,4 +1,4 @@
-"""REST of the Raft groups: look at them, and recover one that lost its majority for good."""
+"""REST of the Raft groups: inspect them, and recover one that permanently lost its majority."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ from peerdisco_webui.rest.raft import (
 
 
 class RaftApi:
-    """The Raft groups of the cluster, on whatever nodes.
+    """The Raft groups of the whole cluster.
 
     Args:
-        groups: Asks all nodes for theirs.
+        groups: Collects the groups of all nodes.
         name_of: Returns the display name of a node id.
     """
 
@@ -37,7 +37,6 @@ class RaftApi:
         self._name_of = name_of
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         group = "/api/v1/raft/{name}"
         return (
             Route("GET", "/api/v1/raft", self._list, Access.READ),
@@ -58,12 +57,12 @@ class RaftApi:
         return json_response(await self.recover(name, order.keep, confirmed=order.confirmed))
 
     async def list(self) -> GroupList:
-        """All groups that an answering node is a member of, by name."""
+        """All groups that have a member on a responding node, by name."""
         found = await self._groups.all()
         return GroupList(groups=tuple(self._view(name, each) for name, each in found.items()))
 
     async def show(self, name: str) -> GroupDetail:
-        """One group, as all its members that answer see it."""
+        """One group, as its responding members see it."""
         group = await self._groups.one(name)
         if not group.reports:
             raise self._unknown(name, group)

@@ -34,8 +34,8 @@ class RerunApi:
     """Submits jobs again.
 
     Args:
-        files: Has their packs and inputs.
-        coordination: Finds the jobs, and what others keep for them.
+        files: Stores their packs and inputs.
+        coordination: Finds the jobs, and the outputs of other jobs that they read.
         unique_name: Makes the name of a new job from a prefix.
     """
 
@@ -50,11 +50,10 @@ class RerunApi:
         self._unique_name = unique_name
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         return (Route("POST", "/api/v1/jobs/{name}/rerun", self._rerun, Access.WRITE),)
 
     async def _rerun(self, request: web.Request) -> web.Response:
-        """Submit the job again as a new one; with a new `name` a repetition is the same job."""
+        """Submit the job again as a new one; with a new `name` a retry yields the same job."""
         new = request.query.get("name", "")
         if new and jobpack.NAME.fullmatch(new) is None:
             raise errors.BadRequest(f"invalid job name {new[:40]!r}")
@@ -73,7 +72,7 @@ class RerunApi:
         new = new or self._unique_name(name.partition("@")[0][:PREFIX_CHARACTERS_MAX])
         kept = [urls for urls in pack.spec.inputs if any(url.startswith(BLOB) for url in urls)]
         tag = INPUT_TAG + new if kept else ""
-        # The same request makes the same pack, so the time of this one is not in it.
+        # A retry must make the same pack, so the pack has no time of submission.
         spec = msgspec.structs.replace(pack.spec, name=new, submitted_at=0.0, temporary_tag=tag)
         if not await self._exists(new):
             await self._check_name(new)
@@ -100,7 +99,7 @@ class RerunApi:
         return True
 
     async def _keep(self, name: str, inputs: Sequence[Sequence[str]], tag: str, owner: str) -> None:
-        """Let inputs outlive the first job, and go with the new one."""
+        """Tag the inputs for the new job, so that they outlive the first one."""
         try:
             with translated(f"the inputs of {name}"):
                 await self._files.tags.replace(tag, inputs, owner=owner)
@@ -118,13 +117,13 @@ class RerunApi:
         return pack
 
     async def _check_name(self, new: str) -> None:
-        """The job's archive would replace what Disco's programs have saved beside another job."""
+        """Refuse a name whose archive would replace a tag that Disco saved for another job."""
         with translated(f"the tag {JOB_TAG}{new}"):
             if new.startswith(AMBIGUOUS) and await self._files.tags.exists(JOB_TAG + new):
                 raise errors.Conflict(f"the tag {JOB_TAG}{new} exists: choose another job name")
 
     async def _check_token(self, name: str, spec: JobSpec, token: str | None) -> None:
-        """The job names the entries of these tags, so nothing else would ask for their token."""
+        """The pack lists the entries of protected tags, so nothing else would check the token."""
         for tag in spec.protected_tags:
             try:
                 with translated(f"the tag {tag}"):

@@ -68,7 +68,7 @@ _BLOB = re.compile("(?:blob:)?(b3-[0-9a-f]{64})")
 _KEY = re.compile("[0-9a-fA-F]{40}")
 TAG_SCHEME = "tag://"
 TAG_REGISTER = "t/"
-"""What names of tag registers begin with in the key space."""
+"""The prefix of tag registers in the key space."""
 
 
 N = TypeVar("N", LayoutNode, PlannedNode, NodeStorage, NodeScrub)
@@ -78,7 +78,6 @@ class StorageApi:
     """The storage of the whole cluster, as operators see it.
 
     Args:
-        storage: This node's.
         layout_group: Changes the layout.
         alive: Ids of the nodes that are alive or only suspected, this one included.
         name_of: Returns the display name of a node id.
@@ -97,7 +96,6 @@ class StorageApi:
         self._name_of = name_of
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         return (
             Route("GET", "/api/v1/gc", self._collection, Access.READ),
             Route("POST", "/api/v1/gc", self._collect, Access.ADMIN),
@@ -156,7 +154,7 @@ class StorageApi:
         )
 
     def _in_words(self, progress: CollectionProgress) -> str:
-        """The reason of a failure, with the names of nodes for their ids."""
+        """The reason of a failure, with node ids replaced by names."""
         reason = progress.failed
         for node in self._storage.layout.nodes:
             reason = reason.replace(node.id, self._name_of(node.id))
@@ -282,12 +280,12 @@ class StorageApi:
                 return GiveUp((node,))
             case LayoutAction.REMOVE:
                 node = self._node(change.node)
-                # One that lives would be added again as soon as it was forgotten.
+                # A living node would be added again as soon as it was removed.
                 living = node in self._alive()
                 return SetState(node, NodeState.GONE) if living else RemoveNodes((node,))
 
     def _node(self, text: str) -> str:
-        """The id of a node of the layout, also of one that was removed, by its id or name."""
+        """The id of a node of the layout, even of a removed one, given its id or name."""
         layout = self._storage.layout
         placements = (layout.placement, *layout.previous)
         nodes = dict.fromkeys(node.id for placement in placements for node in placement.nodes)
@@ -301,7 +299,7 @@ class StorageApi:
     # -- what nodes hold
 
     async def _holdings(self, request: web.Request) -> web.Response:
-        """What each node holds, and how far its repair is."""
+        """What each node holds, and the progress of its repair."""
         del request
         inventory = await self._storage.health.inventory()
         conditions = await self._storage.health.conditions()

@@ -59,31 +59,25 @@ from peerdisco_webui.rest.messages import (
 )
 
 FRESH_TIMEOUT_S = 1.0
-"""How long to wait for a fresh answer where a stale one, or none, is acceptable."""
+"""The timeout of a quorum read where a stale tag, or none, is acceptable."""
 LIST_DEFAULT, LIST_MAX = 1000, 10_000
 ATTRIBUTE_NAME_MAX = 1024
 ATTRIBUTE_BYTES_MAX = 4096
 ENTRY_CHARACTERS_MAX = 16384
 ENTRY_BYTES = 80
-"""Of an entry with nothing but a blob."""
+"""The size of an entry that is only a blob's URL."""
 SESSION_CHARACTERS_MAX, SEQUENCE_MAX = 64, 10**15
 _URL = re.compile(r"[a-z][a-z0-9+.\-]*:[^\x00-\x1f\x7f\ud800-\udfff]+")
 
 
 class TagsApi:
-    """The tags of the cluster.
-
-    Args:
-        storage: This node's.
-        blobs: Takes what texts are cut into.
-    """
+    """The tags of the cluster."""
 
     def __init__(self, storage: Storage, blobs: BlobsApi) -> None:
         self._storage = storage
         self._blobs = blobs
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         tag = "/api/v1/tags/{name}"
         attribute, token = f"{tag}/attributes/{{key}}", f"{tag}/tokens/{{kind}}"
         return (
@@ -115,7 +109,7 @@ class TagsApi:
         return json_response(page)
 
     async def _show(self, request: web.Request) -> web.Response:
-        """The tag; `stale_ok` accepts the answer of a minority of its replicas."""
+        """The tag; `stale_ok` accepts a read from a minority of its replicas."""
         stale_ok = query_flag(request, "stale_ok")
         tag = await self.tag(tag_name(request), stale_ok=stale_ok, caller=caller_of(request))
         return _conditional(request, tag)
@@ -126,7 +120,7 @@ class TagsApi:
         return json_response(history)
 
     async def _append(self, request: web.Request) -> web.Response:
-        """Put URLs in front, if `If-Match` or `if_version` in the body hold."""
+        """Prepend URLs, if `If-Match` or `if_version` in the body hold."""
         change = await read_json(request, Append)
         change = msgspec.structs.replace(change, urls=await inward(change.urls))
         if len(change.session) > SESSION_CHARACTERS_MAX or not 0 <= change.sequence < SEQUENCE_MAX:
@@ -153,7 +147,7 @@ class TagsApi:
         return _tag_response(tag)
 
     async def _delete(self, request: web.Request) -> web.Response:
-        """Delete the tag, if `If-Match` holds; `now` deletes it for good."""
+        """Delete the tag, if `If-Match` holds; `now` deletes it permanently."""
         expected, now = expected_version(request.headers), query_flag(request, "now")
         with _precondition(expected):
             await self.delete(
@@ -193,7 +187,7 @@ class TagsApi:
         return await self._change_attribute(request, None)
 
     async def _get_token(self, request: web.Request) -> web.Response:
-        """The read or the write token, for callers who may know it."""
+        """The read or the write token, for authorized callers."""
         name, kind = tag_name(request), _token_kind(request)
         return json_response(TagToken(token=await self.token(name, kind, caller_of(request))))
 
@@ -240,15 +234,15 @@ class TagsApi:
     async def tag(
         self, name: str, *, stale_ok: bool, brief: bool = False, caller: Caller = ANONYMOUS
     ) -> TagView:
-        """The tag; Unavailable without a majority, unless a stale answer is acceptable.
+        """The tag; Unavailable without a majority, unless a stale one is acceptable.
 
-        In brief a long one comes without its URLs, as quickly as a short one.
+        With `brief` a long tag is returned without its URLs, as quickly as a short one.
         """
         who = _caller(caller)
         with translated(f"tag {name!r}"):
             if not stale_ok:
                 return _view(await self._storage.tags.get(name, brief=brief, caller=who))
-            # The time limit is for the replicas; expanding a long tag may take longer.
+            # The timeout is for the replicas; expanding a long tag may take longer.
             stale = False
             try:
                 async with asyncio.timeout(FRESH_TIMEOUT_S):
@@ -278,11 +272,11 @@ class TagsApi:
         return TagHistory(name=name, owner=history.owner, events=events)
 
     async def append(self, name: str, change: Append, *, caller: Caller = ANONYMOUS) -> TagView:
-        """Put URLs in front, creating the tag when there is none.
+        """Prepend URLs, creating the tag if it does not exist.
 
-        This and the other changes return the tag in brief, in its state after the change, with the
+        This and the other changes return the brief form of the tag after the change, with the
         version that the change made: if the tag has changed since, a write that requires this
-        version is refused. If the tag cannot be read, the answer has only name and version.
+        version is refused. If the tag cannot be read, the result has only name and version.
         """
         op_id = (change.session, change.sequence) if change.session else caller.operation
         who = _caller(caller)
@@ -417,7 +411,7 @@ def _attribute_name(request: web.Request) -> str:
 
 
 async def inward(urls: Sequence[Sequence[str]]) -> tuple[tuple[str, ...], ...]:
-    """`entries_inward`, while others are served."""
+    """`stored_entries`, without blocking the loop."""
     return await aside(len(urls) * ENTRY_BYTES, entries_inward, urls)
 
 
@@ -448,7 +442,7 @@ def _tag_response(tag: TagView) -> web.Response:
 
 
 def _conditional(request: web.Request, tag: TagView) -> web.Response:
-    """The tag, or 304 if the client has this version; a stale answer has no ETag."""
+    """The tag, or 304 if the client has this version; a stale tag has no ETag."""
     if not tag.stale:
         check_match(request.headers, str(tag.version))
         if not_modified(request.headers, str(tag.version)):
@@ -466,7 +460,7 @@ def _refuse_conditions(request: web.Request) -> None:
 
 @contextmanager
 def _precondition(expected: int | None) -> Iterator[None]:
-    """A conflict with a version that stood in a header is a failed precondition."""
+    """Convert a conflict with a version from a header into a failed precondition."""
     try:
         yield
     except Conflict as error:
@@ -478,7 +472,7 @@ def _precondition(expected: int | None) -> Iterator[None]:
 def _caller(caller: Caller) -> StorageCaller:
     """The caller in the form that the storage expects."""
     token = caller.token
-    if token is not None:  # a shell that is not in UTF-8 makes halves of surrogate pairs
+    if token is not None:  # a shell that is not in UTF-8 produces lone surrogates
         token = token.encode(errors="backslashreplace").decode()
     return StorageCaller(token, caller.user)
 

@@ -39,19 +39,13 @@ NUMBER_MAX = 10**9
 
 
 class TasksApi:
-    """The tasks of all jobs.
-
-    Args:
-        details: Knows them.
-        name_of: Returns the display name of a node id.
-    """
+    """The tasks of all jobs."""
 
     def __init__(self, details: DetailReader, name_of: Callable[[str], str]) -> None:
         self._details = details
         self._name_of = name_of
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
         job = "/api/v1/jobs/{name}"
         return (
             Route("GET", f"{job}/stages/{{stage}}/tasks", self._list, Access.READ),
@@ -76,7 +70,7 @@ class TasksApi:
         return json_response(await self.timeline(request.match_info["name"]))
 
     async def tasks(self, name: str, stage: int, *, only: str, first: int, limit: int) -> TaskList:
-        """Those tasks of a stage that `only` selects, from number `first` of them on."""
+        """The tasks of a stage that `only` selects, starting at index `first`."""
         if only not in list(TaskFilter):
             raise errors.BadRequest(f"invalid only {only[:40]!r}: use {', '.join(TaskFilter)}")
         request = TasksRequest(name, stage, TaskFilter(only), first, limit)
@@ -90,7 +84,7 @@ class TasksApi:
         )
 
     async def timeline(self, name: str) -> JobTimeline:
-        """All attempts of a job at a glance."""
+        """An overview of all attempts of a job."""
         with translated_jobs():
             survey = await self._details.survey(name)
         return JobTimeline(

@@ -49,7 +49,7 @@ class _Turn:
 
 @dataclass(slots=True, eq=False)
 class _Upload:
-    """A running put: `size` of `total` bytes have arrived; without a turn it is suspended."""
+    """A running put: `size` of `total` bytes have arrived. Without a delivery it is suspended."""
 
     total: int
     size: int = 0
@@ -59,7 +59,7 @@ class _Upload:
 
 
 class Uploads:
-    """The uploads with names at this node."""
+    """The resumable uploads at this node."""
 
     def __init__(self) -> None:
         self._group: asyncio.TaskGroup | None = None
@@ -115,7 +115,7 @@ class Uploads:
         return self._running[name]
 
     async def _follow(self, upload: _Upload, request: web.Request) -> BlobView:
-        """Take bytes from a request until the put ends, or the request does."""
+        """Read bytes from a request until the put or the request ends."""
         if upload.turn is not None:
             upload.turn.fail(_superseded())
         upload.turn = _Turn(request, asyncio.get_running_loop().create_future())
@@ -123,7 +123,7 @@ class Uploads:
         return await upload.turn.answer
 
     async def _run(self, name: str, upload: _Upload, put: Put) -> None:
-        """Put, and answer the request that is there at the end.
+        """Run the put, and respond to the request that is current when it ends.
 
         No reference to a failure may be kept: it holds the file that was being written, and an open
         file occupies disk space even after it was removed.
@@ -158,12 +158,12 @@ class Uploads:
                 raise TooSlow(f"the client did not reconnect within {KEPT_S:.0f} seconds") from None
             turn = upload.turn
             if turn is None:
-                continue  # that request broke off before this woke up
+                continue  # that request failed before this task woke up
             try:
                 async with aclosing(stream_body(turn.request)) as pieces:
                     async for piece in pieces:
                         if upload.turn is not turn:
-                            break  # the client was told a smaller size, and sends these again
+                            break  # the client was given a smaller offset, and resends these
                         upload.size += len(piece)
                         yield piece
                         if upload.size == upload.total:

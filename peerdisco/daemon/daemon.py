@@ -96,16 +96,13 @@ class Options:
         listen: `HOST[:PORT]` of the peer port.
         advertise: `HOST[:PORT]` where other nodes reach this one.
         http: `HOST[:PORT]` of the client port.
-        data: The data directory.
-        name: The display name of the node.
         slots: Tasks at a time.
         policy: Which job gets free slots.
         stores: Whether the node offers its disk to DDFS.
-        zone: What fails together with this node.
+        zone: The node's failure domain.
         settings: `NAME=VALUE` each; see `peerdisco.daemon.settings`.
         udp: Which library serves the UDP port.
-        trust_local_users: Whether all users of this machine may do what the node's own may.
-        disco_clients: See DiscoClients.
+        trust_local_users: Whether all users of this machine have the access of the node's own.
         worker_user: Runs workers in other languages; empty for the node's own user.
         log_level: Of the log on standard error.
     """
@@ -228,8 +225,8 @@ def _finds_address(options: Options) -> bool:
 async def _join(machine: Machine, config: NodeConfig, token: Token) -> None:
     """Redeem a join token, and make the data directory belong to the token's cluster.
 
-    Nothing on disk changes before the cluster has answered by TCP and by UDP. A node that belongs
-    to it already has nothing to redeem, so the token may stay in its command line for ever.
+    Nothing on disk changes before the cluster has responded by TCP and by UDP. A node that belongs
+    to it already has nothing to redeem, so the token may stay in its command line indefinitely.
     """
     known = await load_secret(machine.disk)
     if known is not None and is_for(token, known):
@@ -314,7 +311,7 @@ def _check_worker_user(options: Options, users: LocalUsers) -> None:
 
 
 def _disco_clients(options: Options, http: Address | None) -> DiscoClients:
-    """Whom of Disco's programs to answer. Raises ConfigurationError."""
+    """Which of Disco's clients to serve. Raises ConfigurationError."""
     chosen = DiscoClients(options.disco_clients)
     if chosen is DiscoClients.TRUSTED_NETWORK and http and not is_loopback(http[0]):
         raise ConfigurationError(
@@ -341,7 +338,7 @@ def _welcome(node: Node, root: Path) -> str:
     Output that is not a terminal may be a log that others read: it gets no token, but a command.
     """
     join, client = node.join_command(), format_address(node.http_address)
-    is_private = is_loopback(node.config.http_host)  # and readers of this need no token
+    is_private = is_loopback(node.config.http_host)  # then the client string has no token
     if not is_private:
         client = node.client_string()
     if not sys.stdout.isatty():

@@ -1,9 +1,9 @@
-"""The formats of data directories, and how one becomes the next.
+"""The formats of data directories, and the migrations between them.
 
-Fields appended to stored messages change no format. What earlier code would misunderstand does:
-raise `FORMAT` then, add the step that turns the format before into it, and record a directory of
-the new one for the tests (`tests/released/record.py`). A node whose directory has gone a step
-cannot be put back to the release before.
+Appending fields to stored messages does not change the format. A change that earlier code would
+misunderstand does: raise `FORMAT`, add the migration from the previous format, and record a
+directory of the new one for the tests (`tests/released/record.py`). A node whose directory was
+migrated cannot be downgraded.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from types import MappingProxyType
 FORMAT = 2
 """What this release writes."""
 OLDEST = 2
-"""That of the first release."""
+"""The format of the first release."""
 
 STEPS: Mapping[int, Callable[[Path], None]] = MappingProxyType({})
-"""From each format since the oldest to the next one, in place, before the node opens anything. A
-step that was broken off is taken again from its beginning."""
+"""The migration from each format to the next, run in place before the node opens anything. An
+interrupted one is run again from its beginning."""

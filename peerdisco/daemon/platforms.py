@@ -1,4 +1,4 @@
-"""What runs where. Linux runs everything, macOS what one machine needs, others are clients."""
+"""Supported platforms: Linux runs everything, macOS a single machine, others only clients."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ NODES = ("linux", "darwin")
 """Where a node runs; production is Linux, macOS is for development and embedded nodes."""
 
 _AT_LEAST = re.compile(r"([\w.-]+)[^;]*>=\s*([\d.]+)[^;]*")
-"""A requirement of this package that names the oldest version, and holds without extras."""
+"""A requirement of this package with a minimum version, outside any extra."""
 
 
 def require_node_platform(feature: str) -> None:
@@ -30,7 +30,7 @@ def require_node_platform(feature: str) -> None:
 
 
 def _outdated() -> list[tuple[str, str, str]]:
-    """Libraries older than this package needs, as when another one has brought them along."""
+    """Installed libraries that are older than this package requires."""
     found = []
     try:
         requirements = metadata.requires("peerdisco") or []

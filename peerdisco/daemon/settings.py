@@ -53,9 +53,9 @@ def parse_settings(texts: Sequence[str]) -> Mapping[str, Number]:
 
 
 def parse_setting(text: str, known: Mapping[str, Number]) -> list[tuple[str, Number]]:
-    """The one setting in a text, or none where it is retired; raises ConfigurationError.
+    """The one setting in a text, or none if it is retired; raises ConfigurationError.
 
-    Whether it goes together with others is not looked at.
+    Conflicts with other settings are not checked.
     """
     name, equals, value = text.partition("=")
     if not equals:
@@ -89,7 +89,7 @@ def _configure(setting: SettingLookup) -> None:
 
 def number(name: str, text: str, kind: type) -> Number:
     """A number with its unit; raises ConfigurationError, which calls it `name`."""
-    # Only for sizes: the `5m` of a time must not pass for five million seconds.
+    # Only for sizes: a duration of `5m` must not be read as five million seconds.
     if "bytes" in name and (size := parse_size(text)) is not None:
         return size if kind is int else float(size)
     digits, unit = (text[:-1], UNITS[text[-1]]) if text[-1:] in UNITS else (text, 1)

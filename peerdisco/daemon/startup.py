@@ -1,6 +1,6 @@
 """What happens before a node runs: its data directory, its ports, its address, its log.
 
-Everything here may refuse with a ConfigurationError; nothing of the node exists yet then.
+Everything here may raise ConfigurationError; no part of the node exists yet at that point.
 """
 
 from __future__ import annotations
@@ -37,22 +37,22 @@ FORMAT_FILE = "format"
 PORTS_FILE = "ports.json"
 NAME_FILE = "name"
 NEW = ".new"
-"""Ends the name of a file that is to replace another."""
+"""The suffix of a temporary file that will replace another."""
 
 SELDOM_S = 60.0
 
 SLOT_BYTES_MIN = 128 << 20
-"""There is a slot for each core, as long as each has this much of the memory."""
+"""There is a slot for each core, as long as each slot gets this much memory."""
 
 NAMES_BYTES_MAX = 400
-"""Together with a few numbers they have to fit into one metadata value of gossip."""
+"""The names and a few numbers have to fit into one metadata value of gossip."""
 
 PORT_TRIES = 50
 PORT_STEP = 10
 
 
 def data_directory(option: str | None) -> Path:
-    """Where the node keeps its data: the option, the environment, or the place the system has.
+    """The node's data directory: from the option, the environment, or the system's convention.
 
     Raises ConfigurationError for a user without a home directory, as many containers have.
     """
@@ -102,7 +102,7 @@ def _make_directory(root: Path) -> None:
     new = list(itertools.takewhile(lambda one: not one.exists(), (root, *root.parents)))
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
     for directory in new:
-        with contextlib.suppress(PermissionError):  # one may enter it, but not list it
+        with contextlib.suppress(PermissionError):  # it may be traversable but not readable
             sync_directory(directory.parent)
 
 
@@ -133,7 +133,7 @@ def _keep(path: Path, text: str) -> None:
 
 
 def _check_format(root: Path) -> int:
-    """The format of a data directory; today's when it is new."""
+    """The format of a data directory; the current one if it is new."""
     marker = root / FORMAT_FILE
     if not marker.exists():
         harmless = ("lock", FORMAT_FILE + NEW, "lost+found")  # the last is in every new ext4
@@ -190,9 +190,9 @@ def check_names(*names: str | None) -> None:
 def choose_ports(root: Path, listen: Address | None, http: Address | None) -> tuple[int, int]:
     """The peer port and the client port.
 
-    Given ports are taken as they are, those of the last start are taken again, and at the first
-    start the next free pair is taken where the usual one is busy. Raises ConfigurationError
-    that names the port and the protocol when a port that was asked for is busy.
+    Explicit ports are used as given, and those of the last start are reused. At the first start the
+    next free pair is chosen if the default one is busy. Raises ConfigurationError, naming port and
+    protocol, if a requested port is busy.
     """
     saved = _saved_ports(root)
     peer = listen[1] if listen else saved[0]
@@ -216,7 +216,7 @@ def choose_ports(root: Path, listen: Address | None, http: Address | None) -> tu
 
 
 def busy_port(peer_host: str, peer: int, client_host: str, client: int) -> str | None:
-    """In words, the first of a node's addresses that cannot be bound; None when all can.
+    """An error message for the first address that cannot be bound; None if all can.
 
     Raises ConfigurationError for a name without an address.
     """
@@ -247,7 +247,7 @@ def busy_port(peer_host: str, peer: int, client_host: str, client: int) -> str |
 def _try_to_bind(
     family: int, kind: int, address: tuple[object, ...], *, is_one_of_many: bool
 ) -> None:
-    """Raises OSError when that fails, unless the machine does without the address's family."""
+    """Raises OSError if binding fails, unless the machine lacks the address's family."""
     try:
         with socket.socket(family, kind) as probe:
             if kind == socket.SOCK_STREAM:
@@ -296,7 +296,7 @@ class LineFormatter(logging.Formatter):
         super().__init__(f"{when}%(levelname)-7s %(name)s %(message)s", "%H:%M:%S")
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - logging's name
-        """The line; what others named cannot begin another one."""
+        """The line, escaped so that untrusted names cannot forge another one."""
         return escape_line(super().formatMessage(record))
 
     def formatException(self, ei: Any) -> str:  # noqa: N802 - logging's name
@@ -316,7 +316,7 @@ def set_up_logging(level: str) -> None:
 
 
 class Seldom(logging.Filter):
-    """Passes one event with this beginning per `SELDOM_S`: asyncio logs every retry."""
+    """Passes one event with this prefix per `RATE_LIMIT_S`: asyncio logs every retry."""
 
     def __init__(self, beginning: str) -> None:
         super().__init__()
@@ -324,7 +324,6 @@ class Seldom(logging.Filter):
         self._quiet_until = float("-inf")
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """See logging."""
         if not record.getMessage().startswith(self._beginning):
             return True
         if record.created < self._quiet_until:

@@ -72,7 +72,7 @@ class DaemonProcess:
             stdin.write(((join or "") + "\n").encode())
 
     def is_ready(self, members: int = 1) -> bool:
-        """Whether it sees that many living members that hold data. PeerdiscoError when it ended."""
+        """Whether it sees `members` living nodes with data. PeerdiscoError if it has exited."""
         if self.process is not None and self.process.poll() is not None:
             raise PeerdiscoError(f"{self.name} exited during startup:\n{self.tail()}")
         with contextlib.suppress(OSError, ValueError):
@@ -81,7 +81,7 @@ class DaemonProcess:
         return False
 
     def wait_ready(self, members: int = 1, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Wait until it is ready: PeerdiscoError when it ended, TimedOut with its last lines."""
+        """Wait until it is ready: PeerdiscoError if it has exited, TimedOut with its last lines."""
         _wait_for_all([self], lambda node: node.is_ready(members), timeout_s)
 
     def kill(self) -> None:
@@ -91,7 +91,7 @@ class DaemonProcess:
         self.process.wait()
 
     def stop(self) -> int | None:
-        """End the process in order, or at once when it takes too long; its exit status."""
+        """Stop the process gracefully, or kill it after a timeout; returns its exit status."""
         if self.process is None or self.process.poll() is not None:
             return None if self.process is None else self.process.returncode
         self.process.send_signal(signal.SIGTERM)
@@ -112,7 +112,7 @@ class DaemonProcess:
         return members
 
     def ask(self, method: str, path: str) -> Any:
-        """What its REST answers. Raises OSError when it does not."""
+        """The JSON response to a REST request. Raises OSError on failure."""
         connection = Connection((HOST, self.http_port), None)
         try:
             answer = connection.exchange(method, path, b"", {"X-Peerdisco": "1"}, ANSWER_TIMEOUT_S)
@@ -127,7 +127,7 @@ class DaemonProcess:
 
 @contextlib.contextmanager
 def daemons(root: Path, count: int, options: Sequence[str] = ()) -> Iterator[list[DaemonProcess]]:
-    """A cluster of that many daemons, joined by token; stopped at the end."""
+    """A cluster of `count` daemons, joined by token; stopped at the end."""
     nodes = [DaemonProcess(root, f"node-{number + 1}", options) for number in range(count)]
     try:
         nodes[0].start()
@@ -135,7 +135,7 @@ def daemons(root: Path, count: int, options: Sequence[str] = ()) -> Iterator[lis
         for node in nodes[1:]:
             node.start(join_token_of(nodes[0]))
         _wait_for_all(nodes, lambda node: node.is_ready(count), START_TIMEOUT_S)
-        # Until then only the first node has the tags and jobs, and it may not be killed.
+        # Until then only the first node has the tags and jobs, and must not be killed.
         _wait_for_all(nodes, _has_handed_over, START_TIMEOUT_S)
         yield nodes
     finally:
@@ -170,7 +170,7 @@ def join_token_of(node: DaemonProcess) -> str:
 def _environment() -> dict[str, str]:
     """The environment of a daemon that must not see the caller's own settings.
 
-    Except for the choice of libraries that it may have to do without.
+    Only the choice of optional libraries is passed on.
     """
     kept = {
         key: value

@@ -1,4 +1,4 @@
-"""The demo's course, and the report that it prints."""
+"""The steps of the demo, its input text, and the report that it prints."""
 
 from __future__ import annotations
 
@@ -33,19 +33,17 @@ Tell = Callable[[str], None]
 
 
 class DemoReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What happened.
+    """The outcome of the demo.
 
     Attributes:
         nodes: Daemons at the start.
         bytes: Size of the text.
-        map_tasks: Tasks of the map stage.
-        reduce_tasks: Tasks of the reduce stage.
         killed: Name of the node that coordinated the job when it was killed.
         failover_s: From the kill until another coordinator had assigned the next attempt.
         job_s: From submission to the end.
-        records: Different words.
+        records: Distinct words.
         exact: Whether every count equals the plain one.
-        ui: The web page of a survivor; answers only with --keep.
+        ui: The web page of a surviving node; reachable only with --keep.
     """
 
     nodes: int
@@ -75,7 +73,7 @@ def sum_counts(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
 
 
 def run_demo(files: list[Path], tell: Tell, *, keep: bool = False) -> DemoReport:
-    """Run the demo, telling its story line by line.
+    """Run the demo, and pass each step to `echo` as a line of text.
 
     With `keep` the two surviving nodes run on until the process is interrupted.
     """
@@ -173,7 +171,7 @@ def _wait_for_successor(job: Job, victim: str, killed_at: float) -> tuple[JobVie
 
 
 def _plain_count(text: Path) -> Counter[str]:
-    """The truth, by Python alone; bytes that do not decode are spelt out, as in a job."""
+    """The reference count; undecodable bytes are escaped, as in a job."""
     counts: Counter[str] = Counter()
     with text.open(encoding="utf-8-sig", errors="backslashreplace", newline="\n") as lines:
         for line in lines:

@@ -17,7 +17,7 @@ GROUPS = "sys/fs/cgroup"
 
 
 def allowed_cores(machine: Path = MACHINE) -> int:
-    """Cores that this process may keep busy; a part of one counts as one."""
+    """Cores that this process may keep busy, rounded up."""
     cores = float(_cores())
     for controller, *names in (
         ("", "cpu.max"),

@@ -1,4 +1,4 @@
-"""Settings from files: those of the machine, then the user's, which win.
+"""Settings from files: the machine's, then the user's, which take precedence.
 
 A file is TOML. Its keys are the options that start a node, without their dashes, and `peer`, the
 cluster that commands and programs use. The environment and options on the command line override

@@ -1,7 +1,7 @@
 """Files under a data directory, with the syncs that make them survive a power cut.
 
 Blocking calls run in a small pool of threads, so several syncs may be in flight: eight concurrent
-fsyncs finish almost as fast as one. The promises are those of `peerdisco.machine.Disk`.
+fsyncs finish almost as fast as one. The guarantees are those of `peerdisco.machine.Disk`.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ THREADS_MAX = 8
 TEMPORARY_SUFFIX = ".new"
 REMOVE_TRIES = 100
 SYNC_AHEAD_BYTES = 32 << 20
-"""Once so much was written, a sync begins while writing goes on."""
+"""After this many bytes a sync begins in the background, while writing continues."""
 IOV_MAX = 512
 """Buffers per writev call; Linux and macOS allow 1024."""
 UNSUPPORTED = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
-"""What a file system answers to a request that it does not know."""
+"""The error numbers of a request that the file system does not support."""
 
 
 class HostDisk:
     """The operating system's files below one directory.
 
-    `reserve` gives way to small files on a full disk.
+    On a full disk the `reserve` is shrunk to make space for small files.
     """
 
     def __init__(self, root: Path, reserve: Reserve | None = None) -> None:
@@ -55,45 +55,35 @@ class HostDisk:
         self._threads.shutdown()
 
     async def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
-        """See Disk."""
         return await self.begin(_read, self._resolve(path), offset, size)
 
     async def write(self, path: str, data: bytes) -> None:
-        """See Disk."""
         await self.begin(self._write, self._resolve(path), data)
 
     async def create(self, path: str, *, lasting: bool = False, cached: bool = True) -> HostWriter:
-        """See Disk."""
         file = await self.begin(_create_file, self._resolve(path))
         return HostWriter(self, file, lasting=lasting, cached=cached)
 
     async def sync(self, path: str) -> None:
-        """See Disk."""
         await self.begin(_sync_path, self._resolve(path))
 
     async def rename(self, source: str, target: str) -> None:
-        """See Disk."""
         paths = self._resolve(source), self._resolve(target)
         await self.begin(_rename_durably, self._directories, *paths)
 
     async def remove(self, path: str) -> None:
-        """See Disk."""
         await self.begin(_remove, self._resolve(path))
 
     async def remove_tree(self, path: str) -> None:
-        """See Disk."""
         await self.begin(_remove_tree, self._directories, self._resolve(path))
 
     async def size(self, path: str) -> int | None:
-        """See Disk."""
         return await self.begin(_size, self._resolve(path))
 
     async def list(self, directory: str) -> list[str]:
-        """See Disk."""
         return await self.begin(_list, self._resolve(directory))
 
     async def space(self) -> Space:
-        """See Disk."""
         return await self.begin(self._space)
 
     def _write(self, path: Path, data: bytes) -> None:
@@ -107,7 +97,7 @@ class HostDisk:
             return
 
     def _space(self) -> Space:
-        """Who looks how full the disk is has the reserve made whole first, if that is possible."""
+        """Refill the reserve as far as possible, then measure the disk."""
         missing = 0
         if self._reserve is not None:
             self._reserve.fill()
@@ -128,7 +118,7 @@ class HostDisk:
 
 
 class _Directories:
-    """Which directories will be there after a power cut: those that their parents are synced for.
+    """The directories that survive a power cut: those whose parents have been synced.
 
     A file is only as safe as every directory above it.
     """
@@ -138,7 +128,7 @@ class _Directories:
         self._lock = threading.Lock()
 
     def make(self, directory: Path) -> None:
-        """Make a directory, and those above it, to stay."""
+        """Make a directory and its parents durably."""
         make_private(directory)
         with self._lock:
             lineage = (directory, *directory.parents)
@@ -148,7 +138,7 @@ class _Directories:
             self._safe.update(unsafe)
 
     def forget(self, tree: Path) -> None:
-        """A directory is going to be removed with all below it; it may be made again."""
+        """Forget a tree that is about to be removed, since it may be made again."""
         with self._lock:
             self._safe = {one for one in self._safe if not one.is_relative_to(tree)}
 
@@ -156,8 +146,8 @@ class _Directories:
 class _File:
     """A descriptor that is closed when no thread uses it any more.
 
-    A call that was cancelled goes on in its thread. If the file were closed meanwhile, its number
-    would soon name another file, and that one would get the bytes.
+    A cancelled call continues in its thread. If the file were closed meanwhile, its number would
+    soon name another file, which would get the bytes.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -178,14 +168,14 @@ class _File:
             self.release()
 
     def release(self) -> None:
-        """One user less."""
+        """Drop one reference; the last one closes the file."""
         with self._lock:
             self._users -= 1
             if not self._users:
                 os.close(self._descriptor)
 
     def __del__(self) -> None:
-        """Close what was never released, as the task that created it was cancelled."""
+        """Close a file that was never released, because its task was cancelled."""
         if self._users:
             os.close(self._descriptor)
 
@@ -193,8 +183,7 @@ class _File:
 class HostWriter:
     """A file being written from its beginning.
 
-    A long one that lasts is synced on the way, beside the writing, so that the last sync has
-    little to do.
+    A long file that must last is synced in the background, so that the final sync has little to do.
     """
 
     def __init__(self, disk: HostDisk, file: _File, *, lasting: bool, cached: bool) -> None:
@@ -206,7 +195,6 @@ class HostWriter:
         self._ahead: asyncio.Future[None] | None = None
 
     async def write(self, chunks: Sequence[bytes]) -> None:
-        """See Writer."""
         await self._disk.begin(_write_bulk, self._open(), chunks)
         self._unsynced += sum(map(len, chunks))
         due = self._lasting and self._unsynced >= SYNC_AHEAD_BYTES
@@ -216,12 +204,10 @@ class HostWriter:
             self._ahead = self._disk.begin(_sync, self._open(), self._cached)
 
     async def sync(self) -> None:
-        """See Writer."""
         await self._synced_ahead()
         await self._disk.begin(_sync, self._open(), self._cached)
 
     async def close(self) -> None:
-        """See Writer."""
         if self._file is not None:
             self._file.release()
             self._file = None
@@ -229,7 +215,7 @@ class HostWriter:
             self._ahead.add_done_callback(_forgive)
 
     async def _synced_ahead(self) -> None:
-        """Wait for the sync on the way: the system reports a failure only once."""
+        """Wait for the background sync: the system reports a failure only once."""
         if self._ahead is not None:
             await self._ahead
 
@@ -239,7 +225,7 @@ class HostWriter:
 
 
 def _forgive(ahead: asyncio.Future[None]) -> None:
-    """Read a failure that no longer matters, or asyncio complains."""
+    """Retrieve a failure that no longer matters, so that asyncio does not log it."""
     if not ahead.cancelled():
         ahead.exception()
 
@@ -277,10 +263,10 @@ def _write_bulk(file: _File, chunks: Sequence[bytes]) -> None:
 
 
 def _sync(file: _File, cached: bool) -> None:
-    """Sync a file, and drop it from the page cache unless it is to stay there.
+    """Sync a file, and drop it from the page cache unless it is `cached`.
 
-    A long file that does not stay uses the same few pages again and again. A virtual machine that
-    gave its free memory back to the host pays a page fault there for each page that it uses anew:
+    A long uncached file then reuses the same few pages. A virtual machine that has returned its
+    free memory to the host pays a page fault there for each page that it uses again:
     2 CPU seconds per GiB were measured, and writing took twice as long.
     """
     with file.used() as descriptor:
@@ -326,7 +312,7 @@ def _sync_path(path: Path) -> None:
 def sync_descriptor(descriptor: int) -> None:
     """Make an open file survive a power cut. Raises OSError.
 
-    On macOS `fsync` is content when the drive has the bytes in its cache.
+    On macOS `fsync` returns as soon as the bytes are in the drive's cache.
     """
     if sys.platform == "darwin":
         try:
@@ -352,7 +338,7 @@ def _remove_tree(directories: _Directories, path: Path) -> None:
         except FileNotFoundError:
             if not path.exists():
                 return
-            # An entry was removed meanwhile: take what is left.
+            # An entry was removed meanwhile: remove the rest.
         else:
             return
     raise OSError(f"cannot remove {path}: it keeps changing")

@@ -1,4 +1,4 @@
-"""Ports that are free on this machine, for daemons that are started beside each other."""
+"""Finds free ports on this machine, for daemons that run side by side."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import random
 import socket
 
 _FIRST, _LAST = 10_000, 32_767
-"""Below the ranges from which systems draw the ports of outgoing connections: one of those could
-take the port before the daemon has bound it."""
+"""Below the ephemeral port ranges: an outgoing connection could take a port there before the daemon
+has bound it."""
 
 _TRIES_MAX = 1_000
 

@@ -1,8 +1,8 @@
 """Finds and kills processes that tasks of an earlier run have left running (Linux).
 
-The parent of all task processes adopts and ends orphans. If it is killed itself, they have no
-parent, but still the mark in their environment that it got from the node. The node kills them when
-it notices that, and before it starts a new parent.
+The parent of all task processes adopts and kills orphans. If it is killed itself they survive, but
+still have the mark in their environment that it got from the node. The node kills them when it
+notices that, and before it starts a new parent.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pathlib import Path
 from peerdisco.worker.process.handover import OWNER_VARIABLE
 
 LOOKS_MAX = 10
-"""Searches until none is found, since a process may start another one just before it is killed."""
+"""Maximum number of scans, since a process may start another one just before it is killed."""
 
 
 def mark_of(root: Path) -> dict[str, str]:

@@ -23,7 +23,7 @@ def kept(listener: Address, token: str) -> Iterator[None]:
     try:
         for path in paths:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            path.unlink(missing_ok=True)  # its mode may be another one
+            path.unlink(missing_ok=True)  # it may have another mode
             with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
                 file.write(token)
         yield

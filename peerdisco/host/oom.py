@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 COUNTERS = ("memory.events", "memory.oom_control")
-"""Of a control group, in version 2 and in version 1."""
+"""The files with a control group's counter, in version 2 and in version 1."""
 
 
 class OomKills:
     """Counts such kills in this process's control group, or else on the whole machine.
 
-    Arguments:
+    Args:
         proc: The mount point of procfs.
         groups: The mount point of control groups.
     """

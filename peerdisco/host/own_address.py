@@ -1,7 +1,7 @@
 """Finds the address at which other nodes reach this one.
 
-It depends on the route which of a machine's addresses that is. Connecting a datagram socket chooses
-a route without sending anything.
+Which of a machine's addresses that is depends on the route. Connecting a datagram socket chooses a
+route without sending anything.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ async def way_out(others: Sequence[Address]) -> None:
 
 
 def own_host(before: str) -> str:
-    """The current address of this machine: the one before, as long as the machine still has it.
+    """The current address of this machine: the previous one, as long as the machine still has it.
 
     So a second route, such as a tunnel, does not change it.
     """
@@ -112,7 +112,7 @@ def own_host(before: str) -> str:
         probe.bind((before, 0))
         return before
     now = outward_host()
-    is_reached = not is_loopback(now) and (":" in now) == (":" in before)  # as the port is open
+    is_reached = not is_loopback(now) and (":" in now) == (":" in before)  # the port's family
     return now if is_reached else before
 
 
@@ -146,7 +146,7 @@ def interface_hosts() -> list[str]:
                 probe.setsockopt(level, option, head + number.to_bytes(4, sys.byteorder))
                 probe.connect((group, 9))
                 found.append(str(probe.getsockname()[0]))
-        useless = (*ALL_INTERFACES, "fe80:")  # it has none, or one that holds on its link only
+        useless = (*ALL_INTERFACES, "fe80:")  # no address, or a link-local one
         hosts = [host for host in found if not (is_loopback(host) or host.startswith(useless))]
         if hosts:
             return list(dict.fromkeys(hosts))

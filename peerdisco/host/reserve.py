@@ -21,8 +21,8 @@ logger = logging.getLogger(__name__)
 
 STEPS = 64
 STEP_BYTES_MIN = 64 << 10
-"""The reserve is released in so many steps, none smaller: other programs that fill the disk take at
-once what the metadata leaves of a step."""
+"""The reserve is released in STEPS steps of at least this size, since other programs that fill the
+disk immediately take what the metadata leaves of a step."""
 BLOCK_BYTES = 512
 """The unit of `st_blocks`."""
 
@@ -62,9 +62,9 @@ class Reserve:
         return self._wanted_bytes - self._held_bytes
 
     def give(self, heir: Path | None = None) -> bool:
-        """Release a step, and extend the file `heir` by it; False when nothing is left.
+        """Release a step, and extend the file `recipient` by it; False when nothing is left.
 
-        Without an heir, or where the system cannot extend it, any program may take the space.
+        Without a recipient, or where the system cannot extend it, any program may take the space.
         """
         with self._lock:
             if not self._held_bytes:

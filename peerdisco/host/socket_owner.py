@@ -40,7 +40,7 @@ class Neighbours:
     Raises nothing: without such a socket, as on other systems than Linux, all users are unknown.
 
     Args:
-        friends: Users who count as this process's own.
+        trusted_users: Users who count as this process's own.
     """
 
     def __init__(self, *friends: int) -> None:
@@ -82,7 +82,7 @@ class Neighbours:
             + _ENDS.pack(client[1], server[1], *ends, _ANY)
         )
         while True:
-            answer = kernel.recv(4096, socket.MSG_DONTWAIT)  # it was there before `send` returned
+            answer = kernel.recv(4096, socket.MSG_DONTWAIT)  # queued before `send` returned
             _, kind, _, number, _ = _HEADER.unpack_from(answer)
             if number == self._questions:
                 break
@@ -106,7 +106,7 @@ def kernel_tells(from_own_user: Callable[[Address, Address], bool]) -> bool:
 
 @functools.cache
 def _stranger() -> int | None:
-    """The id that stands for users without one in this namespace; see user_namespaces(7)."""
+    """The overflow id, which stands for unmapped users; see user_namespaces(7)."""
     if Path("/proc/self/uid_map").read_text().split() == _EVERYBODY:
         return None
     return int(Path("/proc/sys/kernel/overflowuid").read_text())

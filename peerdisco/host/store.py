@@ -1,6 +1,6 @@
 """The metadata store over SQLite: one writer thread, group commit, checkpoints off the commit path.
 
-There is no SQL above this file, so the simulated twin cannot drift from it. The promises are
+There is no SQL above this file, so the simulated twin cannot drift from it. The guarantees are
 those of `peerdisco.machine.Store`.
 """
 
@@ -31,8 +31,8 @@ CHECKPOINTS_BESIDE_COMMITS = (
     or (3, 50, 7) <= sqlite3.sqlite_version_info < (3, 51)
     or (3, 44, 6) <= sqlite3.sqlite_version_info < (3, 45)
 )
-"""Other versions may lose a commit that begins the log anew during a checkpoint, and corrupt the
-database (sqlite.org/wal.html#walresetbug). There the writer makes the checkpoints."""
+"""Other versions may lose a commit that resets the log during a checkpoint, and corrupt the
+database (sqlite.org/wal.html#walresetbug). With them the writer thread makes the checkpoints."""
 
 PENDING_BATCHES_MAX = 100_000
 """Batches that may wait for the commit in flight before `commit` refuses."""
@@ -40,12 +40,12 @@ PENDING_BATCHES_MAX = 100_000
 CHECKPOINT_WRITES = 4_000
 """Writes after which the log is copied back into the database, in a thread of its own.
 
-A long value counts as so many writes as it takes pages.
+A long value counts as one write for each page that it takes.
 """
 PAGE_BYTES = 4096
 
 LOG_BYTES_MAX = 64 << 20
-"""Length of the log from which on commits wait until it is empty."""
+"""Above this length of the log, commits wait until it is emptied."""
 
 READER_PATIENCE_MS = 100
 """How long commits wait for that while another process, such as a backup, reads the database."""
@@ -54,19 +54,19 @@ BUSY_TIMEOUT_MS = 10_000
 
 NO_ROOM = (
     sqlite3.SQLITE_FULL,
-    sqlite3.SQLITE_IOERR_WRITE,  # what it makes of a user's share that is full
+    sqlite3.SQLITE_IOERR_WRITE,  # how it reports an exhausted user quota
     sqlite3.SQLITE_IOERR_SHMSIZE,
 )
-"""Errors after which SQLite has written nothing that counts, and may do it again."""
+"""Errors after which SQLite has committed nothing, so that the write can be retried."""
 
 ROWS_PER_STATEMENT = (64, 8, 1)
-"""Rows of a transaction that go into one call of SQLite: as many as fit."""
+"""Batch sizes for the rows of one SQLite call; the largest that fits is used."""
 
 
 class SqliteStore:
     """One SQLite file as an ordered map from bytes to bytes.
 
-    `reserve` gives way to it on a full disk.
+    On a full disk the `reserve` is shrunk to make space for it.
     """
 
     def __init__(self, path: Path, reserve: Reserve | None = None) -> None:
@@ -95,11 +95,9 @@ class SqliteStore:
 
     @property
     def failure(self) -> OSError | None:
-        """See Store."""
         return self._failure
 
     def get(self, key: bytes) -> bytes | None:
-        """See Store."""
         try:
             row = self._reader.execute("SELECT value FROM map WHERE key = ?", (key,)).fetchone()
         except sqlite3.Error as error:
@@ -109,7 +107,6 @@ class SqliteStore:
     def scan(
         self, start: bytes, end: bytes, *, limit: int = 1000, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        """See Store."""
         statement = _SCAN_BACKWARD if reverse else _SCAN
         try:
             return self._reader.execute(statement, (start, end, limit)).fetchall()
@@ -117,7 +114,6 @@ class SqliteStore:
             raise self._unreadable(error) from error
 
     async def commit(self, writes: Sequence[Write]) -> None:
-        """See Store."""
         if self._failure is not None:
             raise OSError(f"{self._path}: write refused after an earlier failure: {self._failure}")
         if self._closed:
@@ -127,11 +123,10 @@ class SqliteStore:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._pending.append((writes, done))
         self._start()
-        # Being cancelled cancels `done` only: the batch is on its way.
+        # Cancellation affects only `done`: the batch is still committed.
         await done
 
     async def close(self) -> None:
-        """See Store."""
         if self._closed:
             return
         self._closed = True
@@ -164,15 +159,15 @@ class SqliteStore:
         heir: Path | None = None,
         steps: float = math.inf,
     ) -> T:
-        """Have SQLite write; on a full disk again, after each of so many steps of the reserve.
+        """Call SQLite; on a full disk release a step of the reserve and retry, up to `steps` times.
 
-        `heir` is the file that needs them, if that is known.
+        `recipient` is the file that needs the space, if that is known.
         """
         while True:
             try:
                 return function(*arguments)
             except sqlite3.Error as error:
-                number = getattr(error, "sqlite_errorcode", None)  # none is in errors of our own
+                number = getattr(error, "sqlite_errorcode", None)  # our own errors have none
                 if number not in NO_ROOM or steps <= 0 or self._reserve is None:
                     raise
                 if not self._reserve.give(heir):
@@ -180,11 +175,11 @@ class SqliteStore:
                 steps -= 1
 
     def _commit(self, batches: Sequence[Sequence[Write]]) -> int:
-        # SQLite locks the database, not the log, so that another descriptor does no harm there.
+        # SQLite locks the database, not the log, so another descriptor of the log is harmless.
         return self._with_room(_apply, self._writer, batches, heir=self._log)
 
     def _start(self) -> None:
-        """Give everything that waits to the writer thread, unless it is busy."""
+        """Hand all pending batches to the writer thread, unless it is busy."""
         if self._in_flight or not self._pending:
             return
         self._in_flight = True
@@ -195,7 +190,7 @@ class SqliteStore:
         result.add_done_callback(lambda done: loop.call_soon_threadsafe(self._finished, done))
 
     def _finished(self, result: Future[int]) -> None:
-        """Answer the callers of the commit that just ended, and start the next."""
+        """Wake the callers of the commit that just ended, and start the next."""
         self._in_flight = False
         error = result.exception()
         if error is not None:
@@ -209,7 +204,7 @@ class SqliteStore:
                 done.set_result(None)
             else:
                 done.set_exception(self._failure)
-                done.exception()  # the caller may be gone; the poisoned store tells the next one
+                done.exception()  # the caller may be gone; the next one sees the poisoned store
         if self._failure is None:
             self._note_writes(result.result())
             self._start()
@@ -222,11 +217,11 @@ class SqliteStore:
             self._checkpointing = self._checkpoints.submit(self._checkpoint)
 
     def _checkpoint(self) -> None:
-        """Copy the log back; in a thread of its own where commits may go on meanwhile.
+        """Copy the log back, in a separate thread if this SQLite allows commits meanwhile.
 
-        SQLite begins the log anew only when a commit finds all of it copied, and under steady
-        writing none does: others came meanwhile. Then the writer copies the little that is left
-        between two commits, with no writer, and the log is empty.
+        SQLite resets the log only when a commit finds all of it copied, which never happens under
+        steady writing. So the writer thread copies the small remainder between two commits, and
+        truncates the log.
         """
         try:
             if not CHECKPOINTS_BESIDE_COMMITS:
@@ -251,10 +246,10 @@ _SCAN_BACKWARD = "SELECT key, value FROM map WHERE key >= ? AND key < ? ORDER BY
 
 
 def _read_anew(path: Path) -> None:
-    """Have what a crash left behind read from the disk and not from the system's cache.
+    """Evict what a crash left behind from the page cache, so that it is read from the disk.
 
-    After a sync that failed, Linux takes pages for written that never reached the disk. The log's
-    checksums tell how far it is whole, if they are compared with what is really there.
+    After a failed sync, Linux treats pages as written that never reached the disk. The log's
+    checksums show how much of it is intact only if they are compared with what is on the disk.
     """
     log = Path(f"{path}-wal")
     if sys.platform != "linux" or not log.exists():
@@ -264,7 +259,7 @@ def _read_anew(path: Path) -> None:
         try:
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
         finally:
-            os.close(descriptor)  # which is why no connection may be open yet: it ends all locks
+            os.close(descriptor)  # releases all locks, so no connection may be open yet
 
 
 def _connect(path: Path) -> sqlite3.Connection:
@@ -321,7 +316,7 @@ def _execute(
 ) -> None:
     """Run a statement over rows, many at a time while there are many.
 
-    Each call gives the interpreter up and has to get it back, from the event loop's thread.
+    Each call releases the GIL and has to win it back from the event loop's thread.
     """
     start = 0
     for count in ROWS_PER_STATEMENT:
@@ -333,12 +328,12 @@ def _execute(
 
 
 def _copy_log(connection: sqlite3.Connection) -> None:
-    """Copy the log back as far as it has no readers."""
+    """Copy the log back, as far as readers allow."""
     connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
 
 
 def _empty_log(connection: sqlite3.Connection) -> None:
-    """Copy the rest of the log back and cut it off; not now, if a reader takes long."""
+    """Copy the rest of the log back and truncate it, unless a reader takes too long."""
     connection.execute(f"PRAGMA busy_timeout={READER_PATIENCE_MS}").fetchall()
     try:
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()

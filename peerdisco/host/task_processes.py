@@ -1,7 +1,7 @@
-"""Task processes: asked for at the parent that the node keeps, spoken to over sockets of their own.
+"""The node's end of task processes: requested from a parent process, each with its own socket.
 
-What a task prints comes through a pipe, so it is here as soon as it is printed, and survives the
-task. What happens on the other side stands in `peerdisco/worker/process/`.
+What a task prints comes through a pipe, so it arrives at once and survives the task. The other end
+is in `peerdisco/worker/process/`.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.process.handover import Descriptors, Request, send
 
 FRAME_BYTES_MAX = 64 * 1024 * 1024
-"""A longer frame is a broken worker."""
+"""A longer frame means that the worker is broken."""
 
 WORKER = "peerdisco.worker"
 """The module that the parent of all task processes runs."""
 
 READ_BYTES = 1 << 16
 READS_MAX = 64
-"""So often a process's output is read before others have their turn."""
+"""Maximum number of reads of a process's output before the loop runs something else."""
 
 NOT_FORKED = "" if sys.platform == "linux" else "processes cannot be forked safely on this system"
 
@@ -42,8 +42,8 @@ MATHS_THREADS = (
     "MKL_NUM_THREADS",
     "POLARS_MAX_THREADS",
 )
-"""A task has one slot. Libraries that start a thread for each core when they are imported would
-take the slots of all others, and could not be forked."""
+"""A task has one slot. Libraries that start a thread for each core when they are imported would use
+the cores of all other slots, and could not be forked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,8 +56,7 @@ class _Parent:
 class HostProcesses:
     """Starts processes through `python -m peerdisco.worker`, which it keeps running.
 
-    Arguments:
-        root: The node's data directory.
+    Args:
         worker_user: Runs workers in other languages, if not the node's own user.
     """
 
@@ -71,11 +70,9 @@ class HostProcesses:
         self._oom_kills = OomKills()
 
     async def prepare(self) -> None:
-        """See Processes."""
         await self._present_parent()
 
     async def start_worker(self, pack: str, path: str) -> HostProcess:
-        """See Processes."""
         parent = await self._present_parent()
         fresh = NOT_FORKED or self._fresh.get(pack, "")
         frames, theirs = socket.socketpair()
@@ -97,18 +94,16 @@ class HostProcesses:
         )
 
     def forget(self, pack: str) -> None:
-        """See Processes."""
         self._fresh.pop(pack, None)
         if self._parent is not None:
-            with contextlib.suppress(OSError):  # it is gone, and all of them with it
+            with contextlib.suppress(OSError):  # the parent is gone, and all its children
                 send(self._parent.control, Request(pack))
 
     async def close(self) -> None:
-        """See Processes."""
         async with self._starting:
             if (parent := self._parent) is not None:
                 self._parent = None
-                self._let_go(parent)  # it ends, and takes all others along
+                self._let_go(parent)  # it exits, and kills all its children
                 parent.log.close()
                 await parent.process.wait()
 
@@ -128,13 +123,13 @@ class HostProcesses:
                     )
             if parent is None:
                 parent = self._parent = await self._start_parent()
-                # It says nothing, so the other end can only close.
+                # The parent never writes here, so a readable socket means that it has closed.
                 loop = asyncio.get_running_loop()
                 loop.add_reader(parent.control, self._on_parent_gone, parent)
             return parent
 
     def _on_parent_gone(self, parent: _Parent) -> None:
-        """End what its tasks had started: no other task may ever come here."""
+        """Kill what its tasks had started now, since this node may never run another task."""
         asyncio.get_running_loop().remove_reader(parent.control)
         end_leftovers(mark_of(self._root))
 
@@ -175,11 +170,10 @@ class HostProcesses:
 class HostProcess:
     """One task process.
 
-    Arguments:
-        frames: Where messages go and come.
-        output: What it prints.
-        status: What its parent says of it; see `handover.py`.
-        oom_kills: Of this machine.
+    Args:
+        frames: The socket for messages.
+        output: The pipe of what it prints.
+        status: The pipe of its parent's reports about it; see `handover.py`.
         on_fresh: Called with a reason when it cannot be forked.
     """
 
@@ -209,7 +203,6 @@ class HostProcess:
         self._loop.add_reader(status, self._hear)
 
     async def send(self, frame: bytes, output: Output) -> None:
-        """See Process."""
         if self._ended.done():
             raise ConnectionResetError("the process has exited")
         if self._printed is None:
@@ -218,7 +211,6 @@ class HostProcess:
         await self._loop.sock_sendall(self._frames, len(frame).to_bytes(4, "big") + frame)
 
     async def receive(self) -> bytes | None:
-        """See Process."""
         try:
             size = int.from_bytes(await self._exactly(4), "big")
             if size > FRAME_BYTES_MAX:
@@ -231,19 +223,16 @@ class HostProcess:
             self._read_output()
 
     def kill(self) -> None:
-        """See Process."""
         self._is_unwanted = True
         if self._pid and not self._ended.done():
             self._kill_group()
 
     async def wait(self) -> int:
-        """See Process."""
         status = await asyncio.shield(self._ended)
         self._frames.close()
         return status
 
     def ran_out_of_memory(self) -> bool:
-        """See Process."""
         is_killed = self._ended.done() and self._ended.result() == -signal.SIGKILL
         return is_killed and self._oom_kills.count() > self._oom_kills_before
 
@@ -260,7 +249,7 @@ class HostProcess:
         return data
 
     def _read_output(self) -> None:
-        """Hand on what was printed."""
+        """Forward what was printed."""
         if self._printed is None or self._output < 0:
             return
         with contextlib.suppress(BlockingIOError):
@@ -272,7 +261,7 @@ class HostProcess:
                 self._printed.write(data)
 
     def _hear(self) -> None:
-        """Take what the process's parent says; when it says no more, it has ended."""
+        """Read the parent's reports; the end of that pipe means that the process has ended."""
         data = os.read(self._status, 4096)
         *lines, self._told = (self._told + data).split(b"\n")
         for line in lines:
@@ -286,7 +275,7 @@ class HostProcess:
             elif word == "ended":
                 self._end(int(rest))
         if not data and not self._ended.done():
-            self._end(-signal.SIGKILL)  # its parent died, and took it along
+            self._end(-signal.SIGKILL)  # its parent died, which killed it
 
     def _end(self, status: int) -> None:
         self._ended.set_result(status)
@@ -306,7 +295,7 @@ class HostProcess:
             try:
                 os.killpg(self._pid, signal.SIGKILL)
             except ProcessLookupError:
-                if not self._ended.done():  # it is so new that it leads no group yet
+                if not self._ended.done():  # it has not made its process group yet
                     os.kill(self._pid, signal.SIGKILL)
 
 
@@ -319,6 +308,6 @@ def _environment() -> dict[str, str]:
         **dict.fromkeys(MATHS_THREADS, "1"),
         **os.environ,
         "PYTHONPATH": os.pathsep.join(paths),
-        # A partition function may call `hash`, which must say the same of a text in every worker.
+        # A partition function may call `hash`, which must agree for a string in every worker.
         "PYTHONHASHSEED": "0",
     }

@@ -29,7 +29,7 @@ IDENTITIES_MAX = 4096
 class MutualTls:
     """The TransportSecurity of real nodes.
 
-    `directory` is for the short-lived file with the private key [the system's temporary one].
+    `directory` is for the short-lived file with the private key; by default the temporary one.
     """
 
     def __init__(self, secret: bytes, private_key: bytes, directory: Path | None = None) -> None:
@@ -39,17 +39,17 @@ class MutualTls:
         self._identities: OrderedDict[bytes, str | None] = OrderedDict()
 
     def server_context(self) -> ssl.SSLContext:
-        """See TransportSecurity. Clients may connect without a certificate or an identity."""
+        """Clients may connect without a certificate or an identity."""
         context = self._context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_OPTIONAL
         return context
 
     def client_context(self) -> ssl.SSLContext:
-        """See TransportSecurity. The caller names the node it wants as the server host name."""
+        """The caller names the node that it wants as the server host name."""
         return self._context(ssl.PROTOCOL_TLS_CLIENT)
 
     def browser_context(self, hosts: Sequence[str]) -> ssl.SSLContext:
-        """See TransportSecurity. Clients authenticate by tokens, not by certificates.
+        """Clients authenticate by tokens, not by certificates.
 
         peerdisco's own clients ask for `ANY_NODE` and check the cluster's authority. Browsers
         cannot do that, and get a certificate of a common kind.
@@ -67,12 +67,11 @@ class MutualTls:
         return context
 
     def request_headers(self, server: str) -> Mapping[str, str]:
-        """See TransportSecurity. None: certificates identify nodes."""
+        """No headers: certificates identify nodes."""
         del server
         return {}
 
     def identify(self, headers: Mapping[str, str], connection: ssl.SSLObject | None) -> str | None:
-        """See TransportSecurity."""
         del headers
         certificate = connection.getpeercert(binary_form=True) if connection else None
         if certificate is None:

@@ -46,7 +46,7 @@ def worker_user(name: str, root: Path) -> WorkerUser:
 
 
 def _try_out(user: WorkerUser, root: Path) -> bool:
-    """Do once what each task does; whether the user gets there. Raises PermissionError."""
+    """Whether the user can enter a task's directory, tried for real. Raises PermissionError."""
     with tempfile.TemporaryDirectory(prefix="worker-", dir=root) as home:
         os.chown(home, user.user, user.group)
         with subprocess.Popen(  # noqa: S603 - our own command

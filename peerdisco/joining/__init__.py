@@ -1,1 +1,1 @@
-"""How a machine becomes a member of a cluster, and stays the one that it is."""
+"""How a machine becomes a member of a cluster, and keeps its identity."""

@@ -1,4 +1,4 @@
-"""Watches this node's address: its machine may move, and a copy of its disk may run as well.
+"""Watches this node's address: its machine may move, or a clone of its disk may be started.
 
 How a node finds its address at the start is in `host/own_address.py`.
 """

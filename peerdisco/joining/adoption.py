@@ -1,4 +1,4 @@
-"""Which cluster a data directory belongs to, and how an empty one changes hands.
+"""Which cluster a data directory belongs to, and how an empty one moves to another.
 
 A node whose cluster is empty may join another one. It then deletes all state of its own cluster,
 since the agreed state of two clusters must not mix. The intent is saved first, so that the next
@@ -25,12 +25,7 @@ AGREEMENT = (b"dht/collection/", b"dht/layout", b"dht/scrub", b"raft/layout/")
 
 
 class Intent(Message, frozen=True, array_like=True):
-    """The cluster that the data directory is about to belong to.
-
-    Attributes:
-        secret: Of that cluster.
-        seeds: Where its nodes are.
-    """
+    """The cluster that the data directory is about to belong to: its secret and its seeds."""
 
     secret: bytes
     seeds: tuple[Address, ...]

@@ -22,7 +22,7 @@ from peerdisco_webui.present import few, span
 METHOD = "clock"
 INTERVAL_S = 30.0
 ASKED_MAX = 4
-"""With its own clock that makes five, of which two may be wrong."""
+"""Nodes to compare with. With this node's that makes five clocks, of which two may be wrong."""
 TIMEOUT_S = 2.0
 STEP_S = 10
 """A difference is announced again when it has changed by this much."""
@@ -31,7 +31,7 @@ logger = logging.getLogger(__name__)
 
 
 class Reading(Message, frozen=True, array_like=True):
-    """The wall time of the node that answers."""
+    """The wall time of the responding node."""
 
     wall_time: Annotated[int, msgspec.Meta(ge=0, lt=1 << 40)]
 
@@ -75,7 +75,7 @@ class Clock:
         try:
             answer = await self._peers.call(node, METHOD, b"", timeout=TIMEOUT_S)
             return (asked_at + self._wall_time()) / 2 - decode(answer, Reading).wall_time
-        except (OSError, BadMessage):  # earlier versions do not answer
+        except (OSError, BadMessage):  # earlier versions do not respond
             return None
 
     async def _on_ask(self, _: str, __: bytes) -> bytes:

@@ -1,7 +1,7 @@
 """How a node finds its cluster: by the given seeds, or the members it knew before its restart.
 
 A node that was given seeds and has never been a member must reach one of them, by TCP and by UDP,
-within `JOIN_TIMEOUT_S`, or it says which address did not answer. A node that has been a member
+within `JOIN_TIMEOUT_S`, or it reports which address did not respond. A node that has been a member
 keeps trying for as long as it runs.
 """
 
@@ -148,8 +148,8 @@ class ClusterMembers:
     """The members of the cluster as `coordination` sees them.
 
     They include all nodes that store data: a node that restarts while most others are down must not
-    take the few that it has met for the whole cluster. Nodes that were removed, or that stored no
-    data and are gone, are left out.
+    mistake the few that it has met for the whole cluster. Nodes that were removed, or that stored
+    no data and are gone, are left out.
     """
 
     def __init__(self, membership: Membership, layout: Callable[[], Layout]) -> None:
@@ -167,7 +167,7 @@ class ClusterMembers:
         return sorted({*self.alive(), *(node for node in known if node not in gone)})
 
     def recent(self, absent_s: float) -> list[str]:
-        """Ids of the nodes that are alive, or were no longer ago than this."""
+        """Ids of the nodes that were alive within the last `absent_s` seconds."""
         return self._membership.known(absent_s)
 
     def removed(self) -> list[str]:

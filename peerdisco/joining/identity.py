@@ -1,6 +1,6 @@
 """The identity of this node, in its data directory.
 
-A node makes its key pair at its first start. Its id follows from the key, its generation counts
+A node makes its key pair at its first start. Its id is derived from the key, its generation counts
 its starts, and the cluster secret says where it belongs. All three survive a restart; none depends
 on the machine's name or address, so a replaced machine never blocks its successor.
 """
@@ -28,7 +28,6 @@ class Identity:
         node_id: 160 bits in base32; the same at every start.
         generation: 1 at the first start, one more at each further one.
         private_key: Raw Ed25519 key.
-        secret: The cluster's secret.
     """
 
     node_id: str
@@ -40,7 +39,7 @@ class Identity:
 async def load_identity(disk: Disk, entropy: Callable[[int], bytes]) -> Identity:
     """The identity in the data directory, made on the first start; counts this start.
 
-    Raises ConfigurationError when what is there cannot be one, and changes nothing then.
+    Raises ConfigurationError, and changes nothing, if the stored identity is corrupt.
     """
     key = await _read_or_make(disk, KEY_PATH, lambda: entropy(KEY_BYTES), KEY_BYTES)
     secret = await _read_or_make(disk, SECRET_PATH, lambda: entropy(SECRET_BYTES), SECRET_BYTES)

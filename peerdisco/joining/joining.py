@@ -27,14 +27,14 @@ from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 JOIN_PURPOSE = "join"
 JOIN_TIMEOUT_S = 15.0
-"""A join succeeds or says why not within this time."""
+"""A join succeeds or fails within this time."""
 
 TCP_TIMEOUT_S = 5.0
 REDEEM_TIMEOUT_S = 9.0
 """For all addresses of a token together; what is left of `JOIN_TIMEOUT_S` is for UDP."""
 
 CLOCKS_DIFFER_S = 60.0
-"""From here on a difference between two machines' clocks is worth a word."""
+"""The smallest difference between two machines' clocks that is reported."""
 
 GRANT_LIFE_S = 24 * 3600.0
 BODY_BYTES_MAX = 4096
@@ -43,11 +43,10 @@ logger = logging.getLogger(__name__)
 
 
 class Admission(Message, frozen=True, array_like=True):
-    """What a node that presented a good grant receives.
+    """The response to a valid grant.
 
     Attributes:
-        secret: Of the cluster.
-        clock: The wall time there; 0 if unknown.
+        clock: The responding node's wall time; 0 if unknown.
     """
 
     secret: bytes
@@ -58,8 +57,7 @@ class Refusal(Message, frozen=True, array_like=True):
     """Why a grant was not accepted.
 
     Attributes:
-        reason: In words for the joiner.
-        clock: The wall time there; 0 if unknown.
+        clock: The responding node's wall time; 0 if unknown.
     """
 
     reason: str
@@ -179,7 +177,7 @@ def _admitted(body: bytes, status: int, now: float) -> ClusterSecret:
 
 
 def _clocks(theirs: float, ours: float) -> str:
-    """In words, how far two wall times are apart; empty when that is nothing to speak of."""
+    """A description of the difference between two wall times; empty if it is negligible."""
     ahead = ours - theirs
     if not theirs or abs(ahead) < CLOCKS_DIFFER_S:
         return ""
@@ -189,7 +187,7 @@ def _clocks(theirs: float, ours: float) -> str:
 
 
 async def _whole(content: aiohttp.StreamReader) -> bytes:
-    """A short body, in however many parts it comes. Raises ValueError for a long one."""
+    """Read a whole short body. Raises ValueError for a long one."""
     try:
         await content.readexactly(BODY_BYTES_MAX + 1)
     except asyncio.IncompleteReadError as end:

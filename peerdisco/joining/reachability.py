@@ -38,7 +38,7 @@ class Reachability:
         datagrams.subscribe(CHANNEL, self._on_datagram)
 
     async def reach(self, addresses: list[Address], *, timeout: float) -> bool:
-        """Whether any of the addresses answers by UDP within `timeout` seconds."""
+        """Whether any of the addresses responds by UDP within `timeout` seconds."""
         self._answered.clear()
         try:
             async with asyncio.timeout(timeout):

@@ -1,14 +1,13 @@
 """Calls over one long-lived stream to each peer that is called.
 
-A request of its own for each small call costs ten times what the call itself does. So calls go as
-frames over a WebSocket that the caller opens, and are answered on it in whatever order they end.
-The stream is opened with the first call, closed when none was made for a while, and given up when
-an answer is overdue while nothing at all arrives: after a partition a new connection is quicker
-than waiting for the old one. Long bodies go by requests of their own (see `service.py`), so that
-they delay no other call.
+An HTTP request for each small call would cost ten times as much as the call itself. So calls are
+frames on a WebSocket that the caller opens, and their responses return on it in any order. The
+stream is opened with the first call, closed when idle, and abandoned when a response is overdue and
+nothing else arrives either: after a partition a new connection is quicker than waiting for the old
+one. Long bodies use separate requests (see `service.py`), so that they delay no other call.
 
     request   number (8 bytes) | length of method (2) | method | body
-    answer    number (8 bytes) | outcome (1) | body
+    response  number (8 bytes) | outcome (1) | body
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ import aiohttp
 logger = logging.getLogger(__name__)
 
 PENDING_MAX = 4096
-"""Calls to one peer that may wait for their answers."""
+"""Maximum number of pending calls to one peer."""
 IDLE_S = 60.0
 """A stream without calls for that long is closed."""
 
@@ -43,7 +42,7 @@ class Outcome(enum.IntEnum):
     NOT_SERVED = 1
     """The peer has no such method; nothing was done."""
     FAILED = 2
-    """The handler had begun; how far it came is unknown."""
+    """The handler was started; how far it got is unknown."""
 
 
 def encode_request(number: int, method: str, body: bytes) -> bytes:
@@ -53,7 +52,7 @@ def encode_request(number: int, method: str, body: bytes) -> bytes:
 
 
 def decode_request(frame: bytes) -> tuple[int, str, bytes]:
-    """Number, method and body of a request; raises ValueError when the frame is none."""
+    """Number, method and body of a request; raises ValueError for a malformed frame."""
     try:
         number, length = _REQUEST.unpack_from(frame)
     except struct.error as error:
@@ -63,7 +62,7 @@ def decode_request(frame: bytes) -> tuple[int, str, bytes]:
 
 
 def encode_answer(number: int, outcome: Outcome, body: bytes) -> bytes:
-    """The frame of an answer."""
+    """The frame of a response."""
     return _ANSWER.pack(number, outcome) + body
 
 
@@ -78,7 +77,7 @@ class _Stream:
         self.task: asyncio.Task[None] | None = None
 
     def answer(self, frame: bytes) -> None:
-        """Give an answer to its caller, if that still waits."""
+        """Deliver a response to its caller, if that is still waiting."""
         self.heard_at = self._loop.time()
         if len(frame) < _ANSWER.size:
             return
@@ -102,7 +101,7 @@ class _Stream:
         for future in pending.values():
             if not future.done():
                 future.set_exception(ConnectionResetError(f"connection lost: {error}"))
-                future.exception()  # likewise
+                future.exception()  # its caller may be gone
 
 
 class Calls:
@@ -116,7 +115,7 @@ class Calls:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Calls can be made within."""
+        """Calls can be made while the block runs."""
         async with asyncio.TaskGroup() as self._tasks:
             try:
                 yield
@@ -127,7 +126,7 @@ class Calls:
                     stream.task.cancel()
 
     async def call(self, peer: str, method: str, body: bytes, timeout: float) -> bytes:
-        """The answer of a peer, within `timeout` seconds; raises like `Peers.call`."""
+        """The response of a peer, within `timeout` seconds; raises like `Peers.call`."""
         stream = self._streams.get(peer) or self._open(peer)
         if len(stream.pending) >= PENDING_MAX:
             raise ConnectionError(f"too many pending calls to {peer} (limit {PENDING_MAX})")
@@ -187,7 +186,7 @@ class Calls:
             stream.fail(error)
 
     async def _hear(self, stream: _Stream, socket: aiohttp.ClientWebSocketResponse) -> bool:
-        """Take one answer; False when the stream is at its end."""
+        """Receive one response; False when the stream has ended."""
         try:
             message = await socket.receive(IDLE_S)
         except TimeoutError:

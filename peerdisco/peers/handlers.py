@@ -18,16 +18,14 @@ class Handlers:
         self.pushes: dict[str, PushHandler] = {}
 
     def serve(self, method: str, handler: CallHandler) -> None:
-        """Answer `call`s of a method."""
         assert method not in self.calls, f"{method} already has a handler"
         self.calls[method] = handler
 
     def serve_fetch(self, method: str, handler: FetchHandler) -> None:
-        """Answer `fetch`es of a method with an async generator."""
+        """Serve `fetch`es of a method with an async generator."""
         assert method not in self.fetches, f"{method} already has a handler"
         self.fetches[method] = handler
 
     def serve_push(self, method: str, handler: PushHandler) -> None:
-        """Take `push`es of a method."""
         assert method not in self.pushes, f"{method} already has a handler"
         self.pushes[method] = handler

@@ -1,8 +1,8 @@
 """Links: one long-lived, ordered stream of frames to each peer that frames are sent to.
 
-A link is a WebSocket that the sender opens. It is kept as long as it works; when it breaks and the
-peer refuses a new one, the peer's process is most likely gone, and `link_lost` says so at once.
-Frames are dropped, never queued without bound: their sender (Raft) repeats what matters.
+A link is a WebSocket that the sender opens, and is kept as long as it works. If it breaks and the
+peer refuses a new one, the peer's process is most likely gone, and `link_lost` reports that at
+once. Queues are bounded and drop frames: their sender (Raft) retransmits what matters.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ QUEUED_FRAMES_MAX = 1024
 RETRY_FIRST_S = 0.01
 RETRY_LAST_S = 2.0
 LASTING_S = 1.0
-"""A link that lived this long was a good one; its successor is made without a pause."""
+"""A link that lasted this long was healthy, and is reopened without a pause."""
 CONNECT_TIMEOUT_S = 3.0
 RETRIES_MAX = 20
 """Attempts to reconnect after which a link is given up and its frames dropped."""
@@ -42,7 +42,7 @@ class Links:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Links are made, and frames flow, within."""
+        """Links are opened and frames are sent while the block runs."""
         async with asyncio.TaskGroup() as self._tasks:
             for peer in self._queues:
                 self._start(peer)
@@ -70,7 +70,7 @@ class Links:
             self._kept[peer] = self._tasks.create_task(self._keep(peer))
 
     async def _keep(self, peer: str) -> None:
-        """Keep one link up until it could not be made for a while."""
+        """Keep one link open, until reconnecting has failed RETRIES_MAX times."""
         queue, wait_s, failures = self._queues[peer], RETRY_FIRST_S, 0
         loop = asyncio.get_running_loop()
         while failures < RETRIES_MAX:
@@ -106,7 +106,7 @@ async def _pump(queue: asyncio.Queue[bytes], socket: aiohttp.ClientWebSocketResp
             await socket.close()
 
     async def watch() -> None:
-        with contextlib.suppress(ConnectionError):  # the peer was gone when its ping was answered
+        with contextlib.suppress(ConnectionError):  # the peer closed before our pong was sent
             while not socket.closed:
                 await socket.receive()
         sending.cancel()

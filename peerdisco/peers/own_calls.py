@@ -1,7 +1,7 @@
-"""Calls of a node to itself: no network, but the same promises.
+"""Calls of a node to itself: no network, but the same guarantees.
 
-What was begun runs to its end although the caller has given up, as it would on another node. A
-handler that ended half way would let go of its locks while its commit is still on the way.
+A handler runs to its end even if the caller has given up, as it would on another node. One that was
+cancelled halfway would release its locks while its commit is still in flight.
 """
 
 from __future__ import annotations
@@ -18,10 +18,9 @@ logger = logging.getLogger(__name__)
 
 
 class OwnCalls:
-    """Answers what this node asks itself."""
+    """Serves the calls of this node to itself."""
 
     def __init__(self, me: str, handlers: Handlers, failures: tuple[type[Exception], ...]) -> None:
-        """`failures`: see `Peers`."""
         self._me = me
         self._handlers = handlers
         self._failures = failures
@@ -30,7 +29,7 @@ class OwnCalls:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Calls are answered within; what still runs at the end is cancelled."""
+        """Serve calls while the block runs; those still running at its end are cancelled."""
         async with asyncio.TaskGroup() as self._tasks:
             try:
                 yield
@@ -40,7 +39,7 @@ class OwnCalls:
                     task.cancel()
 
     async def call(self, method: str, body: bytes, timeout: float) -> bytes:
-        """The answer, within `timeout` seconds; raises like `Peers.call`."""
+        """The response, within `timeout` seconds; raises like `Peers.call`."""
         handler = self._handlers.calls.get(method)
         if handler is None:
             raise ConnectionError(f"this node does not support {method}")
@@ -66,7 +65,7 @@ class OwnCalls:
         raise ConnectionResetError(f"{method}: {answer}") from answer
 
     async def _answer(self, method: str, handler: CallHandler, body: bytes) -> bytes | Exception:
-        """What the handler returns or raises: an error is its caller's, not the group's.
+        """What the handler returns or raises: an error belongs to the caller, not the task group.
 
         It is logged here, since the caller may be gone.
         """

@@ -27,7 +27,7 @@ PIECE_BYTES = 1 << 20
 WRITE_BYTES = 256 << 10
 LINK_HEARTBEAT_S = 10.0
 CALLS_HEARTBEAT_S = 90.0
-"""Longer than callers leave a stream idle: only one whose caller is gone is ever asked."""
+"""Longer than callers leave a stream idle, so only a stream whose caller is gone is pinged."""
 H = TypeVar("H")
 SENDER = web.RequestKey("sender", str)
 
@@ -43,8 +43,8 @@ def peer_app(
 ) -> web.Application:
     """The application behind the peer port.
 
-    `open_routes` are the only ones that a caller without proof of identity may reach. `failures`
-    are what handlers raise when something failed them that is no bug.
+    `open_routes` are the only ones that an unauthenticated caller may reach. `failures` are the
+    exceptions of handlers that are not bugs.
     """
     public = {route.path for route in open_routes if isinstance(route, web.RouteDef)}
 
@@ -61,7 +61,7 @@ def peer_app(
         try:
             return await handler(request)
         except (ConnectionResetError, asyncio.IncompleteReadError) as error:
-            # Who breaks off amid a question wants no answer, and it is no fault of this node.
+            # The caller aborted its request: it expects no response, and this node is not at fault.
             logger.info("request_truncated method=%s error=%r", request.path, error)
             return web.Response(status=400)
 
@@ -105,7 +105,7 @@ class _Server:
             await response.write_eof()
         except Exception as error:
             logger.info("fetch_aborted method=%s error=%r", request.path, error)
-            # A stream that ends early must not look complete: no last chunk, no tidy close.
+            # A truncated stream must not look complete: no last chunk, no orderly close.
             if request.transport is not None:
                 request.transport.abort()
         finally:
@@ -121,7 +121,7 @@ class _Server:
         return await self._answer(request, handler(request[SENDER], argument, _pieces(request)))
 
     async def _answer(self, request: web.Request, answer: Awaitable[bytes]) -> web.Response:
-        """The handler's answer; 503 when a disk or a third node failed it, which is no bug."""
+        """The handler's response; 503 if a disk or a third node failed, which is not a bug."""
         try:
             return web.Response(body=await answer)
         except self._failures as error:
@@ -129,7 +129,7 @@ class _Server:
             return web.Response(status=503)
 
     async def link(self, request: web.Request) -> web.StreamResponse:
-        """Frames, one after the other."""
+        """Receive the frames of a link, in order."""
 
         def take(frame: bytes) -> None:
             self._on_frame(request[SENDER], frame)
@@ -137,7 +137,7 @@ class _Server:
         return await self._listen(request, take, _socket(LINK_HEARTBEAT_S))
 
     async def calls(self, request: web.Request) -> web.StreamResponse:
-        """Calls, side by side; each is answered as soon as it is done."""
+        """Serve calls concurrently, and respond to each as soon as it is done."""
         running = 0
 
         async def answer(number: int, method: str, body: bytes) -> None:
@@ -162,7 +162,7 @@ class _Server:
             return await self._listen(request, take, socket)
 
     async def _outcome(self, method: str, sender: str, body: bytes) -> tuple[Outcome, bytes]:
-        """What a handler makes of a call."""
+        """The outcome of a call, and the body of its response."""
         handler = self._handlers.calls.get(method)
         if handler is None:
             return Outcome.NOT_SERVED, b""
@@ -180,10 +180,10 @@ class _Server:
         take: Callable[[bytes], None],
         socket: web.WebSocketResponse,
     ) -> web.StreamResponse:
-        """Take frames until the stream ends, or brings something that is none."""
+        """Receive frames until the stream ends or delivers a malformed one."""
         try:
             await socket.prepare(request)
-        except ConnectionError as error:  # the peer left before it had its stream
+        except ConnectionError as error:  # the peer left during the handshake
             logger.debug("stream_refused error=%r", error)
             return web.Response(status=503)
         self._streams.append(request)
@@ -196,7 +196,7 @@ class _Server:
         except ValueError as error:
             logger.warning("bad_frame peer=%s error=%s", request[SENDER], error)
             await socket.close()
-        except ConnectionError as error:  # it was gone when its ping was answered
+        except ConnectionError as error:  # the peer closed before our pong was sent
             logger.debug("stream_lost peer=%s error=%r", request[SENDER], error)
         finally:
             self._streams.remove(request)

@@ -32,15 +32,14 @@ from peerdisco_webui.http.listener import UNAUTHENTICATED, listening
 logger = logging.getLogger(__name__)
 
 FETCHES_PER_PEER_MAX = 64
-"""Further ones wait. Nothing else does: calls, links and pushes have connections of their own."""
+"""Further fetches wait. Calls, links and pushes do not: they have their own connections."""
 KEEP_ALIVE_S = 60.0
 STREAMED_BODY_BYTES_MAX = 256 << 10
-"""Bodies of calls that share a stream; longer ones would hold up those behind them."""
+"""Longer bodies do not share the stream of calls, since they would delay those behind them."""
 CLOSE_TIMEOUT_S = 1.0
-"""How long the end of a stream waits for the peer's goodbye."""
+"""How long closing a stream waits for the peer's close frame."""
 READ_AHEAD_BYTES = 512 << 10
-"""How much of a stream is received before its reader takes it; the library's 64 KiB would stop the
-socket all the time."""
+"""The read buffer of a stream; the library's 64 KiB would pause the socket all the time."""
 SHUTDOWN_TIMEOUT_S = 1.0
 UNUSED_HEADERS = ("Accept", "Accept-Encoding", "Content-Type", "User-Agent")
 """What the library adds to each request and no peer reads."""
@@ -49,8 +48,8 @@ UNUSED_HEADERS = ("Accept", "Accept-Encoding", "Content-Type", "User-Agent")
 class Peers:
     """Exchanges with other nodes over TCP.
 
-    Errors of `call`, `fetch` and `push` are OSErrors: ConnectionError says that the peer did not
-    take the request; TimeoutError and ConnectionResetError say that it is unknown.
+    Errors of `call`, `fetch` and `push` are OSErrors. ConnectionError means that the peer did not
+    accept the request; after TimeoutError and ConnectionResetError the outcome is unknown.
     """
 
     def __init__(
@@ -63,7 +62,7 @@ class Peers:
         *,
         failures: tuple[type[Exception], ...] = (OSError,),
     ) -> None:
-        """`failures`: what handlers raise when a disk or a third node failed them."""
+        """`failures` are the exceptions of handlers that are not bugs, such as a disk's."""
         self._me = me
         self._failures = failures
         self._security = security
@@ -78,22 +77,22 @@ class Peers:
         self._own_calls = OwnCalls(me, self._handlers, failures)
 
     def serve(self, method: str, handler: CallHandler) -> None:
-        """Answer calls of a method."""
+        """Serve calls of a method."""
         self._handlers.serve(method, handler)
 
     def serve_fetch(self, method: str, handler: FetchHandler) -> None:
-        """Answer fetches of a method."""
+        """Serve fetches of a method."""
         self._handlers.serve_fetch(method, handler)
 
     def serve_push(self, method: str, handler: PushHandler) -> None:
-        """Take pushes of a method."""
+        """Serve pushes of a method."""
         self._handlers.serve_push(method, handler)
 
     @contextlib.asynccontextmanager
     async def listening(
         self, hosts: str | None, port: int, open_routes: web.RouteTableDef
     ) -> AsyncIterator[None]:
-        """Accept peers on a port (all interfaces when `hosts` is None), and call out, within."""
+        """Accept and call peers while the block runs; on all interfaces if `hosts` is None."""
         app = peer_app(self._handlers, self._on_frame, self._security, open_routes, self._failures)
         runner = web.AppRunner(
             app,
@@ -129,7 +128,7 @@ class Peers:
     async def call_address(
         self, address: Address, method: str, body: bytes, *, timeout: float
     ) -> bytes:
-        """Like `call`, to whichever node of this cluster answers at an address."""
+        """Like `call`, to whichever node of this cluster listens at an address."""
         return await self._call(
             _base(address, self._context is not None), ANY_NODE, method, body, timeout
         )
@@ -164,7 +163,7 @@ class Peers:
     ) -> bytes:
         """Send a body and a stream, get a body; fails after `timeout` s without progress.
 
-        A stream whose size is told travels without chunk framing, which would copy every piece.
+        With a `size` the stream is sent without chunk framing, which would copy every piece.
         """
         if peer == self._me:
             return await self._handlers.pushes[method](self._me, body, source)
@@ -271,7 +270,7 @@ def _base(address: Address, secure: bool) -> str:
 
 def _refuse_failure(response: aiohttp.ClientResponse) -> None:
     if response.status >= 500:
-        # The handler had begun: how far it came is unknown.
+        # The handler was started: how far it got is unknown.
         raise ConnectionResetError(f"{response.url.path}: the peer returned HTTP {response.status}")
     if response.status != 200:
         raise ConnectionError(f"{response.url.path}: the peer returned HTTP {response.status}")
@@ -285,7 +284,7 @@ async def _pieces(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
 
 @contextlib.contextmanager
 def _as_os_errors() -> Iterator[None]:
-    """Turn the client library's errors into the operating system's words for them."""
+    """Convert the errors of the client library into OSErrors."""
     try:
         yield
     except aiohttp.ClientConnectorError as error:
@@ -296,7 +295,7 @@ def _as_os_errors() -> Iterator[None]:
     except TimeoutError as error:
         if str(error):
             raise
-        raise TimeoutError("no response in time") from error  # asyncio's own says nothing
+        raise TimeoutError("no response in time") from error  # asyncio's own has no message
     except OSError:
         raise
     except aiohttp.ClientError as error:

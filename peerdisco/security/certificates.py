@@ -1,4 +1,4 @@
-"""The cluster's certificate authority, which every node can be.
+"""The cluster's certificate authority; every node can act as it.
 
 The authority's key is derived from the cluster secret, so each node issues its own certificate.
 Certificates never expire, so a wrong clock disconnects no node; changing the secret revokes them.
@@ -34,7 +34,7 @@ ANY_NODE = "node.peerdisco"
 
 _EPOCH = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)
 _EPOCH_OF_BROWSERS = dt.datetime(2019, 1, 1, tzinfo=dt.UTC)
-"""Apple's refuse certificates issued after June 2019 that are valid for more than 825 days."""
+"""Apple's browsers reject certificates issued after June 2019 and valid for over 825 days."""
 _FOR_EVER = dt.datetime(9999, 12, 31, tzinfo=dt.UTC)
 _FINGERPRINT_BYTES = 15
 
@@ -61,7 +61,7 @@ def authority_certificate(secret: ClusterSecret) -> x509.Certificate:
 def node_certificate(
     secret: ClusterSecret, private_key: bytes, hosts: Sequence[str] = ()
 ) -> x509.Certificate:
-    """A node's own certificate, good for its id, for `ANY_NODE` and for the given hosts."""
+    """A node's own certificate, valid for its id, for `ANY_NODE` and for the given hosts."""
     authority = authority_certificate(secret)
     public_key = Ed25519PrivateKey.from_private_bytes(private_key).public_key()
     node = public_node_id(public_key)

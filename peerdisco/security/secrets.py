@@ -85,7 +85,7 @@ def node_id_of_private(private_key: bytes) -> str:
 
 
 def browser_key(private_key: bytes) -> ec.EllipticCurvePrivateKey:
-    """The key that a node shows to browsers, which know nothing of Ed25519.
+    """The key that a node presents to browsers, which do not support Ed25519.
 
     It comes from the node's own key, and so stays the same over restarts.
     """

@@ -1,4 +1,4 @@
-"""The strings that people paste: join tokens and client strings.
+"""The strings that users paste: join tokens and client strings.
 
 A join token is `pd1.<authority fingerprint>.<grant>@host[:port][,host...]`; a client string is
 `pdc1.<authority fingerprint>.<grant>@host:port[,host...]`. The grant is an expiry signed with a
@@ -28,7 +28,7 @@ _TOKEN = re.compile(r"(pdc?1)\.([a-z2-7]{24})\.([A-Za-z0-9_-]+)@(.+)")
 
 
 class BadToken(ValueError):
-    """A token that is not one, or no longer one; says which part is wrong."""
+    """A malformed or expired token; the message says which part is wrong."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class Token:
     addresses: tuple[Address, ...]
 
     def __str__(self) -> str:
-        """The string that a person pastes."""
+        """The string that a user pastes."""
         hosts = ",".join(format_address(address) for address in self.addresses)
         return f"{self.prefix}.{self.fingerprint}.{self.grant}@{hosts}"
 
@@ -82,7 +82,7 @@ def make_grant(secret: ClusterSecret, purpose: str, expires_at: float, nonce: by
 
 
 def check_grant(secret: ClusterSecret, purpose: str, grant: str, now: float) -> None:
-    """Raises BadToken unless this cluster signed the grant for this purpose and it still holds."""
+    """Raises BadToken unless this cluster signed the grant for this purpose and it is unexpired."""
     try:
         raw = base64.urlsafe_b64decode(grant + "=" * (-len(grant) % 4))
     except ValueError:

@@ -1,1 +1,1 @@
-"""The status that nodes report to each other, and what can be promised from it."""
+"""The status that nodes report to each other, and the guarantees that follow from it."""

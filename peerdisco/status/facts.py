@@ -13,25 +13,24 @@ LAYOUT_KEY = "layout"
 CLOCK_KEY = "clock"
 
 FACTS_MAX = 4096
-"""Facts that are remembered decoded."""
+"""The size of the cache of decoded facts."""
 
 
 class NodeFacts(Message, frozen=True, array_like=True):
     """What hardly ever changes while a node runs.
 
     Attributes:
-        name: For people.
-        version: Of the software.
+        name: The display name.
         python: The `major.minor` that its workers run.
         http: Where clients reach it, `host:port`.
         slots: Tasks that it runs at the same time.
         stores: Whether it offers its disk.
-        zone: What fails together with it; empty when unknown.
+        zone: Its failure domain; empty if unknown.
         capacity: Share of the data.
         total_bytes: Size of the file system under its data.
         wire: The lowest and the highest wire version that it supports; see `wire_versions.py`.
-        left_open: Whether all users of its machine get in since an earlier release, undecided.
-        trusts_network: Whether it answers Disco's programs on other machines.
+        left_open: Whether it still admits all local users, as an earlier release did.
+        trusts_network: Whether it serves Disco's clients on other machines.
     """
 
     name: str = ""
@@ -49,24 +48,23 @@ class NodeFacts(Message, frozen=True, array_like=True):
 
 
 class NodeLoad(Message, frozen=True, array_like=True):
-    """What changes: how busy the node is and how full, and what it lacks; see `load.py`.
+    """What changes: how busy and how full the node is, and its pending work; see `load.py`.
 
     Attributes:
-        slots_busy: Tasks that run there.
         free_bytes: Free space under its data.
         space: What the storage does about that: `ok`, `low` or `read-only`.
         rebuild_bytes: What it has to send to other nodes, so that all blobs have their copies.
         rebuild_s: How long that takes at the present speed; -1 while it is unknown.
-        since: The epoch of the placement for which it has looked through all its files; -1 from a
-            version that reports neither this nor what follows.
-        copies: How many nodes have the rarest of its files that lack a majority of their copies; 0
-            when none does.
-        spare: How many more voters the weakest Raft groups that it answers for can lose; -1 when
-            they have lost their majority.
-        groups: Some of those, if they can lose fewer than the files.
-        safe_s: How long it takes until nothing of that is lacking; -1 while it is unknown.
-        ended: How many attempts have succeeded there, failed in a way that may pass, and failed for
-            good since its start; only in a `NodeUse`.
+        since: The epoch of the placement for which it has scanned all its files; -1 from a version
+            that reports neither this nor the following fields.
+        copies: The fewest copies of any of its files that lacks a majority of its copies; 0 if none
+            does.
+        spare: How many more voters the weakest of its Raft groups can lose; -1 if they have lost
+            their majority.
+        groups: Some of those groups, if they can lose fewer nodes than the files can.
+        safe_s: How long all that pending work takes; -1 while it is unknown.
+        ended: How many attempts have succeeded, failed transiently and failed permanently there
+            since its start; only in a `NodeUse`.
     """
 
     slots_busy: int = 0
@@ -83,9 +81,9 @@ class NodeLoad(Message, frozen=True, array_like=True):
 
 
 class NodeUse(Message, frozen=True, array_like=True):
-    """The part of a load that changes all the time, as a node answers it when it is asked.
+    """The part of a load that changes all the time; a node sends it on request.
 
-    Attributes: see `NodeLoad`.
+    The fields are those of `NodeLoad`.
     """
 
     slots_busy: int = 0
@@ -99,13 +97,13 @@ class NodeClock(Message, frozen=True, array_like=True):
     """The report of a node whose clock is off, or was; see `clocks.py`.
 
     Attributes:
-        ahead_s: Of most others; negative when it is behind them.
+        ahead_s: How far it is ahead of most other clocks; negative if it is behind.
     """
 
     ahead_s: int = 0
 
 
-@functools.lru_cache(FACTS_MAX)  # they seldom change, and are looked at all the time
+@functools.lru_cache(FACTS_MAX)  # they seldom change, and are read all the time
 def facts_of(value: bytes | None) -> NodeFacts:
     """The facts in a metadata value; empty ones when there are none or they are not understood."""
     try:
@@ -120,7 +118,7 @@ def name_of(member: Member) -> str:
 
 
 def load_of(value: bytes | None) -> NodeLoad:
-    """The load in a metadata value, likewise."""
+    """The load in a metadata value; the defaults if there is none or it is not understood."""
     try:
         return decode(value, NodeLoad) if value else NodeLoad()
     except BadMessage:
@@ -128,7 +126,7 @@ def load_of(value: bytes | None) -> NodeLoad:
 
 
 def clock_of(value: bytes | None) -> NodeClock:
-    """The clock in a metadata value, likewise."""
+    """The clock in a metadata value; the defaults if there is none or it is not understood."""
     try:
         return decode(value, NodeClock) if value else NodeClock()
     except BadMessage:

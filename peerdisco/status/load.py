@@ -1,7 +1,7 @@
-"""What a node reports about itself: what it lacks, by gossip; how busy it is, on request.
+"""What a node reports about itself: its pending work by gossip, how busy it is on request.
 
-What `promise.py` needs goes through gossip, since every node must know it at any time. How many
-tasks run changes every second: in a large cluster that would fill the channel, so nodes ask for it
+What `safety.py` needs goes through gossip, since every node must know it at any time. The number of
+running tasks changes every second, which would flood gossip in a large cluster, so nodes request it
 when a user looks at the cluster.
 """
 
@@ -22,17 +22,17 @@ from peerdisco_dht import Condition, Layout, Storage
 from peerdisco_gossip import Member, Membership, MemberState
 
 CHANNEL = 4
-"""Of the datagrams. An empty one asks, the answer is a `NodeUse`."""
+"""The datagram channel. An empty datagram is a request; the response is a `NodeUse`."""
 INTERVAL_S = 2.0
-"""How often a node looks at itself, and may be asked by another one."""
+"""How often a node measures its load, and may be polled by another one."""
 ANSWER_S = 0.3
-"""Who looks at the cluster waits no longer for the answers of all nodes."""
+"""How long a status request waits for the responses of all nodes."""
 FREE_BYTES_STEP = 64 << 20
 REBUILD_BYTES_STEP = 1 << 20
 SECONDS_STEP = 5
 GROUPS_MAX = 3
 GROUPS_CHARACTERS_MAX = 100
-"""Names of groups that are reported beside the first: gossip carries half a kilobyte at most."""
+"""Total length of the group names after the first: a gossip value has half a kilobyte at most."""
 
 Weakest = tuple[int, Sequence[str]]
 """How many more voters the weakest groups of a node can lose, -1 when they have lost their
@@ -47,7 +47,7 @@ class Runner(Protocol):
         """How many attempts have ended so far, as in `NodeUse`."""
 
     def running(self) -> Sequence[object]:
-        """Those that run now."""
+        """The running attempts."""
 
 
 class Datagrams(Protocol):
@@ -61,7 +61,7 @@ class Datagrams(Protocol):
 
 
 class Answer(NamedTuple):
-    """What a node answered, and what it had announced by then; it may announce newer figures."""
+    """A node's response, and what it had announced by then; it may announce newer figures."""
 
     use: NodeUse
     announced: bytes | None
@@ -87,7 +87,7 @@ class Loads:
         self._weakest = weakest
         self._asked_at = -math.inf
         self._silent: dict[str, bytes | None] = {}
-        """Nodes that were asked and have not answered, with what they had announced."""
+        """Polled nodes that have not responded, with what they had announced."""
         self._all_answered = asyncio.Event()
         self._answers = {me: Answer(NodeUse(), None)}
         self.members, self.subscribe = membership.members, membership.subscribe
@@ -123,7 +123,7 @@ class Loads:
                     await health.news.wait()
 
     def of(self, member: Member) -> NodeLoad:
-        """The latest that is known of a member, from its last answer or from gossip."""
+        """The latest known load of a member, from its last response or from gossip."""
         announced, answer = member.metadata.get(LOAD_KEY), self._answers.get(member.id)
         load = load_of(announced)
         if answer is None:
@@ -133,7 +133,7 @@ class Loads:
         return replace(load, **asdict(answer.use))
 
     async def refresh(self) -> None:
-        """Ask all nodes that answer, unless that was done a moment ago."""
+        """Poll all living nodes, unless that was done within INTERVAL_S."""
         now = asyncio.get_running_loop().time()
         if now >= self._asked_at + INTERVAL_S:
             self._asked_at = now
@@ -172,7 +172,7 @@ class Loads:
 
 
 def news_in(load: NodeLoad) -> NodeLoad:
-    """What all nodes must know of a load without a request; of the free space the magnitude."""
+    """The part of a load whose changes are gossiped; of the free space only the magnitude."""
     magnitude = load.free_bytes.bit_length()
     return replace(load, slots_busy=0, free_bytes=magnitude, rebuild_bytes=0, rebuild_s=0)
 
@@ -210,7 +210,7 @@ def _in_steps(seconds: float) -> int:
 
 
 def _roughly(seconds: float) -> int:
-    """Steps that grow with the time, so that a long repair is not news every few seconds."""
+    """Round to one digit, so that a long repair is not announced again every few seconds."""
     return int(float(f"{_in_steps(seconds):.1g}"))
 
 

@@ -3,10 +3,10 @@
 Each node keeps its own pause on its disk, so that it holds across restarts, and announces it in its
 gossip metadata, so that all nodes know of it. Any node forwards the request of an operator.
 
-A node also pauses itself when it fails the tasks of many jobs. The proof of a fault is that a task
-failed here and succeeded elsewhere, which the job's coordinator reports; a failure of the user's
-code, or of a server that all nodes need, proves nothing. As a fault of all machines must not stop
-the cluster, only a third of the living nodes may pause themselves; the others resume.
+A node also pauses itself when it fails the tasks of many jobs. A fault is a task that failed here
+and succeeded elsewhere, which the job's coordinator reports; a failure of the user's code, or of a
+server that all nodes need, does not count. Since a fault of all machines must not stop the cluster,
+only a third of the living nodes may pause themselves; the others resume.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ CHECK_INTERVAL_S = 2.0
 REASON_BYTES_MAX = 300
 """It has to fit into a metadata value of gossip."""
 FAULTY_JOBS = 5
-"""So many jobs in a row must have had faults here..."""
+"""A node pauses itself after faults in this many consecutive jobs..."""
 FAULTS_SPAN_S = 60.0
 """...over at least this time, since a disk may be full for a moment..."""
 FAULTS_S = 600.0
 """...and at most this time."""
 FAULTY_SHARE = 3
-"""One of so many living nodes may pause itself."""
+"""At most one in this many living nodes may pause itself."""
 PAUSES_CACHED_MAX = 4096
 
 
@@ -50,7 +50,7 @@ class Pause(Message, frozen=True, array_like=True):
     """Why and since when a node gets no new tasks.
 
     Attributes:
-        reason: For people.
+        reason: Shown to operators.
         at: Wall time.
         is_own: Whether the node paused itself.
     """
@@ -67,7 +67,7 @@ class Order(Message, frozen=True, array_like=True):
 
 
 class Fault(Message, frozen=True, array_like=True):
-    """Tells a node that a task of this job failed there and succeeded elsewhere."""
+    """Notifies a node that a task of this job failed there and succeeded elsewhere."""
 
     job: str
 
@@ -94,7 +94,7 @@ class Pauses:
         self._wall_time = wall_time
         self._callbacks: list[Callable[[], None]] = []
         self._faults: dict[str, float] = {}
-        """The jobs that had one since the last task that succeeded here, and when."""
+        """The jobs with a fault since the last task that succeeded here, and its time."""
         self._saving = asyncio.Lock()
         self.own: Pause | None = None
         peers.serve(PAUSE_METHOD, self._on_order)
@@ -129,7 +129,7 @@ class Pauses:
         self._faults.clear()
 
     async def order(self, node: str, reason: str) -> None:
-        """Pause a node, or resume it without a reason; returns when this node knows of it.
+        """Pause a node, or resume it without a reason; returns when gossip has confirmed it.
 
         Raises OSError: the node did not respond, or cannot save it.
         """
@@ -171,11 +171,11 @@ class Pauses:
             logger.warning("pause_not_saved path=%s error=%s", PATH, error)
 
     async def _change(self, pause: Pause | None) -> None:
-        """Pause or resume at once, and save that. Raises OSError when it will not last."""
+        """Pause or resume at once, and save that. Raises OSError if it cannot be saved."""
         if pause is None and self.own is None:
             return
         self._become(pause)
-        async with self._saving:  # of several changes at once, the last one stays
+        async with self._saving:  # of concurrent changes, the last one wins
             if self.own is None:
                 await self._disk.remove(PATH)
             else:
@@ -188,7 +188,7 @@ class Pauses:
             callback()
 
     def _may_stay(self, mine: Pause) -> bool:
-        """Whether this node is among the few that may pause themselves, the first ones."""
+        """Whether this node is among the earliest ones, which may keep their own pause."""
         living = [
             member
             for member in self._membership.members()
@@ -204,7 +204,7 @@ class Pauses:
 
 
 async def gossiped(is_known: Callable[[], bool]) -> None:
-    """Wait a moment, at most, until gossip confirms a change that this node has forwarded."""
+    """Wait up to GOSSIP_TIMEOUT_S until gossip confirms a change that this node forwarded."""
     deadline = asyncio.get_running_loop().time() + GOSSIP_TIMEOUT_S
     while not is_known():
         if asyncio.get_running_loop().time() >= deadline:
@@ -217,11 +217,11 @@ def pause_of(member: Member) -> Pause | None:
     return _decoded(member.metadata.get(PAUSE_KEY, b""))
 
 
-@functools.lru_cache(PAUSES_CACHED_MAX)  # they are looked at all the time
+@functools.lru_cache(PAUSES_CACHED_MAX)  # they are read all the time
 def _decoded(value: bytes) -> Pause | None:
     try:
         return decode(value, Pause) if value else None
-    except BadMessage:  # of a later version: it is paused, whatever else that says
+    except BadMessage:  # from a later version: the node is paused all the same
         return Pause("for a reason that this version cannot read", 0.0)
 
 

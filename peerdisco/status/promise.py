@@ -1,8 +1,8 @@
-"""What has yet to hold before a machine may be lost, from the reports of all living nodes: pure.
+"""What must finish before a machine can safely be lost, from the living nodes' reports. Pure.
 
-Each node reports in gossip what it lacks (`load.py`), and for which placement that holds. So old
-reports do not count after a change of the layout; and what a node has not reported, or an older
-version cannot report, is not promised.
+Each node reports its pending work in gossip (`load.py`), with the placement that it refers to, so
+old reports do not count after a change of the layout. What a node has not reported, or an older
+version cannot report, is not guaranteed.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from peerdisco_webui.present import few
 from peerdisco_webui.rest.messages import Lack
 
 SETTLE_S = 4.0
-"""So long after a node came or went, some may not have told yet what follows from that."""
+"""For this time after a node joined or left, some nodes may not have reported the effects."""
 UNTOLD = -1
 """The `since` of a node whose version does not report it."""
 
@@ -25,10 +25,7 @@ UNTOLD = -1
 def lacking(layout: Layout, living: Sequence[Member], quiet_s: float) -> tuple[Lack, ...]:
     """What keeps the cluster from losing as many nodes as its copies allow, the worst first.
 
-    Args:
-        layout: As this node knows it.
-        living: The members that answer.
-        quiet_s: How long ago a node last joined or left.
+    `quiet_s` is the time since a node last joined or left.
     """
     lacks = [*_untold(living), *_unsettled(layout, _loads(living))]
     if quiet_s < SETTLE_S:
@@ -52,7 +49,7 @@ def standing_still(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
 
 
 def fewest_copies(living: Sequence[Member]) -> int:
-    """Number of nodes with the rarest file that one reports; -1 when none is rare."""
+    """The fewest copies of any under-replicated file; -1 if there is none."""
     return min((load.copies for load in _loads(living).values() if load.copies), default=-1)
 
 
@@ -100,6 +97,6 @@ def _groups(loads: Iterable[NodeLoad]) -> tuple[str, ...]:
 
 
 def _longest(loads: Iterable[NodeLoad]) -> int:
-    """How long all of them need; -1 when one does not know."""
+    """The longest remaining time of these nodes; -1 if one of them does not know."""
     times = [load.safe_s for load in loads if load.since != UNTOLD]
     return -1 if min(times, default=-1) < 0 else max(times)

@@ -1,4 +1,4 @@
-"""Tags that asked for one copy, which the verdict on a cluster must leave out of its promise.
+"""Tags that asked for one copy, which the verdict on a cluster excludes from its guarantee.
 
 Each node announces a few of those whose registers it has a replica of.
 """

@@ -1,7 +1,7 @@
-"""Another number of slots for a node that runs, as Disco's table of nodes sets it.
+"""Changes the number of slots of a running node, as Disco's table of nodes does.
 
-The node keeps the number on its disk, like a pause (`pauses.py`), together with the one that it was
-started with: a start with yet another one is the newer wish. Others see it among the node's facts.
+The node saves the number on its disk, like a pause (`pauses.py`), together with the one that it was
+started with: a start with a different one takes precedence. Other nodes see it in the node's facts.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ SLOTS_MAX = 1024
 
 
 class Order(Message, frozen=True, array_like=True):
-    """Asks a node to run so many tasks at once."""
+    """Asks a node to change its number of slots."""
 
     slots: int
 
 
 class Kept(Message, frozen=True, array_like=True):
-    """The slots of a node for as long as it is started with the same number."""
+    """A saved number of slots, valid while the node is started with the same number."""
 
     slots: int
     started_with: int
@@ -75,7 +75,7 @@ class Slots:
             await self._disk.remove(PATH)
 
     async def order(self, node: str, slots: int) -> None:
-        """Set the slots of a node; returns when this node knows of it.
+        """Set the slots of a node; returns when gossip has confirmed it.
 
         Raises OSError: the node did not respond, is of an earlier release, or cannot save it.
         """
@@ -90,7 +90,7 @@ class Slots:
         slots = decode(body, Order).slots
         if not 1 <= slots <= SLOTS_MAX:
             raise BadMessage(f"a node has 1 to {SLOTS_MAX} slots; got {slots}")
-        async with self._saving:  # of several changes at once, the last one stays
+        async with self._saving:  # of concurrent changes, the last one wins
             await self._disk.write(PATH, encode(Kept(slots, self._started_with)))
             await self._become(slots)
         return b""

@@ -1,9 +1,8 @@
 """The REST interface and the pages that any node serves.
 
-`make_app` in `app.py` composes both over the Protocols of `ports.py`; a node hands those in. This
-package knows nothing of gossip, storage or jobs, and imports no other component. Its JSON types in
-`rest/` are what clients decode; importing them loads no web server, so the names below are
-looked up when they are used.
+`make_app` in `app.py` builds both on the Protocols of `ports.py`, which a node implements. This
+package knows nothing of gossip, storage or jobs, and imports only the common package. Clients
+import `rest/`, which must not load a web server, so the names below are imported lazily.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ _MODULES = {"make_app": "app", "serving": "app", "Logins": "logins"}
 if not TYPE_CHECKING:  # so that a type checker finds wrong names
 
     def __getattr__(name: str) -> object:
-        """Import a public name when it is first asked for."""
+        """Import a public name on first use."""
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         module = _MODULES.get(name, "http.security")

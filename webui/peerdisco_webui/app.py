@@ -43,10 +43,10 @@ from peerdisco_webui.rest.errors import (
 CLUSTER_HEADER = "X-Peerdisco-Cluster"
 """Names the cluster in authorized responses, so that clients detect a node of another one."""
 READ_AHEAD_BYTES = 512 << 10
-"""How much of an upload is received before it is taken; less would stop the socket all the time."""
+"""The read buffer of an upload; a smaller one would pause the socket all the time."""
 
 IDLE_S = 75.0
-"""A connection without a request, or with the beginning of one, is closed after this time."""
+"""A connection without a complete request is closed after this time."""
 STOP_TIMEOUT_S = 1.0
 """How long running requests may take to end when the listener closes: long polls are cut off."""
 
@@ -73,13 +73,13 @@ def make_app(
 
     Args:
         views: What the pages show.
-        api: Further routes.
-        services: What they need to run while the application serves.
-        wall_time: Seconds since the epoch.
-        hosts: By which names, beside loopback, clients reach the node; more may come.
-        authorize: Tells a caller's access; the default is for loopback only.
-        logins: Lets people in by links; without it they need a token like programs.
-        serves: Which paths there are.
+        api: The routes of REST.
+        services: Background work that runs while the application serves.
+        wall_time: Returns the seconds since the epoch.
+        hosts: Names, besides loopback, by which clients reach the node; the collection may grow.
+        authorize: Determines a caller's access; the default is for loopback only.
+        logins: Issues login links; without it browsers need a token, like programs.
+        serves: Selects the paths to serve.
     """
     pages = Pages(views, wall_time)
     every = (
@@ -106,7 +106,7 @@ def make_app(
 
 
 def page_routes(pages: Pages) -> tuple[Route, ...]:
-    """What people read."""
+    """The routes of pages and static files."""
     return (
         Route("GET", "/static/{name}", pages.static, Access.PUBLIC),
         Route("GET", "/favicon.ico", pages.favicon, Access.PUBLIC),
@@ -120,7 +120,7 @@ def page_routes(pages: Pages) -> tuple[Route, ...]:
 
 
 def login_routes(logins: Logins, pages: Pages) -> tuple[Route, ...]:
-    """How a person gets in."""
+    """The routes for logging in with a browser."""
     return (
         Route("GET", "/login", pages.login, Access.PUBLIC),
         Route("POST", "/api/v1/login", logins.redeem, Access.PUBLIC),
@@ -165,7 +165,7 @@ async def _isolate(_: web.Request, response: web.StreamResponse) -> None:
 
 
 async def _close_after_disco(request: web.Request, response: web.StreamResponse) -> None:
-    """End the connection with the answer, as Disco did: some of its programs read until the end."""
+    """Close the connection after the response, as Disco did: some clients read until EOF."""
     if is_discos(request.path):
         response.headers[hdrs.CONNECTION] = "close"
         response.force_close()
@@ -205,7 +205,7 @@ def _gatekeeper(
 
 
 def _needed(request: web.Request, access: dict[tuple[str, str], Access]) -> Access | None:
-    """What the matched route asks for; None when none matched."""
+    """The access that the matched route requires; None if no route matched."""
     resource = request.match_info.route.resource
     if resource is None:
         return None

@@ -1,6 +1,6 @@
 """Templates and static files, read from the package once per node.
 
-Jinja2 is imported when the first page is drawn: a node that serves only its API never pays for it.
+Jinja2 is imported when the first page is rendered, so a node that serves only REST never loads it.
 Every value is escaped unless a template says otherwise, and no template does.
 """
 
@@ -30,7 +30,7 @@ class StaticFile:
 
 
 class Assets:
-    """What the pages are made of."""
+    """The templates and static files of the pages."""
 
     @cached_property
     def static(self) -> dict[str, StaticFile]:
@@ -42,7 +42,7 @@ class Assets:
 
     @cached_property
     def revision(self) -> str:
-        """Changes with any static file, so that browsers may keep them for ever."""
+        """Changes with any static file, so that browsers can cache them indefinitely."""
         return _digest("".join(self.static[name].etag for name in sorted(self.static)))[:12]
 
     def render(self, template: str, **context: object) -> str:

@@ -1,7 +1,7 @@
 """Errors in Disco's format: a status code and a line of text.
 
 Errors that Disco had keep its text, since programs show and compare it; others have the status and
-the message of `errors.py`.
+the message of `rest/errors.py`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from peerdisco_webui.rest.errors import (
 
 
 class Refused(ApiError):
-    """An answer in Disco's words."""
+    """An error with Disco's status and text."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -32,7 +32,7 @@ class Refused(ApiError):
 
 
 def in_discos_words(error: ApiError) -> web.Response:
-    """The answer to one of Disco's programs. It sends again what got a 503, and nothing else."""
+    """An error as a response for Disco's clients, which retry after a 503 and nothing else."""
     status, text, headers = error.status, error.detail, {"Cache-Control": "no-store"}
     if isinstance(error, TagTokenNeeded):
         text = "Incorrect or missing token."
@@ -50,7 +50,7 @@ def in_discos_words(error: ApiError) -> web.Response:
 
 @contextmanager
 def existing_tag() -> Iterator[None]:
-    """Around what needs a tag that exists."""
+    """Convert NotFound into Disco's error for a missing tag."""
     try:
         yield
     except NotFound:

@@ -1,8 +1,8 @@
-"""How a person logs in: a link that works once, for which a browser gets a session.
+"""Browser logins: a single-use link, which a browser exchanges for a session.
 
 The link's token is after `#`, where neither logs nor other sites see it; `static/login.js`
 takes it from there. The session is a token like those of programs, in a cookie for half a day.
-A link works at the node that made it and nowhere else: so it works once without asking anybody.
+A link works only at the node that made it, so single use needs no coordination.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from peerdisco_webui.rest.messages import LoginLink
 
 LINK_LIFE_S = 600.0
 LINKS_MAX = 1000
-"""Links that are remembered, used ones too; the oldest are forgotten first."""
+"""Maximum of remembered links, used ones included; the oldest are dropped first."""
 SESSION_LIFE_S = 12 * 3600.0
 _TOKEN_BYTES = 18
 
@@ -32,13 +32,13 @@ class _Link:
 
 
 class Logins:
-    """The links that this node made, and the handlers about them.
+    """The login links of this node, and their handlers.
 
     Args:
-        address: Where a browser finds this node, with a slash at the end.
+        address: The node's URL for browsers, with a trailing slash.
         make_token: Makes a token for this API that is valid for the given seconds.
-        entropy: That many random bytes.
-        now: Seconds of a clock that never jumps.
+        entropy: Returns the given number of random bytes.
+        now: A monotonic clock, in seconds.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class Logins:
         self._links: dict[str, _Link] = {}
 
     async def create(self, request: web.Request) -> web.Response:
-        """A fresh link."""
+        """Create a link."""
         del request
         token = base64.urlsafe_b64encode(self._entropy(_TOKEN_BYTES)).decode()
         self._links[token] = _Link(self._now())
@@ -64,7 +64,7 @@ class Logins:
         return json_response(LoginLink(link=f"{self._address()}login#{token}"))
 
     async def redeem(self, request: web.Request) -> web.Response:
-        """Exchange a link's token, sent as any other, for a session."""
+        """Exchange a link's token, which is sent like any other token, for a session."""
         self._use(token_of(request))
         response = web.Response(status=204, headers={"Cache-Control": "no-store"})
         response.set_cookie(

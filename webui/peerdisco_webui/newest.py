@@ -1,7 +1,7 @@
-"""The newest jobs for the first page, which answers at once even when most of the cluster is gone.
+"""The newest jobs for the front page, which loads quickly even when most nodes are down.
 
-A list of jobs waits for nodes that do not answer. It is made beside the pages that show it: one
-that comes too late for its page is what the next one shows.
+Listing jobs waits for nodes that do not respond, so it runs in the background. A list that arrives
+too late for one page is shown by the next.
 """
 
 from __future__ import annotations
@@ -18,17 +18,16 @@ from peerdisco_webui.rest.jobs import JobSummary
 
 SHOWN_MAX = 12
 PATIENCE_S = 0.5
-"""So long a page waits before it shows what was known before."""
+"""How long the front page waits before it shows the previous list."""
 
 
 @dataclass(frozen=True, slots=True)
 class Newest:
-    """What is known of the newest jobs.
+    """The latest known list of the newest jobs.
 
     Attributes:
-        jobs: Newest first.
         more: Whether there are older ones.
-        incomplete: Whether some may be lacking, or may have changed.
+        incomplete: Whether some may be missing or outdated.
     """
 
     jobs: Sequence[JobSummary] = ()
@@ -37,7 +36,7 @@ class Newest:
 
 
 class NewestJobs:
-    """Asks for them, once at a time however many look."""
+    """Fetches the newest jobs; concurrent pages share one request."""
 
     def __init__(self, jobs: Jobs, progress: Progress) -> None:
         self._jobs = jobs
@@ -47,14 +46,14 @@ class NewestJobs:
         self._known = Newest()
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
-        """The time in which there are pages."""
+        """Run the background requests while the application serves."""
         async with asyncio.TaskGroup() as self._group:
             yield
             if self._asking is not None:
                 self._asking.cancel()
 
     async def get(self) -> Newest:
-        """The current jobs; the last known ones if the cluster is slow. Raises like the request."""
+        """The current jobs, or the last known ones if the cluster is slow. Raises like `list`."""
         assert self._group is not None, "requests come while the application serves"
         asking = self._asking
         if asking is None or asking.done():
@@ -70,7 +69,7 @@ class NewestJobs:
         try:
             page = await self._jobs.list(prefix="", after="", limit=SHOWN_MAX)
             jobs = await self._progress.of(page.jobs)
-        except Exception as error:  # for the page that waits; the next one asks again
+        except Exception as error:  # raised in the waiting page; the next page retries
             return error
         self._known = Newest(jobs, bool(page.next), page.incomplete)
         return None

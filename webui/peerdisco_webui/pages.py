@@ -1,4 +1,4 @@
-"""The pages, drawn on the server; `static/live.js` exchanges their live parts every two seconds.
+"""The pages, rendered on the server; `static/live.js` refreshes them every two seconds.
 
 Without JavaScript a reload does the same. The REST API has everything that they show.
 """
@@ -30,10 +30,10 @@ URLS_PER_PAGE = 200
 EVENTS_SHOWN = 100
 TASKS_PER_PAGE = 100
 TIMELINE_PATIENCE_S = 1.5
-"""So long the page of a job waits for its timeline, which it can do without."""
+"""How long a job's page waits for the timeline before it is rendered without one."""
 
 JOBS_TAGS = ("disco:input", "disco:job:~")
-"""Between these are the tags of what jobs read and made: more than all that people name."""
+"""The range of names of jobs' own tags, which usually outnumber those of users."""
 
 PAGE_HEADERS = {
     "Content-Security-Policy": (
@@ -49,12 +49,7 @@ PAGE_HEADERS = {
 
 
 class Pages:
-    """Handlers that answer with HTML.
-
-    Args:
-        views: What is shown.
-        wall_time: Seconds since the epoch, for "how long has it been running".
-    """
+    """The handlers that respond with HTML."""
 
     def __init__(self, views: Views, wall_time: Callable[[], float]) -> None:
         self._views = views
@@ -70,7 +65,7 @@ class Pages:
         return self._page(request, "cluster.html", newest=await self.newest.get())
 
     async def jobs(self, request: web.Request) -> web.Response:
-        """All jobs, newest first, filtered by the beginning of the name."""
+        """All jobs, newest first, filtered by a prefix."""
         prefix = request.query.get("prefix", "")
         page = await self._views.jobs.list(
             prefix=prefix, after=request.query.get("after", ""), limit=JOBS_PER_PAGE
@@ -102,7 +97,7 @@ class Pages:
         )
 
     async def _times(self, job: str) -> JobTimeline | None:
-        """When the job did what; None if that is not to be had soon."""
+        """The job's timeline; None if it is not available in time."""
         try:
             async with asyncio.timeout(TIMELINE_PATIENCE_S):
                 return await self._views.tasks.timeline(job)
@@ -154,7 +149,7 @@ class Pages:
         return self._login(request, 200)
 
     def login_needed(self, request: web.Request) -> web.Response:
-        """The same, for a request without a login."""
+        """The login page with status 401, for a request without a session."""
         response = self._login(request, 401)
         response.headers[hdrs.WWW_AUTHENTICATE] = BROWSER_CHALLENGE
         return response
@@ -164,7 +159,7 @@ class Pages:
         return self._html(self._assets.render("login.html", is_local=is_local), status)
 
     async def static(self, request: web.Request) -> web.Response:
-        """Style, script and icon; their address changes with their content."""
+        """A style sheet, script or icon; its URL changes with its content."""
         file = self._assets.static.get(request.match_info["name"])
         if file is None:
             raise NotFound("file not found")

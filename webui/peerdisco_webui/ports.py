@@ -1,8 +1,8 @@
 """The interface that the pages need from a node.
 
-A node hands in one value of each Protocol. Everything that can fail raises an `ApiError` of
-`errors.py`, or OSError for "not at the moment". `status` and `members` are local snapshots and
-cost no message; everything else may ask other nodes and bounds its own waiting.
+A node passes in one value of each Protocol. Everything that can fail raises an `ApiError` of
+`rest/errors.py`, or OSError for a transient failure. `status` and `members` are local snapshots and
+send no message; everything else may call other nodes and has its own timeout.
 """
 
 from __future__ import annotations
@@ -51,19 +51,19 @@ class Tasks(Protocol):
     """The tasks of all jobs. Unknown names raise NotFound."""
 
     async def tasks(self, name: str, stage: int, *, only: str, first: int, limit: int) -> TaskList:
-        """Those tasks of a stage that `only` selects, from number `first` of them on."""
+        """The tasks of a stage that `only` selects, starting at index `first`."""
 
     async def timeline(self, name: str) -> JobTimeline:
-        """All attempts of a job at a glance."""
+        """An overview of all attempts of a job."""
 
 
 class Tags(Protocol):
     """Tags list blobs, other tags and URLs. Unknown names raise NotFound."""
 
     async def tag(self, name: str, *, stale_ok: bool, brief: bool = False) -> TagView:
-        """The tag; Unavailable without a majority, unless a stale answer is acceptable.
+        """The tag; Unavailable without a majority, unless a stale one is acceptable.
 
-        In brief a long one comes without its URLs, as quickly as a short one.
+        With `brief` a long tag is returned without its URLs, as quickly as a short one.
         """
 
     async def list(self, prefix: str, *, after: str, limit: int) -> TagPage:
@@ -86,16 +86,16 @@ class Views(Protocol):
 
     @property
     def jobs(self) -> Jobs:
-        """What runs and ran."""
+        """Running and finished jobs."""
 
     @property
     def tasks(self) -> Tasks:
-        """What their tasks did."""
+        """The tasks of jobs."""
 
     @property
     def tags(self) -> Tags:
-        """What is stored."""
+        """The tags of DDFS."""
 
     @property
     def blobs(self) -> Blobs:
-        """What tags list."""
+        """The blobs of DDFS."""

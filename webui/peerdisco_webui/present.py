@@ -1,4 +1,4 @@
-"""How values look to people: sizes, spans, moments, bars. Pure functions, used by the templates."""
+"""Human-readable sizes, durations, times and progress bars. Pure; used by the templates."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def size(count: int) -> str:
 
 
 def span(seconds: float) -> str:
-    """A length of time: `0.4 s`, `12 s`, `3 min 20 s`, `5 h 2 min`, `3 d 4 h`."""
+    """A duration: `0.4 s`, `12 s`, `3 min 20 s`, `5 h 2 min`, `3 d 4 h`."""
     seconds = max(seconds, 0.0)
     if seconds < 9.95:
         return f"{seconds:.1f} s"
@@ -85,7 +85,7 @@ def clock(at: float, now: float) -> str:
 
 
 def symbol(state: MemberState | JobState | TaskState | AttemptState) -> str:
-    """A shape for a state, so that colour is never alone."""
+    """A symbol for a state, so that colour is never the only cue."""
     return _SYMBOLS[state]
 
 
@@ -108,7 +108,7 @@ class Piece:
 def bar(stages: StageView | Iterable[StageView]) -> list[Piece]:
     """Done, running and the rest of one or of many stages as pieces of a bar.
 
-    What runs is never thinner than a hair, so that a single task among thousands is seen.
+    The running piece has a minimum width, so that one task among thousands is visible.
     """
     chosen = [stages] if isinstance(stages, StageView) else list(stages)
     total = sum(stage.total for stage in chosen)
@@ -128,7 +128,7 @@ def bar(stages: StageView | Iterable[StageView]) -> list[Piece]:
 
 
 def tally(stages: StageView | Iterable[StageView]) -> str:
-    """The same in words: `7 of 16 tasks done, 4 running, 1 failed attempt`."""
+    """Progress as text: `7 of 16 tasks done, 4 running, 1 failed attempt`."""
     chosen = [stages] if isinstance(stages, StageView) else list(stages)
     total = sum(stage.total for stage in chosen)
     if total == 0:
@@ -144,7 +144,7 @@ def tally(stages: StageView | Iterable[StageView]) -> str:
 def place(error: ErrorView) -> str:
     """Where a task failed: `map task 17 on grace at record 48213`, as far as it is known.
 
-    People count records from 1, as editors count lines.
+    Records are shown counting from 1, as editors count lines.
     """
     words = [f"{error.stage} task {error.task}"] if error.stage else []
     if error.node:
@@ -168,7 +168,7 @@ def slowness(task: SlowTaskView) -> str:
 
 
 def many(count: int) -> str:
-    """A number with its thousands apart: `50,000`."""
+    """A number with thousands separators: `50,000`."""
     return f"{count:,}"
 
 

@@ -1,7 +1,7 @@
-"""The stages of jobs in a list, for those that the list itself does not include.
+"""Adds the stages to jobs in a list, for their progress bars.
 
-A list of jobs is cheap because it leaves their stages out; the pages want bars. What an ended job
-did never changes, so it is asked for once; a running job is asked each time a page is drawn.
+A list of jobs is cheap because it omits their stages. An ended job never changes, so it is fetched
+once; a running job is fetched for every page.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from peerdisco_webui.rest.jobs import JobSummary
 CACHED_MAX = 1000
 CONCURRENT_MAX = 8
 PATIENCE_S = 1.0
-"""So long a page waits for stages: a job whose nodes are gone takes seconds to say nothing."""
+"""How long a page waits for stages: a job whose nodes are down takes seconds to time out."""
 
 
 class Progress:
-    """Fills in stages, a few jobs at a time."""
+    """Adds the stages to the jobs of a list, a few at a time; ended jobs are cached."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -32,7 +32,7 @@ class Progress:
         self._gate = asyncio.Semaphore(CONCURRENT_MAX)
 
     async def of(self, jobs: Sequence[JobSummary]) -> list[JobSummary]:
-        """The same jobs in the same order; one that does not answer in time stays as it was."""
+        """The same jobs in the same order; one that does not respond in time is unchanged."""
         filled = list(jobs)
 
         async def fill(place: int, job: JobSummary) -> None:

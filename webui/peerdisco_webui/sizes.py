@@ -16,7 +16,7 @@ from peerdisco_webui.rest.file_names import FileName, file_name, printable_name
 CACHED_MAX = 20_000
 CONCURRENT_MAX = 8
 BLOBS_PER_TAG_MAX = 200
-"""Tags with more blobs show no size: asking for each would load the cluster for a table cell."""
+"""Larger tags show no size: a call for each blob would be too much load for one table cell."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,10 +33,10 @@ class UrlRow:
     """An entry of a tag.
 
     Attributes:
-        url: The first.
-        blob: Its id, when it is one.
+        url: The entry's first URL.
+        blob: The blob's id; empty for other URLs.
         bytes: -1 when unknown.
-        file: What was stored there, if it had a name.
+        file: The file that it came from, if the entry names one.
     """
 
     url: str
@@ -46,14 +46,14 @@ class UrlRow:
 
     @property
     def download(self) -> str:
-        """Where a browser gets the blob, and for a whole file its name."""
+        """The blob's download link, with the file name for a whole file."""
         name = self.file.name if self.file is not None and not self.file.part else ""
         query = f"?name={quote(printable_name(name), safe='')}" if name else ""
         return f"/api/v1/blobs/{quote(self.blob, safe='')}{query}"
 
 
 class Sizes:
-    """Asks for sizes, a few at a time, and remembers them."""
+    """Fetches the sizes of tags, a few at a time. Blobs never change, so theirs are cached."""
 
     def __init__(self, tags: Tags, blobs: Blobs) -> None:
         self._tags = tags
@@ -62,7 +62,7 @@ class Sizes:
         self._gate = asyncio.Semaphore(CONCURRENT_MAX)
 
     async def of_tags(self, names: Sequence[str]) -> list[TagRow]:
-        """One row for each name, in order; a tag that does not answer is unknown."""
+        """One row for each name, in order; a tag that cannot be read has an unknown size."""
         async with asyncio.TaskGroup() as group:
             rows = [group.create_task(self._tag(name)) for name in names]
         return [row.result() for row in rows]

@@ -73,7 +73,7 @@ def _words(span: SpanView) -> str:
 
 
 def _marks(span: SpanView, began: float, ended: float) -> list[Mark]:
-    """What is worth a look in a bar."""
+    """The marks of a bar: retry, backup and failure."""
     name = f"{span.stage} {span.task}" if span.attempts == 1 else f"{span.attempts} attempts"
     found = []
     if span.retry:

@@ -1,4 +1,4 @@
-"""What a timeline shows: a row for each node, bars for what lasts, marks for moments.
+"""What a timeline shows: a row for each node, bars for intervals, marks for events.
 
 `static/timeline.js` draws it, in any page: put the JSON of a `Timeline` into a `<time-line>`
 element, within `<script type="application/json">`. Times are seconds from the beginning.
@@ -24,7 +24,7 @@ class Look(enum.StrEnum):
 
 
 class Bar(msgspec.Struct, frozen=True, array_like=True):
-    """Something that lasted, such as an attempt; bars that overlap are drawn below each other."""
+    """An interval, such as an attempt; overlapping bars are drawn below each other."""
 
     start: float
     end: float
@@ -33,10 +33,10 @@ class Bar(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True):
-    """A moment: a failure, a retry, a new coordinator.
+    """An event: a failure, a retry, a new coordinator.
 
     Attributes:
-        key: For the page: the event `choose` of the element has it, and so has its method.
+        key: Identifies the mark in the element's `choose` event and method.
     """
 
     at: float
@@ -63,13 +63,13 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Timeline(msgspec.Struct, frozen=True):
-    """All of it.
+    """A whole timeline.
 
     Attributes:
         end: Length in seconds.
         rows: From top to bottom.
         legend: What the looks of the bars mean here.
-        signs: The same for marks.
+        signs: What the looks of the marks mean here.
         phases: Moments that concern all rows, with a label.
         links: Messages between rows.
     """

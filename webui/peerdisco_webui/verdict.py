@@ -29,7 +29,7 @@ READ_ONLY = "read-only"
 
 
 def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
-    """The verdict on a cluster, as the answering node sees it."""
+    """The verdict on a cluster, as the responding node sees it."""
     alive = [member for member in members if member.state is MemberState.ALIVE]
     stores = [member for member in members if member.storage] or alive
     silent = [
@@ -79,7 +79,7 @@ def _say(
 
 
 def _besides_single(verdict: Verdict, tags: Sequence[str]) -> Verdict:
-    """Their owners accept the risk, so it is no warning; but no promise may include them."""
+    """Exempt tags with one copy from the guarantee. Their owners chose that: it is no warning."""
     names = ", ".join(tags[:TAGS_SHOWN_MAX]) + (" and others" if tags[TAGS_SHOWN_MAX:] else "")
     if verdict.can_lose:
         but = f"except in tags that asked for one copy: {names}"
@@ -135,7 +135,7 @@ def _unsettled(count: str, lacks: Sequence[Lack]) -> Verdict:
 
 
 def _in_words(lacks: Sequence[Lack]) -> str:
-    """What is missing, and how long it takes where that is known."""
+    """The pending work, with its remaining time where that is known."""
     return "; ".join(
         lack.what + (f" (about {span(lack.seconds)})" if lack.seconds > 0 else "") for lack in lacks
     )

@@ -1,1 +1,1 @@
-"""What the REST and the pages share of HTTP: connections, guards, bodies, conditions."""
+"""The HTTP layer that REST and the pages share: connections, guards, bodies, conditions."""

@@ -10,7 +10,7 @@ LINE_BYTES_MAX = 32 << 20
 
 
 class LineTooLong(ValueError):
-    """A line exceeds LINE_BYTES_MAX; the stream is hardly text."""
+    """A line exceeds LINE_BYTES_MAX; the stream is probably not text."""
 
 
 async def chunks_of_lines(
@@ -18,7 +18,7 @@ async def chunks_of_lines(
 ) -> AsyncGenerator[bytes, None]:
     """Chunks of at least `size` bytes that end with a line end; the last one may be smaller.
 
-    A last line without an end gets one, since other texts may follow in the same tag.
+    A missing final newline is added, since other texts may follow in the same tag.
 
     Holds one chunk in memory. An empty stream yields nothing. Raises LineTooLong.
     """

@@ -1,7 +1,7 @@
-"""Bodies that a client compressed for the way (`Content-Encoding`), as text and JSON come.
+"""Decompression of request bodies (`Content-Encoding`), for text and JSON.
 
-The server itself unpacks nothing: that would be before anybody asked who sends it, and a blob is
-stored as it was sent. A handler that wants what is inside calls this, and takes a piece at a time.
+aiohttp's own decompression is off: it would run before authorization, and a blob must be stored as
+it was sent. A handler that needs the content calls this, and reads it piece by piece.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ PIECE_BYTES = 256 << 10
 
 
 async def unpacked(pieces: AsyncIterator[bytes], coding: str) -> AsyncGenerator[bytes, None]:
-    """What was compressed, in pieces of at most PIECE_BYTES however little they came as.
+    """The decompressed body, in pieces of at most PIECE_BYTES whatever the compression ratio.
 
-    Raises WrongMediaType for a coding that is not understood, and BadRequest for damage.
+    Raises WrongMediaType for an unsupported coding, and BadRequest for corrupt data.
     """
     coding = coding.strip().lower()
     if coding in PLAIN:
@@ -43,12 +43,12 @@ async def unpacked(pieces: AsyncIterator[bytes], coding: str) -> AsyncGenerator[
         async for piece in pieces:
             is_empty, data = False, b""
             while piece or (len(data) == PIECE_BYTES and not stream.eof):
-                if stream.eof:  # several may follow each other, as `cat` makes them
+                if stream.eof:  # streams may be concatenated, as by `cat`
                     stream = zlib.decompressobj(WINDOW_BITS[coding])
                 data = stream.decompress(piece, PIECE_BYTES)
                 piece = stream.unused_data or stream.unconsumed_tail
                 yield data
-                await asyncio.sleep(0)  # a little may hold a lot, and others wait for the loop
+                await asyncio.sleep(0)  # a small input can expand a lot: do not block the loop
     except zlib.error as error:
         raise BadRequest(f"cannot decompress the {coding} body: {error}") from None
     if not is_empty and not stream.eof:

@@ -58,7 +58,7 @@ def byte_range(header: str, size: int) -> tuple[int, int] | None:
     elif size or not int(found[3]):
         start, stop = max(0, size - int(found[3])), size
     else:
-        return None  # the last bytes of nothing are all of it
+        return None  # a suffix of an empty body is the whole body
     if start >= stop:
         raise RangeNotSatisfiable(size)
     return start, stop
@@ -78,9 +78,9 @@ def bytes_response(
 
 
 def expected_version(headers: Mapping[str, str]) -> int | None:
-    """The version of a tag that a write is for: from `If-Match`; 0 from `If-None-Match: *`.
+    """The tag version that a write expects: from `If-Match`; 0 from `If-None-Match: *`.
 
-    None means no condition. Raises BadRequest for conditions that writes of tags do not take.
+    None means no condition. Raises BadRequest for conditions that tag writes do not support.
     """
     match, none_match = headers.get("If-Match"), headers.get("If-None-Match")
     if match is None and none_match is None:

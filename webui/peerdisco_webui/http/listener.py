@@ -22,7 +22,7 @@ UNAUTHENTICATED_MAX = 200
 UNAUTHENTICATED_PER_ADDRESS_MAX = 50
 """The same per address; not for local programs, which share one address."""
 HANDSHAKE_S = 30.0
-"""How long a client may take for TLS."""
+"""The timeout of a TLS handshake."""
 TELL_S = 60.0
 """Closed connections are logged at most once in this time."""
 BACKLOG = 128
@@ -85,7 +85,7 @@ class UnauthenticatedConnections:
 
 
 UNAUTHENTICATED = web.AppKey("unauthenticated", UnauthenticatedConnections)
-"""Where an application has those of its port."""
+"""The application's key for the unauthenticated connections of its port."""
 
 
 def _ends(transport: asyncio.BaseTransport) -> object:
@@ -113,7 +113,7 @@ async def listening(
     port: int,
     context: ssl.SSLContext | None,
 ) -> AsyncIterator[tuple[str, int]]:
-    """Let a runner that was set up serve a port; yields the address that was bound."""
+    """Serve a port with a runner that is set up; yields the address that was bound."""
 
     def entrance() -> _Entrance:
         return _Entrance(runner, unauthenticated, context)
@@ -129,7 +129,7 @@ async def listening(
 
 
 class _Entrance(asyncio.Protocol):
-    """Takes a connection until aiohttp can: at once, or after the handshake of TLS."""
+    """Holds a connection until aiohttp can take it: at once, or after the TLS handshake."""
 
     def __init__(
         self,
@@ -143,17 +143,16 @@ class _Entrance(asyncio.Protocol):
         self._early = bytearray()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """See asyncio."""
         plain = cast("asyncio.Transport", transport)
         self._unauthenticated.arrive(plain)
         if self._context is None:
             self._hand_over(plain)
         else:
-            plain.pause_reading()  # what comes is for TLS
+            plain.pause_reading()  # the next bytes belong to the TLS handshake
             self._unauthenticated.shake_hands(self._secure(plain, self._context))
 
     def data_received(self, data: bytes) -> None:
-        """What came with the end of the handshake."""
+        """Buffer data that arrived together with the end of the handshake."""
         self._early += data
 
     async def _secure(self, plain: asyncio.Transport, context: ssl.SSLContext) -> None:

@@ -1,4 +1,4 @@
-"""The form of the one route table: nothing that is not in it can be reached."""
+"""An entry of the route table. Nothing outside that table can be reached."""
 
 from __future__ import annotations
 
@@ -17,10 +17,9 @@ class Route:
     """One method of one path.
 
     Attributes:
-        method: GET answers HEAD too.
+        method: GET also serves HEAD.
         path: With `{name}` for one percent-encoded segment.
-        handler: Turns a request into a response.
-        access: What the caller must be allowed.
+        access: The minimum that the caller needs.
     """
 
     method: str

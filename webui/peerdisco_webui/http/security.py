@@ -3,14 +3,13 @@
 Everything is refused unless it passes all of these, in this order:
 
 1. `Host` names this node exactly, which defeats DNS rebinding.
-2. `Origin` and `Sec-Fetch-Site`, where a browser sent them, say that our own page asks. Links from
-   elsewhere may open pages in a window, nothing more. Over plain HTTP beyond loopback browsers send
-   neither, so Disco's routes answer no browser that does not say who asks.
-3. A request that changes something bears a JSON content type or the header `X-Peerdisco`: a
-   foreign page can send neither without being asked by CORS, to which we never agree. For Disco's
-   programs see `_is_from_disco`.
-4. The caller has the access that the route asks for, by a token or, on loopback, by being the user
-   that runs the node; any other listener demands TLS and a token (`check_exposure`).
+2. `Origin` and `Sec-Fetch-Site`, if a browser sent them, show that the request comes from our own
+   page. Links from other sites may only open pages in a window. Over plain HTTP beyond loopback
+   browsers send neither, so Disco's routes refuse a browser that sends no `Sec-Fetch-Site`.
+3. A write has a JSON content type or the header `X-Peerdisco`: a foreign page can send neither
+   without a CORS preflight, which we never approve. For Disco's clients see `_is_from_disco`.
+4. The caller has the access that the route requires, by a token or, on loopback, by being the user
+   that runs the node. Any other listener requires TLS and a token (`check_exposure`).
 
 Anyone who may submit a job can run code on every node.
 """
@@ -49,13 +48,13 @@ ISOLATING_HEADERS = {
     "X-Content-Type-Options": "nosniff",
     "X-Frame-Options": "DENY",
 }
-"""On every response: a browser that does not say who asks keeps it from other sites by itself."""
+"""On every response, so that a browser without fetch metadata hides it from other sites."""
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 _DISCO_PATH = re.compile(r"(/proxy/[^/]+/[A-Z]+)?/(ddfs|disco)/")
 _PROGRAM = re.compile(
     r"(PycURL|curl|Python-urllib|python-requests|Wget|Go-http-client|haskell-HTTP|Java)/|Go .*http"
 )
-"""How programs name themselves that send the content type of a form with whatever they post."""
+"""User agents of programs that send a form's content type with everything they post."""
 
 
 class Access(enum.IntEnum):
@@ -68,7 +67,7 @@ class Access(enum.IntEnum):
 
 
 GRANTED: web.RequestKey[Access] = web.RequestKey("access", Access)
-"""Under this key an admitted request says what its caller may do."""
+"""The request's key for the access that its caller was granted."""
 
 
 class InsecureListener(Exception):
@@ -77,11 +76,11 @@ class InsecureListener(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """Tells a request's access; PUBLIC when it proves nothing.
+    """Determines a request's access; PUBLIC without valid credentials.
 
     Attributes:
-        verify: What a token allows; PUBLIC when it is none of this cluster's.
-        knows: Whose connections may do everything without a token.
+        verify: The access that a token grants; PUBLIC if it is not a token of this cluster.
+        trusts: Whether a connection has full access without a token.
     """
 
     verify: Callable[[str], Access]
@@ -109,11 +108,11 @@ public_policy = Policy(lambda _: Access.PUBLIC, any_client)
 
 
 class OwnUser:
-    """Knows connections within this machine by their user. Each is asked about once.
+    """Recognises local connections of the node's own user. Each is looked up only once.
 
     Args:
-        is_own: Whether a connection is the node's own user's, by its client's and its server's
-            address.
+        is_own: Whether a connection belongs to that user, given the addresses of its client and its
+            server.
     """
 
     def __init__(self, is_own: Callable[[tuple[str, int], tuple[str, int]], bool]) -> None:
@@ -121,9 +120,9 @@ class OwnUser:
         self._known: WeakKeyDictionary[asyncio.BaseTransport, bool] = WeakKeyDictionary()
 
     def __call__(self, request: web.Request) -> bool:
-        """Whether the request is one of that user."""
+        """Whether the request comes from that user."""
         transport = request.transport
-        if transport is None:  # it is gone
+        if transport is None:  # the connection is closed
             return False
         if transport not in self._known:
             client, server = map(transport.get_extra_info, ("peername", "sockname"))
@@ -147,7 +146,7 @@ def token_of(request: web.Request) -> str:
 
 
 def session_cookie(request: web.Request) -> str:
-    """The cookie of a session. Browsers tell hosts apart, not ports, so its name does."""
+    """The name of the session cookie. It contains the port, since browsers ignore ports."""
     port = request.host.rpartition(":")[2]
     return f"peerdisco-{port}" if port.isdecimal() else "peerdisco"
 
@@ -173,7 +172,7 @@ def is_loopback(host: str) -> bool:
 
 
 def is_discos(path: str) -> bool:
-    """Whether an address is one of Disco's own REST."""
+    """Whether a path belongs to Disco's REST."""
     return _DISCO_PATH.match(path) is not None
 
 
@@ -181,9 +180,9 @@ class Guard:
     """Applies the four rules to requests.
 
     Args:
-        hosts: Names and addresses, beside loopback, by which clients reach this node; more may
-            come.
-        authorize: Tells a caller's access.
+        hosts: Names and addresses, besides loopback, by which clients reach this node; the
+            collection may grow.
+        authorize: Determines a caller's access.
     """
 
     def __init__(self, hosts: Collection[str], authorize: Policy) -> None:
@@ -228,7 +227,7 @@ class Guard:
             )
         if site in (None, "none", "same-origin"):
             return
-        # A frame or an <object> navigates too, and tells the page around it whether it has loaded.
+        # A frame or an <object> navigates too, and reveals to its parent whether it has loaded.
         follows_link = (
             request.method == "GET"
             and request.headers.get("Sec-Fetch-Mode") == "navigate"
@@ -250,23 +249,23 @@ class Guard:
 
 
 def is_program(request: web.Request) -> bool:
-    """Whether a request is from a program, by its name: every browser has one, and another."""
+    """Whether the user agent is missing or that of a known program, and so no browser's."""
     name = request.headers.get(hdrs.USER_AGENT)
     return not name or _PROGRAM.match(name) is not None
 
 
 def _is_browser(request: web.Request) -> bool:
-    """Whether a request bears a browser's name, which a page cannot change without CORS."""
+    """Whether the user agent is a browser's; a page cannot change it without CORS."""
     return request.headers.get(hdrs.USER_AGENT, "").startswith(("Mozilla/", "Opera/"))
 
 
 def _is_from_disco(request: web.Request) -> bool:
-    """Whether a write is from one of Disco's programs, which send nothing of ours.
+    """Whether a write is from one of Disco's clients, which do not send our header.
 
-    A form of a foreign page can send three content types. libcurl sends one of them with every
-    POST, so there the program's name counts: a page that changes `User-Agent` has to ask by CORS
-    first, as for the header of rule 3. A script that sends no type at all sends an `Origin`, which
-    rule 2 refuses.
+    A form on a foreign page can send three content types. libcurl sends one of them with every
+    POST, so for these the user agent decides: a page that changes `User-Agent` needs a CORS
+    preflight, as for the header of rule 3. A script that sends no content type sends an `Origin`,
+    which rule 2 refuses.
     """
     return request.content_type not in _FORM_TYPES or is_program(request)
 

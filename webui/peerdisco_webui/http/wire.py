@@ -34,13 +34,13 @@ T = TypeVar("T")
 
 JSON_BYTES_MAX = 32 << 20
 ITEMS_MAX = 2_000_000
-"""Lists and commas in a body of JSON: a list of blobs of the greatest size has half as many."""
+"""Maximum of lists and commas in a JSON body; the largest list of blobs has half as many."""
 ASIDE_BYTES = 256 << 10
-"""What takes longer than this much text is done beside the loop."""
+"""Work on a larger input runs in a thread."""
 BODY_SILENCE_S = 60.0
 """A body is abandoned if no data arrives for this time."""
 BODY_BYTES_PER_S_MIN = 500
-"""So is one that is slower than this, over as long a time. Only waiting for the client counts."""
+"""A slower body is abandoned too, measured over BODY_TIMEOUT_S of waiting for the client."""
 PIECE_BYTES_MAX = 1 << 20
 WRITE_BYTES = 256 << 10
 
@@ -52,9 +52,9 @@ CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 BROWSER_CHALLENGE = 'Bearer realm="peerdisco"'
 CHALLENGES = f'{BROWSER_CHALLENGE}, Basic realm="peerdisco", charset="UTF-8"'
-"""Programs answer the second one with any user name and the token as password.
+"""Programs respond to the second challenge with any user name and the token as password.
 
-Browsers would show a dialog for it, again and again while a page renews itself.
+Browsers do not get it: they would show a dialog each time a page refreshes.
 """
 
 
@@ -65,8 +65,8 @@ class Caller:
     Attributes:
         token: The token of the tag that came with the request; None when none did.
         user: Who the client says it is, or `anonymous@` and its address.
-        operation: The client's session and the number of the operation in it, which make a
-            repetition harmless.
+        operation: The client's session and the operation's number in it, which make a retry
+            idempotent.
     """
 
     token: str | None = None
@@ -78,7 +78,7 @@ ANONYMOUS = Caller()
 
 
 def json_response(value: object, *, status: int = 200) -> web.Response:
-    """A Struct as JSON; API answers are never cached."""
+    """A Struct as JSON; API responses are never cached."""
     return web.Response(
         body=msgspec.json.encode(value),
         status=status,
@@ -105,7 +105,7 @@ def problem_response(error: ApiError, *, in_browser: bool = False) -> web.Respon
 
 
 async def read_body(request: web.Request, limit: int) -> bytes:
-    """The whole body, unpacked. Raises TooLarge as soon as it is known to exceed the limit."""
+    """The whole body, decompressed. Raises TooLarge as soon as it is known to exceed the limit."""
     refusal = TooLarge(f"request body too large: at most {limit} bytes are allowed here")
     if request.content_length is not None and request.content_length > limit:
         raise refusal
@@ -124,9 +124,9 @@ async def read_items(request: web.Request) -> bytes:
 
 
 def checked_json(body: bytes) -> bytes:
-    """The same text. Raises TooLarge when it is too long or holds too many values.
+    """Return the body unchanged. Raises TooLarge if it is too long or has too many values.
 
-    Each takes far more memory than the three bytes that it may have there, and time.
+    A value may take three bytes as JSON, but far more memory and time once it is decoded.
     """
     if len(body) > JSON_BYTES_MAX:
         raise TooLarge(f"JSON is too large: at most {JSON_BYTES_MAX} bytes are allowed")
@@ -139,7 +139,7 @@ def checked_json(body: bytes) -> bytes:
 
 
 async def aside(size: int, function: Callable[..., T], *arguments: object) -> T:
-    """Call a function at once, or beside the loop when it has much to do: others wait for it."""
+    """Call a function directly, or in a thread if its input is large enough to block the loop."""
     if size <= ASIDE_BYTES:
         return function(*arguments)
     return await asyncio.get_running_loop().run_in_executor(None, function, *arguments)
@@ -157,7 +157,7 @@ async def read_json(request: web.Request, kind: type[T]) -> T:
 async def stream_body(request: web.Request) -> AsyncGenerator[bytes, None]:
     """The body as it was sent, in pieces.
 
-    A client that goes away makes this raise, so nothing ends up short.
+    Raises if the client disconnects, so a truncated body never looks complete.
     """
     async for piece in _pieces(request):
         for start in range(0, len(piece), PIECE_BYTES_MAX):
@@ -165,17 +165,17 @@ async def stream_body(request: web.Request) -> AsyncGenerator[bytes, None]:
 
 
 def stream_text(request: web.Request) -> AsyncGenerator[bytes, None]:
-    """The body in pieces, without what a `Content-Encoding` did to it."""
+    """The body in pieces, with its `Content-Encoding` removed."""
     return unpacked(stream_body(request), request.headers.get(hdrs.CONTENT_ENCODING, ""))
 
 
 async def _pieces(request: web.Request) -> AsyncIterator[bytes]:
-    """The body as it comes. Raises TooSlow when nothing comes for too long, or hardly anything."""
+    """The body as it arrives. Raises TooSlow if it stalls or trickles."""
     content, clock = request.content, asyncio.get_running_loop().time
     waited_s, size = 0.0, 0
     await _ask(request)
     while not content.at_eof():
-        # What is there already, as small bodies mostly are, needs no timer.
+        # Buffered data, which is all of most small bodies, needs no timer.
         piece = content.read_nowait()
         if not piece:
             began = clock()
@@ -194,11 +194,11 @@ async def _pieces(request: web.Request) -> AsyncIterator[bytes]:
 
 
 async def _ask(request: web.Request) -> None:
-    """Tell a client that waits for it that its body is wanted."""
+    """Send `100 Continue` if the client waits for it."""
     expects = request.headers.get(hdrs.EXPECT, "").lower() == "100-continue"
     if expects and request.version == HttpVersion11:
         await request.writer.write(CONTINUE)
-        request.writer.output_size = 0  # the answer itself has not begun
+        request.writer.output_size = 0  # the response itself has not begun
 
 
 async def _awaited(content: StreamReader) -> bytes:
@@ -211,7 +211,7 @@ async def _awaited(content: StreamReader) -> bytes:
 
 
 def slices(piece: bytes) -> Iterator[bytes | memoryview]:
-    """A piece in parts of a size that TLS on asyncio encrypts and sends at the least cost."""
+    """Split a piece into parts of the size that asyncio's TLS sends most efficiently."""
     if len(piece) <= WRITE_BYTES:
         yield piece
         return
@@ -223,11 +223,10 @@ def slices(piece: bytes) -> Iterator[bytes | memoryview]:
 def caller_of(request: web.Request, token: str | None = None) -> Caller:
     """The caller of a request about a tag, from three headers.
 
-    `X-Peerdisco-Tag-Token` is a token of the tag, percent-encoded and possibly empty; without the
-    header it is `token`. `X-Peerdisco-User` names the user; without it, as from curl, we say from
-    where, so that every tag has an owner and quotas can count it. `X-Peerdisco-Operation` is
-    `<session>/<number>` and lets a repetition be recognised. None of them ever stands in a URL,
-    where logs would keep it.
+    `X-Peerdisco-Tag-Token` is a token of the tag, percent-encoded and possibly empty; it defaults
+    to `token`. `X-Peerdisco-User` names the user; without it, as from curl, the client's address is
+    used, so that every tag has an owner for quotas. `X-Peerdisco-Operation` is `<session>/<number>`
+    and identifies retries. None of them is ever part of a URL, which logs would keep.
     """
     given = _unquoted(request, PROOF_HEADER)
     user = _unquoted(request, USER_HEADER) or f"anonymous@{request.remote or 'unknown'}"
@@ -257,7 +256,7 @@ def _operation(request: web.Request) -> tuple[str, int] | None:
 
 
 def query_int(request: web.Request, name: str, default: int, *, least: int = 0, most: int) -> int:
-    """A whole number of at least `least` from the query; what is above `most` counts as that."""
+    """An integer of at least `least` from the query, capped at `most`."""
     text = request.query.get(name, str(default))
     if not text.isdecimal() or len(text) > 18 or int(text) < least:
         raise BadRequest(
@@ -267,7 +266,7 @@ def query_int(request: web.Request, name: str, default: int, *, least: int = 0, 
 
 
 def query_seconds(request: web.Request, name: str, default: float, *, most: float) -> float:
-    """A span in seconds between 0 and `most` from the query."""
+    """A number of seconds from the query, capped at `most`."""
     text = request.query.get(name, str(default))
     try:
         value = float(text)

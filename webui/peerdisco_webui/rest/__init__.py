@@ -1,1 +1,1 @@
-"""The JSON messages of the REST API. Clients decode them, so they load no web server."""
+"""What clients share with the REST API: messages, errors and URLs. Loads no web server."""

@@ -1,8 +1,8 @@
-"""How Disco's programs name blobs and tags, and how tags keep such names. Pure.
+"""Disco's URLs of blobs and tags, and how tags store them. Pure.
 
-A blob's URL bears its content's name where Disco had two digits of a hash:
-`disco://HOST/ddfs/vol0/blob/b3-.../NAME$TIME`. Tags contain it after the blob's own URL,
-which jobs and garbage collection use. What else it contains is in `file_names.py`.
+A blob's Disco URL has the blob's id where Disco had two digits of a hash:
+`disco://HOST/ddfs/vol0/blob/b3-.../NAME$TIME`. A tag stores it after the blob's own URL, which jobs
+and garbage collection use. `file_names.py` describes how it carries a file name.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from peerdisco_common.urls import BLOB, DISCO, blob_id, blob_url
 from peerdisco_webui.rest.messages import TagView
 
 NO_NAME = "$0-0-0"
-"""Ends the name of a blob that was given none."""
+"""The suffix in the Disco URL of a blob without a name."""
 
 VOLUME = "vol0"
 
@@ -59,12 +59,12 @@ def entry_outward(host: str, entry: Sequence[str]) -> list[str]:
 
 
 def disco_blob_url(host: str, blob: str, name: str, volume: str = VOLUME) -> str:
-    """Where a blob is read, by the name that it was given."""
+    """Disco's URL of a blob with this name."""
     return f"{DISCO}{host}/ddfs/{volume}/blob/{blob}/{name}"
 
 
 def disco_tag_url(host: str, tag: TagView) -> str:
-    """Where this incarnation of a tag is read."""
+    """Disco's URL of this version of a tag."""
     return f"{DISCO}{host}/ddfs/vol0/tag/00/{tag_id(tag)}"
 
 
@@ -75,7 +75,7 @@ def blob_of(url: str) -> str | None:
 
 
 def as_disco(tag: TagView) -> dict[str, object]:
-    """A tag as Disco showed it, with its URLs as they stand."""
+    """A tag in Disco's JSON format, with its URLs as they are stored."""
     return {
         "version": 1,
         "id": tag_id(tag),
@@ -92,16 +92,16 @@ def tag_id(tag: TagView) -> str:
 
 
 def stamp(now: float) -> str:
-    """A time as it ends the names of blobs."""
+    """The timestamp at the end of a blob's name."""
     seconds, micros = int(now), int(now * 10**6) % 10**6
     return f"{seconds // 10**6:x}-{seconds % 10**6:x}-{micros:x}"
 
 
 def calendar(at: float) -> str:
-    """A time in the format of tags."""
+    """A time in the format of Disco's tags."""
     return datetime.fromtimestamp(at, UTC).strftime("%Y/%m/%d %H:%M:%S")
 
 
 def without_port(host: str) -> str:
-    """A host as Disco's URLs have it: its programs know the port by themselves."""
+    """A host without its port, as in Disco's URLs; its clients add the port themselves."""
     return re.sub(r":\d+$", "", host)

@@ -11,7 +11,7 @@ from peerdisco_webui.rest.messages import PROTECTED_TAG, Problem
 
 
 class ApiError(Exception):
-    """Base: the request was understood and cannot be granted.
+    """Base class: the request was understood and refused.
 
     Unless a subclass says otherwise, nothing was changed.
     """
@@ -25,12 +25,12 @@ class ApiError(Exception):
         self.detail = detail
 
     def problem(self) -> Problem:
-        """The body of the answer."""
+        """The body of the response."""
         return Problem(type=self.kind, title=self.title, status=self.status, detail=self.detail)
 
 
 class BadRequest(ApiError):
-    """The request makes no sense; repeating it will not help."""
+    """The request is invalid; retrying will not help."""
 
 
 class Unauthorized(ApiError):
@@ -49,7 +49,7 @@ class TagTokenNeeded(ApiError):
 
 
 class Forbidden(ApiError):
-    """The caller is known, or need not be, and may not do this."""
+    """The request is not allowed, whether or not the caller is authenticated."""
 
     status = 403
     title = "Forbidden"
@@ -63,7 +63,7 @@ class NotFound(ApiError):
 
 
 class TooSlow(ApiError):
-    """The body of the request stopped coming; nothing of it was kept."""
+    """The request body stalled; nothing of it was kept."""
 
     status = 408
     title = "Request timeout"

@@ -1,15 +1,15 @@
 """File names in the entries of tags: of whole files and of chunks. Pure.
 
-Beside the blob's own URL stands one of Disco's (`disco_urls.py`). Disco's names have few
-characters, so what the file was really called stands there where Disco had the volume:
+An entry has one of Disco's URLs (`disco_urls.py`) after the blob's own. Disco's names allow few
+characters, so the real file name takes the place of Disco's volume:
 
     disco://localhost/ddfs/name=june%20sales.csv/blob/b3-.../june_sales_csv$TIME
     disco://localhost/ddfs/name=june%20sales.csv/blob/b3-.../june_sales_csv:lines-501-900
 
-The first is a file as it was, the second a chunk of one; without numbers it is all of the file.
+The first is an unmodified file, the second a chunk; a chunk without numbers covers the whole file.
 
-A name in which nothing was replaced needs only `vol0`. Earlier releases wrote that always: in a
-name of theirs an underscore may stand for any character.
+A name in which nothing was replaced uses `vol0`. Earlier releases always wrote `vol0`, so in their
+names an underscore may stand for any character.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from urllib.parse import quote, unquote
 from peerdisco_webui.rest.disco_urls import ALIAS, VOLUME, blob_of, disco_blob_url, stamp
 
 DISCO_NAME_MAX = 511
-"""Characters of a name that Disco's programs see."""
+"""The maximum length of a name for Disco's clients."""
 HOST, NAMED = "localhost", "name="
 
 _REPLACED = re.compile(r"[^A-Za-z0-9_\-@:]")
 _NUMBER = re.compile(r"[0-9]{1,18}")
 _UNSEEN = re.compile(r"[\x00-\x1f\x7f-\x9f\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]")
-# What would end a part of the URL, split a line of them, or move things on a screen. The rest of a
-# name stays readable.
+# Characters that would end a part of the URL, split a line of URLs, or control a terminal. The rest
+# of a name stays readable.
 _QUOTED = re.compile(
     r"[\x00-\x20\x7f-\xa0\s%/$?#\u00ad\u200b-\u200f\u202a-\u202e\u2060-\u206f\ufeff\ud800-\udfff]+"
 )
@@ -38,12 +38,11 @@ _QUOTED = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """What a chunk holds of a file.
+    """The part of a file that a chunk holds.
 
     Attributes:
         unit: What is counted: `lines` or `records`.
-        first: The number of the first, from 1; 0 for all of the file.
-        last: The number of the last.
+        first: The number of the first unit, from 1; 0 for the whole file.
     """
 
     unit: str = "lines"
@@ -51,18 +50,18 @@ class Part:
     last: int = 0
 
     def __str__(self) -> str:
-        """What goes before the name of the file."""
+        """The prefix of the file's display name."""
         return f"{self.unit} {self.first} to {self.last} of " if self.first else ""
 
 
 @dataclass(frozen=True, slots=True)
 class FileName:
-    """What the file of a blob was called.
+    """The name of the file that a blob came from.
 
     Attributes:
-        name: Without directories. Bytes that are not UTF-8 are as Python has them.
-        part: What of it the blob holds: None when it is the file as it was.
-        is_exact: Whether it was called just so; else an underscore may have been anything.
+        name: Without directories. Bytes that are not UTF-8 are surrogate escapes.
+        part: The part that the blob holds; None for the unmodified file.
+        is_exact: Whether this is the exact name; otherwise an underscore may stand for anything.
     """
 
     name: str
@@ -70,7 +69,7 @@ class FileName:
     is_exact: bool = True
 
     def __str__(self) -> str:
-        """For people."""
+        """The display name."""
         return f"{self.part or ''}{printable_name(self.name)}"
 
 
@@ -91,9 +90,9 @@ def file_name(entry: Sequence[str]) -> FileName | None:
 
 
 def is_file(entry: Sequence[str]) -> bool:
-    """Whether a blob is a file as it was pushed, which stays as it is whatever it looks like.
+    """Whether a blob is an unmodified pushed file, whatever its content looks like.
 
-    Disco's programs name their chunks like files, but by the host that took them.
+    Disco's clients name their chunks like files, but with the host that received them.
     """
     alias = next(filter(None, map(ALIAS.fullmatch, entry)), None)
     return alias is not None and alias["host"] == HOST and "$" in alias["name"]
@@ -118,17 +117,17 @@ def chunk_url(blob: str, name: str, part: Part) -> str:
 
 
 def safe_name(name: str) -> str:
-    """A name with everything replaced that Disco's names may not have."""
+    """A name with an underscore for each character that Disco does not allow."""
     return _REPLACED.sub("_", name)
 
 
 def disco_name(name: str) -> str:
-    """What Disco's programs see of a name."""
+    """A name as Disco's clients see it."""
     return safe_name(name)[:DISCO_NAME_MAX]
 
 
 def printable_name(name: str) -> str:
-    """A name for people and messages: invisible characters become numbers."""
+    """A name for display, with invisible characters escaped."""
     name = name.encode(errors="backslashreplace").decode()
     return _UNSEEN.sub(lambda found: found[0].encode("unicode_escape").decode(), name)
 
@@ -136,13 +135,13 @@ def printable_name(name: str) -> str:
 def _volume(name: str) -> str:
     try:
         return NAMED + _QUOTED.sub(_quoted, name)
-    except UnicodeEncodeError:  # half an emoji: no file is called so, but a program may say it
+    except UnicodeEncodeError:  # a lone surrogate: no file has one, but a program may pass it
         return NAMED + _QUOTED.sub(_quoted, printable_name(name))
 
 
 @lru_cache(maxsize=1024)
 def _unquoted(text: str) -> str:
-    """Cached, for a file has many chunks."""
+    """Cached, since a file has many chunks."""
     return unquote(text, errors="surrogateescape")
 
 

@@ -25,12 +25,9 @@ class StageView(View, frozen=True, kw_only=True):
     """How many tasks of one stage are in which state.
 
     Attributes:
-        name: Of the stage.
         grouping: How its inputs were grouped into tasks.
         waiting: Tasks that wait for a free slot.
         pending: Tasks whose inputs are not there yet.
-        running: Tasks with a running attempt.
-        done: Finished tasks.
         failed: Attempts of this stage that failed; not a number of tasks.
     """
 
@@ -68,7 +65,7 @@ class EventView(View, frozen=True, kw_only=True):
 
 
 class EventList(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/jobs/{name}/events`, oldest first."""
+    """The response to `GET /api/v1/jobs/{name}/events`, oldest first."""
 
     events: tuple[EventView, ...]
 
@@ -82,10 +79,9 @@ class ErrorView(View, frozen=True, kw_only=True):
         traceback: The user's traceback; empty when there is none.
         input: URL of the input that was being read, when known.
         record: Number of the record in that input, from 0; -1 when unknown.
-        node: Name of the node.
         stage: Name of the stage; empty when no task is to blame.
         task: Number of the task; -1 when no task is to blame.
-        exception: The exception as data, from which clients rebuild it; empty when there is none.
+        exception: The serialised exception, from which clients rebuild it; empty if there is none.
     """
 
     kind: str
@@ -103,10 +99,7 @@ class JobSummary(View, frozen=True, kw_only=True):
     """A job in a list.
 
     Attributes:
-        name: Its unique name.
-        owner: The user that submitted it.
-        state: Where it stands.
-        submitted_at: At the client.
+        submitted_at: By the client's clock.
         finished_at: 0 while it runs.
         coordinator: Name of the node that coordinates it; empty if there is none at the moment.
         tasks: Tasks of the stages that have begun.
@@ -126,18 +119,16 @@ class JobSummary(View, frozen=True, kw_only=True):
 
 
 class JobView(JobSummary, frozen=True, kw_only=True):
-    """All about one job.
+    """The full status of a job.
 
     Attributes:
         version: Grows with every change; the `since` of the next long poll.
-        inputs: Number of inputs.
         voters: Names of the nodes that keep its state.
-        term: How often a coordinator was elected.
-        attempts: What runs now.
+        term: The Raft term, which grows with each election of a coordinator.
+        attempts: The running ones.
         results: Replica lists of the result URLs, once the job is ready.
-        error: Why it died.
-        side_results: Keys under which tasks kept something, each with the URL of the blob that has
-            it; of equal ones the last counts.
+        side_results: The keys that tasks stored, each with the URL of its blob; of equal keys the
+            last counts.
     """
 
     version: int = 0
@@ -151,10 +142,9 @@ class JobView(JobSummary, frozen=True, kw_only=True):
 
 
 class JobPage(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/jobs`, newest first.
+    """The response to `GET /api/v1/jobs`, newest first.
 
     Attributes:
-        jobs: One page of them.
         next: Pass as `after` for the next page; empty at the end.
         incomplete: Jobs may be missing, because not all nodes responded.
     """
@@ -165,28 +155,28 @@ class JobPage(View, frozen=True, kw_only=True):
 
 
 class Submitted(View, frozen=True, kw_only=True):
-    """Answer of `POST /api/v1/jobs`: the job is acknowledged and survives."""
+    """The response to `POST /api/v1/jobs`: the job is acknowledged and survives."""
 
     name: str
 
 
 class OutputList(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/jobs/{name}/stages/{stage}`: a URL for each output."""
+    """The response to `GET /api/v1/jobs/{name}/stages/{stage}`: a URL for each output."""
 
     outputs: tuple[str, ...]
 
 
 class OutputView(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/outputs`: the path of the output's bytes in this API.
+    """The response to `GET /api/v1/outputs`: the path of the output's bytes in this API.
 
-    With `pending=1` it is empty while the output is being made again.
+    With `pending=1` it is empty while the output is being recomputed.
     """
 
     path: str
 
 
 class JobResults(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/jobs/{name}/results`."""
+    """The response to `GET /api/v1/jobs/{name}/results`."""
 
     state: JobState
     results: tuple[tuple[str, ...], ...] = ()

@@ -1,7 +1,7 @@
 """The JSON messages of the REST API: every body under `/api/v1` is one of these Structs.
 
-The pages are drawn from the same values, so the API can never know less than the page. Clients
-ignore fields that they do not know: append fields with a default, never rename or remove them.
+The pages are rendered from the same values, so the API offers everything that they show. Clients
+ignore unknown fields: append fields with a default, and never rename or remove one.
 Times are seconds since the epoch, sizes are bytes, and -1 means unknown.
 """
 
@@ -16,13 +16,13 @@ PROOF_HEADER = "X-Peerdisco-Tag-Token"
 USER_HEADER = "X-Peerdisco-User"
 """The caller as `user@host`, percent-encoded: the owner of a new tag, and the author of changes."""
 OPERATION_HEADER = "X-Peerdisco-Operation"
-"""`<session>/<number>` of a change of a tag: the same again is not applied again."""
+"""`<session>/<number>` of a change of a tag, so that a retry is not applied twice."""
 UPLOAD_HEADER = "X-Peerdisco-Upload"
 """The client's name for a put, by which it can resume after its connection broke."""
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):
-    """Base of everything below."""
+    """The base class of all messages."""
 
 
 class MemberState(enum.StrEnum):
@@ -38,24 +38,20 @@ class MemberView(View, frozen=True, kw_only=True):
     """One node of the cluster.
 
     Attributes:
-        id: The node's identity.
-        name: Its friendly name.
         address: Where its peers reach it, `host:port`.
-        state: What this node believes of it.
+        state: As the responding node sees it.
         http: Where clients reach its REST API, `host:port`; empty when unknown.
         slots: How many tasks it may run at once.
-        slots_busy: How many it runs now.
         free_bytes: Free space under its data directory.
         total_bytes: Size of that file system.
-        version: Of its software.
         storage: Whether the layout assigns data to it.
-        me: Whether it is the node that answers.
-        space: `ok`; `low`: its storage takes no new copies; `read-only`: nor puts of clients.
+        me: Whether it is the responding node.
+        space: `ok`; `low`: it accepts no new replicas; `read-only`: no puts of clients either.
         rebuild_bytes: What it still has to send, so that all blobs have their copies.
         rebuild_s: How long that takes at the present speed; -1 while it is unknown.
         paused: Why it gets no new tasks; empty when it does.
-        ended: How many attempts have succeeded there, failed in a way that may pass, and failed for
-            good since its start.
+        ended: How many attempts have succeeded, failed transiently and failed permanently there
+            since its start.
     """
 
     id: str
@@ -81,17 +77,17 @@ class PauseRequest(View, frozen=True, kw_only=True):
     """Body of `POST /api/v1/nodes/{name}/pause`, which may also be empty.
 
     Attributes:
-        reason: Why the node gets no tasks, for people.
+        reason: Why the node gets no tasks; shown to operators.
     """
 
     reason: str = ""
 
 
 class Lack(View, frozen=True, kw_only=True):
-    """Something that is not yet as it should be before a node may be lost.
+    """Pending work that must finish before a node can safely be lost.
 
     Attributes:
-        what: In words.
+        what: A description.
         can_lose: How many nodes may be lost meanwhile without losing anything.
         seconds: How long it still takes; -1 while that is unknown.
     """
@@ -106,22 +102,20 @@ class ClusterFacts(View, frozen=True, kw_only=True):
 
     Attributes:
         cluster: Identity of the cluster; clients use it to notice a foreign node.
-        node: Identity of the node that answers.
-        name: Its friendly name.
-        version: Of its software.
-        replicas: How many copies the layout wants of everything.
+        node: Identity of the responding node.
+        replicas: The number of copies that the layout requires.
         epoch: Number of the layout; 0 while there is none.
         ready: Whether the node has joined and has received the layout.
         reason: Why it is not ready; empty if it is.
         stuck: Groups that have lost their majority, as far as any living node reports.
-        awaited: Names of silent nodes without which some tags can be neither read nor changed.
+        awaited: Names of unresponsive nodes without which some tags are unavailable.
         python: The `major.minor` of the jobs that it takes; empty when unknown.
-        lacking: What living nodes still have to bring about, the worst first.
-        copies: How many nodes have the rarest file, where some lack a majority of their copies; -1
-            when none does.
+        lacking: Pending work of the living nodes, the most urgent first.
+        copies: The fewest copies of any file that lacks a majority of its copies; -1 if no file
+            does.
         notices: Messages for the operator.
         single_copies: The first few tags that asked for one copy, by `ddfs:replicas` or
-            `ddfs:durability`; no promise covers their data.
+            `ddfs:durability`; no guarantee covers their data.
     """
 
     cluster: str
@@ -142,7 +136,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
 
 
 class Level(enum.StrEnum):
-    """How much attention a verdict asks for."""
+    """The severity of a verdict."""
 
     GOOD = "good"
     WARNING = "warning"
@@ -157,7 +151,7 @@ class Verdict(View, frozen=True, kw_only=True):
         detail: What to expect or to do; may be empty.
         can_lose: How many more nodes may be lost without losing anything, except in the tags of
             `ClusterFacts.single_copies`.
-        copies: How many copies of every file, at least, are on nodes that answer.
+        copies: The minimum number of copies of every file on responding nodes.
     """
 
     level: Level
@@ -168,7 +162,7 @@ class Verdict(View, frozen=True, kw_only=True):
 
 
 class ClusterView(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/status`."""
+    """The response to `GET /api/v1/status`."""
 
     facts: ClusterFacts
     verdict: Verdict
@@ -180,19 +174,19 @@ class ClusterView(View, frozen=True, kw_only=True):
 
 
 class MemberList(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/members`."""
+    """The response to `GET /api/v1/members`."""
 
     members: tuple[MemberView, ...]
 
 
 class JoinCommand(View, frozen=True, kw_only=True):
-    """Answer of `POST /api/v1/join-command`: what to type on another machine."""
+    """The response to `POST /api/v1/join-command`: the command that joins another machine."""
 
     command: str
 
 
 class ClientString(View, frozen=True, kw_only=True):
-    """Answer of `POST /api/v1/tokens`: a value for PEERDISCO.
+    """The response to `POST /api/v1/tokens`: a value for PEERDISCO.
 
     `pdc1.<fingerprint>.<token>@host:port`, or without TLS, on loopback, `http://:<token>@host:port`.
     """
@@ -201,7 +195,7 @@ class ClientString(View, frozen=True, kw_only=True):
 
 
 class LoginLink(View, frozen=True, kw_only=True):
-    """Answer of `POST /api/v1/login-links`: what a person opens in a browser, once."""
+    """The response to `POST /api/v1/login-links`: a single-use link for a browser."""
 
     link: str
 
@@ -220,7 +214,7 @@ class BlobView(View, frozen=True, kw_only=True):
 
 
 class UploadView(View, frozen=True, kw_only=True):
-    """How many bytes of an upload came."""
+    """How many bytes of an upload have arrived."""
 
     size: int
 
@@ -229,12 +223,10 @@ class TagView(View, frozen=True, kw_only=True):
     """A tag.
 
     Attributes:
-        name: Of the tag.
-        version: Grows with every change; a change is answered with the one that it made.
-        urls: Replica lists, newest first; none where a change of a long tag is answered.
-        attributes: What users noted.
-        stale: Whether a minority answered, so that newer changes may exist.
-        owner: Who created it, as the creator said.
+        version: Grows with every change; the response to a change has the version that it made.
+        urls: Replica lists, newest first; empty in the response to a change of a long tag.
+        stale: Whether only a minority responded, so that newer changes may exist.
+        owner: Its creator, as the client stated.
         modified: Time of the last change.
         read_protected: Whether reading it takes a token.
         write_protected: Whether changing it takes a token.
@@ -258,10 +250,9 @@ class TagEvent(View, frozen=True, kw_only=True):
 
     Attributes:
         version: The version that it made.
-        at: Its time.
         by: The author, as the client stated.
         what: `append`, `replace`, `attribute`, `token`, `delete` or `undelete`.
-        entries: How many entries were put in.
+        entries: How many entries were added.
         detail: The attribute or token that was set; with a minus in front when it was removed.
     """
 
@@ -274,7 +265,7 @@ class TagEvent(View, frozen=True, kw_only=True):
 
 
 class TagHistory(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/tags/{name}/history`: the last changes, newest first."""
+    """The response to `GET /api/v1/tags/{name}/history`: the last changes, newest first."""
 
     name: str
     owner: str = ""
@@ -306,13 +297,13 @@ class TokenValue(View, frozen=True, kw_only=True):
 
 
 class TagToken(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/tags/{name}/tokens/{kind}`; None for a token that is not set."""
+    """The response to `GET /api/v1/tags/{name}/tokens/{kind}`; None for a token that is not set."""
 
     token: str | None
 
 
 class TagPage(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/tags`.
+    """The response to `GET /api/v1/tags`.
 
     Attributes:
         names: In order.
@@ -331,12 +322,12 @@ class Append(View, frozen=True, kw_only=True):
     """Body of `POST /api/v1/tags/{name}`.
 
     Attributes:
-        urls: Replica lists to put in front.
+        urls: Replica lists to prepend.
         unique: Leave out what the tag already has.
-        session: Names the client's run; with `sequence` it makes a repetition harmless.
+        session: Names the client's run; with `sequence` it makes a retry idempotent.
         sequence: Number of the operation in that session.
-        owner: For whom the tag holds its blobs; those of a job go when the job is purged.
-        brief: Answer with name and version only, without reading the tag.
+        owner: For whom the tag holds its blobs; those of a job are deleted when it is purged.
+        brief: Respond with name and version only, without reading the tag.
         delayed: Ignored: appends to one tag are always batched.
         if_version: Refuse when the tag does not have this version (0: does not exist).
         replicas: Minimum number of copies of all blobs of the tag, from now on.
@@ -354,26 +345,26 @@ class Append(View, frozen=True, kw_only=True):
 
 
 class Replace(View, frozen=True, kw_only=True):
-    """Body of `PUT /api/v1/tags/{name}`; `if_version` refuses when the tag has moved on."""
+    """Body of `PUT /api/v1/tags/{name}`; with `if_version` it fails if the tag has changed."""
 
     urls: tuple[tuple[str, ...], ...]
     if_version: int | None = None
 
 
 class AttributeValue(View, frozen=True, kw_only=True):
-    """Body and answer of `/api/v1/tags/{name}/attributes/{key}`."""
+    """Body and response of `/api/v1/tags/{name}/attributes/{key}`."""
 
     value: str
 
 
 class Attributes(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/tags/{name}/attributes`."""
+    """The response to `GET /api/v1/tags/{name}/attributes`."""
 
     attributes: dict[str, str]
 
 
 class Chunked(View, frozen=True, kw_only=True):
-    """Answer of `POST /api/v1/tags/{name}/chunks`: the tag and the blobs made of the stream."""
+    """The response to `POST /api/v1/tags/{name}/chunks`: the tag and its new blobs."""
 
     tag: TagView
     blobs: tuple[BlobView, ...]

@@ -8,14 +8,14 @@ from peerdisco_webui.rest.messages import View
 
 
 class GroupState(enum.StrEnum):
-    """How a Raft group is doing."""
+    """The health of a Raft group."""
 
     LED = "led"
     """A leader is known."""
     ELECTING = "electing"
-    """None is, but a majority of the voters is alive."""
+    """No leader is known, but a majority of the voters is alive."""
     STUCK = "no majority"
-    """Too few voters are alive: nothing can be agreed on until they are back."""
+    """Too few voters are alive: nothing can be committed until they are back."""
 
 
 class GroupView(View, frozen=True, kw_only=True):
@@ -23,10 +23,8 @@ class GroupView(View, frozen=True, kw_only=True):
 
     Attributes:
         name: `layout`, or `job/` and the job's name.
-        state: How it is doing.
         detail: What is wrong and what to do about it; empty when nothing is.
-        leader: Name of the node that leads; empty when none is known to.
-        term: The Raft term.
+        leader: Name of the leader's node; empty if none is known.
         voters: Names of the nodes that vote.
     """
 
@@ -39,7 +37,7 @@ class GroupView(View, frozen=True, kw_only=True):
 
 
 class GroupList(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/raft`."""
+    """The response to `GET /api/v1/raft`."""
 
     groups: tuple[GroupView, ...]
 
@@ -49,9 +47,8 @@ class GroupMember(View, frozen=True, kw_only=True):
 
     Attributes:
         node: Name of its node.
-        id: Identity of its node.
         part: `voter`, `leaving voter`, `learner` or `none`.
-        role: What it does, or `silent` when it does not answer.
+        role: Its Raft role, or `silent` if it does not respond.
         term: The latest that it has seen.
         last: Newest entry of its log.
         commit: Newest entry that it knows to be committed.
@@ -77,9 +74,7 @@ class ElectionView(View, frozen=True, kw_only=True):
 
     Attributes:
         node: The candidate.
-        term: Its Raft term.
-        cause: Why.
-        seconds_ago: How long ago.
+        cause: What triggered it.
     """
 
     node: str
@@ -89,13 +84,12 @@ class ElectionView(View, frozen=True, kw_only=True):
 
 
 class GroupDetail(GroupView, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/raft/{name}`.
+    """The response to `GET /api/v1/raft/{name}`.
 
     Attributes:
         members: Current and former members.
-        election: The latest.
         era: The recovery generation: incremented when the group is recovered or recreated.
-        recovery: What the latest recovery by force kept, and what may have been lost.
+        recovery: What the latest forced recovery kept, and what may have been lost.
     """
 
     members: tuple[GroupMember, ...] = ()
@@ -117,11 +111,10 @@ class Recover(View, frozen=True, kw_only=True):
 
 
 class Recovery(View, frozen=True, kw_only=True):
-    """Answer of `POST /api/v1/raft/{name}/recover`.
+    """The response to `POST /api/v1/raft/{name}/recover`.
 
     Attributes:
-        name: The group.
-        kept: Name of the node that is the whole group, or would be.
+        kept: Name of the node that is, or would be, the group's only member.
         consequence: What is kept, and what may be lost.
         done: Whether it has happened.
     """

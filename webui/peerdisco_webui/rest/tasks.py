@@ -8,7 +8,7 @@ from peerdisco_webui.rest.messages import View
 
 
 class TaskState(enum.StrEnum):
-    """Where a task stands."""
+    """The state of a task."""
 
     PENDING = "pending"
     WAITING = "waiting"
@@ -18,9 +18,9 @@ class TaskState(enum.StrEnum):
 
 
 class AttemptState(enum.StrEnum):
-    """Where an attempt stands.
+    """The state of an attempt.
 
-    `lost` with its node or its inputs; `stopped`, as another attempt was first or the job ended.
+    It is `lost` with its node or its inputs, and `stopped` if another one won or the job ended.
     """
 
     RUNNING = "running"
@@ -35,10 +35,7 @@ class AttemptRecord(View, frozen=True, kw_only=True):
 
     Attributes:
         attempt: Its number within the job.
-        node: Where it ran.
-        started_at: Seconds since the epoch, as all times.
         finished_at: 0 while it runs.
-        state: Where it stands.
         reason: Why it failed, was lost or was stopped.
         backup: Whether it is a second copy of a slow attempt.
     """
@@ -57,18 +54,12 @@ class TaskView(View, frozen=True, kw_only=True):
 
     Attributes:
         task: Its number within the stage.
-        state: Where it stands.
         input: What it reads: the name or URL of its first input, or the tasks before it.
-        inputs: How many inputs it has.
         bytes_in: Their size, once it is done.
-        records_in: Records read.
-        records_out: Records written.
-        cpu_s: CPU seconds.
         node: Where it runs, or ran successfully.
         started_at: When that began; 0 before.
         finished_at: When that ended; 0 before.
-        attempts: How many attempts it has had.
-        history: The last of them.
+        history: The latest attempts.
         results: URLs of its results (the first ten).
         outputs: Number of its outputs; those of all stages but the last stay on the node.
         bytes_out: Their size.
@@ -93,11 +84,10 @@ class TaskView(View, frozen=True, kw_only=True):
 
 
 class TaskList(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/jobs/{name}/stages/{stage}/tasks`.
+    """The response to `GET /api/v1/jobs/{name}/stages/{stage}/tasks`.
 
     Attributes:
-        tasks: One page of them.
-        total: How many there are.
+        total: How many the filter selects.
         next: Pass as `first` for the next page; -1 at the end.
     """
 
@@ -110,11 +100,9 @@ class StageTimes(View, frozen=True, kw_only=True):
     """A stage that has begun.
 
     Attributes:
-        name: Of the stage.
         started_at: When its tasks became known.
-        tasks: How many it has.
-        median_s: How long half of its tasks took at most; 0 before one is done.
-        median_bytes: How much half of them read at most.
+        median_s: The median duration of its tasks; 0 before one is done.
+        median_bytes: The median size of their input.
     """
 
     name: str
@@ -128,15 +116,13 @@ class SpanView(View, frozen=True, kw_only=True):
     """An attempt in the timeline, or several short ones that a node ran one after the other.
 
     Attributes:
-        node: Where.
         started_at: When the first began.
         finished_at: When the last ended; 0 while it runs.
         stage: Stage of the first one's task.
         task: Number of that task.
-        state: Where it stands; of several, the worst.
-        attempts: How many they are.
+        state: Of several attempts, the worst.
         failed: How many of them failed or were lost.
-        reason: Why the first of these did.
+        reason: The reason of the first of these.
         backup: Whether a second copy of a slow attempt is among them.
         retry: Whether one follows a failed or lost attempt of its task.
     """
@@ -165,14 +151,9 @@ class SlowTaskView(View, frozen=True, kw_only=True):
     """A task that takes, or took, much longer than most of its stage.
 
     Attributes:
-        stage: Name of the stage.
-        task: Number of the task.
-        node: Where it runs or ran.
-        duration_s: For how long.
-        median_s: How long half of the stage's tasks took at most.
-        running: Whether it still runs.
+        median_s: The median duration of the stage's tasks.
         bytes_in: How much it read; 0 when unknown.
-        median_bytes: How much half of them read at most.
+        median_bytes: The median size of their input.
         backup: The node that runs a second copy of it.
     """
 
@@ -188,13 +169,12 @@ class SlowTaskView(View, frozen=True, kw_only=True):
 
 
 class JobTimeline(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/jobs/{name}/timeline`.
+    """The response to `GET /api/v1/jobs/{name}/timeline`.
 
     Attributes:
-        at: When this was put together; of an ended job, when it ended.
-        stages: Those that have begun.
+        at: When this snapshot was taken; for an ended job, when it ended.
         spans: What each node ran.
-        coordinators: Who coordinated the job from when on.
+        coordinators: Each coordinator, with the time at which it took over.
         slow: The tasks that stand out most, at most five.
     """
 

@@ -44,24 +44,21 @@ class Doomed(View, frozen=True, kw_only=True):
 
 
 class CollectionView(View, frozen=True, kw_only=True):
-    """Answer of `GET` and `POST /api/v1/gc`: the newest garbage collection.
+    """The response to `GET` and `POST /api/v1/gc`: the newest garbage collection.
 
     Attributes:
         generation: Its number; 0 when there was none.
-        running: Whether it is still running.
-        held: Whether an operator holds collections.
+        held: Whether an operator has suspended garbage collection.
         phase: `begin`, `mark`, `sweep` or `done`.
         dry_run: Whether it changes nothing.
         partitions: Parts of the name space that were read, of `partitions_total`.
-        partitions_total: How many there are.
         registers: Tags and other registers that were read.
         references: Blobs that they name.
-        nodes: Nodes whose copies were judged.
-        participants: All participating nodes.
+        nodes: Nodes whose copies were examined.
         tallies: What became of the copies so far.
         failed: Why it was aborted, which never deletes anything by mistake.
         sample: Of a dry run: some of the copies that a real run would delete.
-        began_at: When the newest began that was no dry run; 0 when there was none.
+        began_at: When the latest real run began; 0 if there was none.
     """
 
     generation: int
@@ -85,20 +82,16 @@ class LayoutNode(View, frozen=True, kw_only=True):
     """A node as the layout sees it, with what it holds.
 
     Attributes:
-        id: The node.
-        name: Its friendly name.
-        zone: What fails together; empty when it is a zone of its own.
+        zone: Its failure domain; empty if it is a zone of its own.
         capacity: Units of space that it offers.
         state: `up`, `draining` or `gone`.
-        alive: Whether it seems to live.
+        alive: Whether it appears to be alive.
         partitions: For how many partitions it is a replica.
-        blobs: Copies that it holds as a replica; -1 when it did not say.
-        bytes: Their bytes; -1 when it did not say.
-        leaving_blobs: Of those, copies that still have to move to other nodes; -1 when it did not
-            say.
-        leaving_bytes: Their bytes; -1 when it did not say.
+        blobs: Copies that it holds as a replica. This and the next three counts are -1 if it did
+            not respond.
+        leaving_blobs: Of those, copies that still have to move to other nodes.
         trash_bytes: Bytes marked for deletion.
-        cache_bytes: Bytes that are there for speed only.
+        cache_bytes: Bytes of cached copies.
     """
 
     id: str
@@ -117,10 +110,9 @@ class LayoutNode(View, frozen=True, kw_only=True):
 
 
 class LayoutView(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/layout`.
+    """The response to `GET /api/v1/layout`.
 
     Attributes:
-        epoch: Its number.
         replicas: Copies of everything, when there are enough nodes.
         moving: Whether registers are being moved to new replicas.
         awaited: Names of nodes that do not respond and are needed for that.
@@ -146,7 +138,7 @@ class LayoutAction(enum.StrEnum):
     REMOVE = "remove"
     """Remove a node from the layout, until it is added again."""
     GIVE_UP = "give-up"
-    """Continue without a node that is lost for good, and without what only it stored."""
+    """Continue without a node that is permanently lost, and without what only it stored."""
     ADD = "add"
     """Store data again on a node that was drained or removed."""
     REPLICAS = "replicas"
@@ -157,7 +149,6 @@ class LayoutRequest(View, frozen=True, kw_only=True):
     """Body of `POST /api/v1/layout` and `/api/v1/layout/plan`.
 
     Attributes:
-        action: What to do.
         node: To which node, by id or name; not for `replicas`.
         replicas: The new number, for `replicas`.
         force: Remove a node although it still has copies to move.
@@ -181,18 +172,17 @@ class PlannedNode(View, frozen=True, kw_only=True):
 
 
 class LayoutPlan(View, frozen=True, kw_only=True):
-    """Answer of `POST /api/v1/layout/plan`: what a change would move.
+    """The response to `POST /api/v1/layout/plan`: what a change would move.
 
     Attributes:
         nodes: In order of names.
         moved: Replica assignments that change.
         homes: All replica assignments.
         blobs: Copies that have to be sent.
-        bytes: Their bytes.
         unknown: Names of nodes that did not report what they store, so sizes may be higher.
         copies: How many copies there will be of everything.
         copies_before: How many there are.
-        stale: Share of all tags that may lack their last changes, if the node is given up.
+        stale: Share of all tags that may miss their last changes if the node is given up.
         lost: Share of all tags that are lost then.
     """
 
@@ -209,21 +199,20 @@ class LayoutPlan(View, frozen=True, kw_only=True):
 
 
 class Place(View, frozen=True, kw_only=True):
-    """A node in an answer about a key."""
+    """A node in the response to a lookup."""
 
     id: str
     name: str
 
 
 class FoundView(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/dht`: where a key lives.
+    """The response to `GET /api/v1/dht`: where a key lives.
 
     Attributes:
         key: The 160-bit key, in hex.
         partition: The partition that it lies in.
-        epoch: The epoch of the layout.
         home: The nodes responsible for it, first choice first.
-        told_by: The node that answered the lookup; empty if none did.
+        told_by: The node that responded to the lookup; empty if none did.
         nearest: The nodes nearest to the key that the lookup found.
     """
 
@@ -236,15 +225,13 @@ class FoundView(View, frozen=True, kw_only=True):
 
 
 class RepairView(View, frozen=True, kw_only=True):
-    """How far the repair of one node is: what it has to send to others.
+    """The progress of one node's repair: the copies that it has to send to others.
 
     Attributes:
-        walking: Whether it looks through its blobs now, and may find more.
-        checked: Blobs seen by that walk, or by the last.
+        walking: Whether it is scanning its blobs now, and may find more.
+        checked: Blobs seen by the current or the last scan.
         blobs_left: Copies to send, as far as it knows.
-        bytes_left: Their bytes.
         blobs_sent: Copies sent since it last had nothing to do.
-        bytes_sent: Their bytes.
         bytes_per_s: Average speed since then.
         left_s: How long the rest takes at that speed; -1 while that is unknown.
     """
@@ -263,17 +250,14 @@ class NodeStorage(View, frozen=True, kw_only=True):
     """What one node of the layout holds, and what it is busy with.
 
     Attributes:
-        id: The node.
-        name: Its friendly name.
         state: `up`, `draining` or `gone`.
         answers: Whether it responded; if not, the following fields are unknown.
-        space: `ok`; `low`: it takes no new copies; `read-only`: nor puts of clients.
-        free_bytes: What its file system has left.
-        total_bytes: What its file system has.
+        space: `ok`; `low`: it accepts no new replicas; `read-only`: no puts of clients either.
+        free_bytes: Free space of its file system.
+        total_bytes: Size of that file system.
         blobs: Copies that it holds as a replica.
-        bytes: Their bytes.
         leaving_bytes: Of those, bytes that still have to move to other nodes.
-        cache_bytes: Bytes that are there for speed only.
+        cache_bytes: Bytes of cached copies.
         trash_bytes: Bytes marked for deletion.
         repair: What it has to send to others.
     """
@@ -294,7 +278,7 @@ class NodeStorage(View, frozen=True, kw_only=True):
 
 
 class StorageView(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/storage`, in order of names."""
+    """The response to `GET /api/v1/storage`, in order of names."""
 
     nodes: tuple[NodeStorage, ...]
 
@@ -302,13 +286,11 @@ class StorageView(View, frozen=True, kw_only=True):
 class PassView(View, frozen=True, kw_only=True):
     """One pass of a scrub over all copies of a node.
 
-    Attributes:
-        began_at: Wall time.
-        finished_at: Wall time; 0 while it is running.
-        blobs: Copies that were read to their end and found good.
-        bytes: Their bytes.
-        rotten: Corrupt copies; they were set aside, and repair replaces them.
-        unreadable: Copies that the disk refused to read; likewise.
+    began_at: Wall time.
+    finished_at: 0 while it is running.
+    blobs: Copies that were read to their end and found good.
+    rotten: Corrupt copies; they were set aside, and repair replaces them.
+    unreadable: Copies that the disk failed to read; they are treated like corrupt ones.
     """
 
     began_at: float
@@ -320,11 +302,9 @@ class PassView(View, frozen=True, kw_only=True):
 
 
 class NodeScrub(View, frozen=True, kw_only=True):
-    """Where the scrub of one node is.
+    """The progress of one node's scrub.
 
     Attributes:
-        id: The node.
-        name: Its friendly name.
         answers: Whether it responded.
         running: The pass that is under way.
         last: The last one that was finished.
@@ -340,18 +320,16 @@ class NodeScrub(View, frozen=True, kw_only=True):
 
 
 class ScrubView(View, frozen=True, kw_only=True):
-    """Answer of `GET` and `POST /api/v1/scrub`, in order of names."""
+    """The response to `GET` and `POST /api/v1/scrub`, in order of names."""
 
     nodes: tuple[NodeScrub, ...]
 
 
 class UsageView(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/usage`: what the tags of a prefix or an owner hold.
+    """The response to `GET /api/v1/usage`: what the tags of a prefix or an owner hold.
 
     Attributes:
-        prefix: The prefix that was asked for.
-        owner: The owner that was asked for; empty for all.
-        tags: How many there are.
+        owner: Empty for all owners.
         blobs: Distinct blobs that they name.
         bytes: Their bytes, each blob once, without copies.
         unknown: Blobs whose size no node that responded knows.
@@ -376,12 +354,11 @@ class QuotaView(View, frozen=True, kw_only=True):
     """A quota; body of `PUT /api/v1/quotas`.
 
     Attributes:
-        kind: Whether `name` is an owner, or what names of tags begin with.
-        name: Which.
+        kind: Whether `name` is an owner or a prefix of tag names.
         bytes: The limit on bytes, each blob once, without copies; None for none.
         tags: The limit on tags; None for none.
-        used_bytes: What is used; -1 if it was not counted.
-        used_tags: Likewise.
+        used_bytes: -1 if it was not counted.
+        used_tags: -1 if they were not counted.
     """
 
     kind: QuotaKind
@@ -393,6 +370,6 @@ class QuotaView(View, frozen=True, kw_only=True):
 
 
 class QuotaList(View, frozen=True, kw_only=True):
-    """Answer of `GET /api/v1/quotas`, counted now."""
+    """The response to `GET /api/v1/quotas`, counted now."""
 
     quotas: tuple[QuotaView, ...]

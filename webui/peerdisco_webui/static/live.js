@@ -1,6 +1,6 @@
-// Keeps a page fresh: fetches it again every two seconds and exchanges the parts marked
-// `data-live` that have changed. Rests in hidden tabs, keeps the focus, the scroll position and a
-// selection of text, and says so when the node refuses or stops answering. Without this file a
+// Keeps a page fresh: fetches it again every two seconds and replaces the parts marked
+// `data-live` that have changed. Pauses in hidden tabs, keeps the focus, the scroll position and
+// selected text, and reports when the node refuses or stops responding. Without this file a
 // reload does the same job.
 
 const PERIOD_MS = 2000;
@@ -42,7 +42,7 @@ async function refresh() {
 }
 
 async function reason(response) {
-  // A proxy between here and the node answers in its own way.
+  // A proxy between here and the node has its own error responses.
   const problem = await response.json().catch(() => null);
   return problem?.detail ?? `${response.status} ${response.statusText}`;
 }
@@ -97,8 +97,8 @@ async function showJoinCommand(button) {
   button.disabled = false;
 }
 
-// A button with `data-path` changes something, after a question if it has one. `data-then` is the page
-// to go to; {name} in it is that of the answer.
+// A button with `data-path` changes something, after a confirmation if it has a question.
+// `data-then` is the page to go to; {name} in it is replaced by the name in the response.
 async function act(button) {
   const { path, method, question, then } = button.dataset;
   const failure = document.getElementById("failure");

@@ -1,7 +1,7 @@
-// <time-line>: a row for each node, bars for what lasts, marks for moments. `timeline.py` describes
-// the data, which is JSON in a script element inside. The data may be exchanged at any time: zoom and
+// <time-line>: a row for each node, bars for intervals, marks for events. `timeline.py` describes
+// the data, which is JSON in a script element inside. The data may be replaced at any time: zoom and
 // selection stay. Sends the event `choose` with the key of the chosen mark. Everything can be done by
-// keyboard, and no state is told by colour alone.
+// keyboard, and no state is shown by colour alone.
 
 const SVG = "http://www.w3.org/2000/svg";
 const LEFT = 110, RIGHT = 12, TOP = 34, LANE = 15, BAR = 12, MARK = 14;
@@ -50,7 +50,7 @@ function make(parent, tag, attributes = {}, text) {
   return element;
 }
 
-/** Gives each bar the first lane that is free at its time; how many lanes that takes. */
+/** Gives each bar the first lane that is free at its time; returns the number of lanes. */
 function pack(bars) {
   const free = [];
   const lanes = bars.map(([start, end]) => {
@@ -173,7 +173,7 @@ class TimeLine extends HTMLElement {
     this.shadowRoot.querySelector("output").textContent = `${this.#clock(this.#from, 2)} to ${this.#clock(this.#to, 2)}${note}`;
   }
 
-  /** A time for people: `12.34 s`, or hours, minutes and seconds where all of it takes long. */
+  /** A human-readable time: `12.34 s`, or hours, minutes and seconds in a long timeline. */
   #clock(at, digits) {
     if (this.#end < LONG) return `${at.toFixed(digits)} s`;
     const [hours, minutes, seconds] = [at / 3600, (at / 60) % 60, at % 60].map(Math.floor);
@@ -275,7 +275,7 @@ class TimeLine extends HTMLElement {
 
   #changeRow(by) {
     this.#row = Math.min(this.rows.length - 1, Math.max(-1, this.#row + by));
-    this.#tell(this.#row < 0 ? "All rows" : this.rows[this.#row].name);
+    this.#announce(this.#row < 0 ? "All rows" : this.rows[this.#row].name);
     this.#draw();
   }
 
@@ -289,11 +289,11 @@ class TimeLine extends HTMLElement {
       const texts = row.bars.filter(([start, end]) => start <= mark.at && mark.at < end).map(([, , , text]) => text);
       return texts.length ? [`${row.name}: ${texts.join(", ")}`] : [];
     });
-    this.#tell(`${this.#clock(mark.at, 4)} ${this.rows[mark.row].name}, ${mark.text}\n${going.join("  |  ")}`);
+    this.#announce(`${this.#clock(mark.at, 4)} ${this.rows[mark.row].name}, ${mark.text}\n${going.join("  |  ")}`);
     this.dispatchEvent(new CustomEvent("choose", { detail: mark.key }));
   }
 
-  #tell(text) {
+  #announce(text) {
     this.shadowRoot.getElementById("about").textContent = text;
   }
 
