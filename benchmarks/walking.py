@@ -37,7 +37,7 @@ def measure_demos(runs: int) -> dict[str, object]:
     reports, seconds = [], []
     for number in range(runs):
         began = time.monotonic()
-        report = run_demo([], tell=lambda line: None)
+        report = run_demo([], echo=lambda line: None)
         seconds.append(time.monotonic() - began)
         reports.append(report)
         print(

@@ -84,16 +84,16 @@ async def local_users(disk: Disk, setting: bool | None) -> LocalUsers:
     """
     if await disk.size(LOCAL_USERS_PATH) is None:
         was_used = await disk.size(KEY_PATH) is not None
-        await _keep(disk, LocalUsers.STILL_ALL if was_used else LocalUsers.OWN)
+        await _save(disk, LocalUsers.STILL_ALL if was_used else LocalUsers.OWN)
     if setting is False:
-        await _keep(disk, LocalUsers.OWN)
+        await _save(disk, LocalUsers.OWN)
     if setting:
         return LocalUsers.ALL
     is_open = (await disk.read(LOCAL_USERS_PATH)).decode(errors="replace") == LocalUsers.STILL_ALL
     return LocalUsers.STILL_ALL if is_open else LocalUsers.OWN
 
 
-async def _keep(disk: Disk, users: LocalUsers) -> None:
+async def _save(disk: Disk, users: LocalUsers) -> None:
     await disk.write(LOCAL_USERS_PATH, users.encode())
 
 

@@ -21,7 +21,7 @@ RESERVE_BYTES_MAX = 64 << 20
 RESERVE_PART = 16
 """The reserve is 1/16 of the file system, at most `RESERVE_BYTES_MAX`."""
 
-NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
+NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 """The error numbers of a full disk and of an exhausted user quota."""
 
 
@@ -35,7 +35,7 @@ def reserve_of(total_bytes: int) -> int:
     return min(RESERVE_BYTES_MAX, total_bytes // RESERVE_PART)
 
 
-def check_room(descriptor: int, size_bytes: int) -> None:
+def check_space(descriptor: int, size_bytes: int) -> None:
     """Raises OSError with ENOSPC if writing `size_bytes` more would use up part of the margin."""
     system = os.fstatvfs(descriptor)
     total = system.f_blocks * system.f_frsize

@@ -34,7 +34,7 @@ from peerdisco.coordination.job_records import owner_of
 from peerdisco.errors import PeerdiscoError, StoreFailed
 from peerdisco.execution import ExecutionConfig, Runner
 from peerdisco.jobpack import PYTHON, read_spec
-from peerdisco.joining.address_watch import give_way, watch
+from peerdisco.joining.address_watch import stop_if_duplicate, watch
 from peerdisco.joining.clocks import Clock
 from peerdisco.joining.entrance import ClusterMembers, Entrance, keep_roster
 from peerdisco.joining.identity import Identity, load_identity
@@ -331,7 +331,7 @@ class Node:
                     announce_single_copies(self.storage, self.membership),
                     self.pauses.run(),
                     watch(me, self.membership, self._machine.own_host, self._on_moved),
-                    give_way(self.membership),
+                    stop_if_duplicate(self.membership),
                     self._watch_stores(),
                     self.entrance.run(),
                 )

@@ -17,13 +17,13 @@ from yarl import URL
 SCHEMES = ("http", "https")
 """The supported schemes of proxies."""
 
-_WRITTEN_OUT = re.compile("[!-~]+")
+_ENCODED = re.compile("[!-~]+")
 """A URL that can be sent as it is. It may be signed, so it must not be rewritten."""
 
 
 def parsed(url: str) -> URL:
     """The URL, ready to be sent. Raises ValueError."""
-    return URL(url, encoded=_WRITTEN_OUT.fullmatch(url) is not None)
+    return URL(url, encoded=_ENCODED.fullmatch(url) is not None)
 
 
 def proxy_for(url: URL) -> URL | None:
@@ -37,17 +37,17 @@ def proxy_for(url: URL) -> URL | None:
     except ValueError:
         proxy = URL()
     if proxy.scheme not in SCHEMES or not proxy.host:
-        named = shown(proxy) if proxy.host else "not a URL"
+        named = redacted(proxy) if proxy.host else "not a URL"
         raise OSError(f"unsupported proxy in the environment ({named}): use http://host:port")
     return proxy
 
 
-def by_way_of(proxy: URL | None) -> str:
+def via_proxy(proxy: URL | None) -> str:
     """The suffix of an error message that names the proxy, if there was one."""
-    return f" via the proxy {shown(proxy)}" if proxy else ""
+    return f" via the proxy {redacted(proxy)}" if proxy else ""
 
 
-def shown(proxy: URL) -> str:
+def redacted(proxy: URL) -> str:
     """A proxy's URL without credentials."""
     return str(proxy.with_user(None))
 

@@ -21,7 +21,7 @@ ROOT = Path(__file__).parent.parent.parent
 sys.path[:0] = [str(ROOT), str(ROOT / "common"), str(ROOT / "gossip")]
 
 from peerdisco.status.facts import LOAD_KEY, NodeLoad  # noqa: E402
-from peerdisco.status.load import INTERVAL_S, news_in  # noqa: E402
+from peerdisco.status.load import INTERVAL_S, gossiped_part  # noqa: E402
 from peerdisco_common.codec import encode  # noqa: E402 - needs the path above
 from peerdisco_gossip.config import GossipConfig  # noqa: E402
 from peerdisco_gossip.limits import HEADER_BYTES, TAG_BYTES  # noqa: E402
@@ -143,9 +143,9 @@ def busy_bytes_s() -> float:
     def report(name: str) -> None:
         """As `Loads.run` does."""
         load = NodeLoad(slots_busy=world.rng.randrange(32), free_bytes=1 << 40, since=1)
-        if reported.get(name) != news_in(load):
+        if reported.get(name) != gossiped_part(load):
             world.set_metadata(name, LOAD_KEY, encode(load))
-            reported[name] = news_in(load)
+            reported[name] = gossiped_part(load)
         world.at(INTERVAL_S, lambda: report(name))
 
     for name in names:

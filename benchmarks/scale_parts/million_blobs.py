@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from peerdisco.host.disk import HostDisk
-from peerdisco.host.memory import collect_seldom
+from peerdisco.host.memory import reduce_gc
 from peerdisco.host.store import SqliteStore
 from peerdisco_common.codec import encode
 from peerdisco_dht import (
@@ -237,7 +237,7 @@ async def play(root: Path) -> float:
         with timed("fill"):
             await fill(cluster, blobs)
         del blobs
-        collect_seldom()  # as a daemon does when it has started
+        reduce_gc()  # as a daemon does when it has started
         longest.install()
         await sweep_for_a_while(first.storage)
         found.append(longest.take("collection"))

@@ -46,7 +46,7 @@ COUNT_MAX = 1 << 53
 """A bound for parsing `replicas`; the storage enforces the real limit."""
 OWNER_MAX = 255
 OFFSET_MAX = 1 << 60
-READER_SILENCE_S = 3600.0
+READER_TIMEOUT_S = 3600.0
 """Downloads are aborted if the client reads nothing for this time; programs may be slow."""
 _BLOB = re.compile("b3-[0-9a-f]{64}")
 _PLAIN = re.compile(r"[A-Za-z0-9 _.,:;=@$+()\-]+")
@@ -144,7 +144,7 @@ class BlobsApi:
             async with self.open(blob.id, offset=start, size=stop - start) as pieces:
                 await response.prepare(request)
                 async for piece in pieces:
-                    await _give(response, piece)
+                    await _write_piece(response, piece)
         except Exception as error:
             if not response.prepared:
                 raise
@@ -249,10 +249,10 @@ async def _once(data: bytes) -> AsyncIterator[bytes]:
     yield data
 
 
-async def _give(response: web.StreamResponse, piece: bytes) -> None:
+async def _write_piece(response: web.StreamResponse, piece: bytes) -> None:
     """Write a piece; raises TimeoutError if the client stops reading."""
     for part in slices(piece):
-        async with asyncio.timeout(READER_SILENCE_S):
+        async with asyncio.timeout(READER_TIMEOUT_S):
             await response.write(part)
 
 

@@ -22,7 +22,7 @@ from peerdisco.security.certificates import authority_certificate
 from peerdisco.status.facts import FACTS_KEY, NodeLoad, facts_of
 from peerdisco.status.load import Loads
 from peerdisco.status.pauses import pause_of, paused
-from peerdisco.status.promise import fewest_copies, lacking, standing_still
+from peerdisco.status.promise import fewest_copies, lacking, unavailable_groups
 from peerdisco.status.single_copies import single_copies
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberChanged
@@ -41,7 +41,7 @@ from peerdisco_webui.rest.messages import (
 from peerdisco_webui.verdict import summarize
 
 
-class Door(Protocol):
+class Issuer(Protocol):
     """Issues credentials, which expire."""
 
     def join_command(self) -> str:
@@ -67,7 +67,7 @@ class ClusterApi:
         config: NodeConfig,
         members: Loads,
         layout: Callable[[], Layout],
-        door: Door,
+        issuer: Issuer,
         awaited: Callable[[], tuple[str, ...]],
         now: Callable[[], float],
     ) -> None:
@@ -76,7 +76,7 @@ class ClusterApi:
         self._members, self._load_of = members.members, members.of
         self.refresh = members.refresh
         self._layout = layout
-        self._door = door
+        self._issuer = issuer
         self._awaited = awaited
         self._now = now
         self._moved_at = -math.inf
@@ -128,11 +128,11 @@ class ClusterApi:
 
     async def _join(self, request: web.Request) -> web.Response:
         del request
-        return json_response(JoinCommand(command=self._door.join_command()))
+        return json_response(JoinCommand(command=self._issuer.join_command()))
 
     async def _create_token(self, request: web.Request) -> web.Response:
         del request
-        return json_response(ClientString(client=self._door.client_string()))
+        return json_response(ClientString(client=self._issuer.client_string()))
 
     @cached_property
     def authority_pem(self) -> bytes | None:
@@ -158,7 +158,7 @@ class ClusterApi:
             reason=""
             if ready
             else "this node has not received the storage layout yet; retry in a moment",
-            stuck=standing_still(layout, living),
+            stuck=unavailable_groups(layout, living),
             awaited=self._awaited(),
             python=PYTHON,
             lacking=lacking(layout, living, quiet_s),
@@ -197,8 +197,8 @@ class ClusterApi:
 
     def _view(self, member: Member, is_home: bool) -> MemberView:
         facts = facts_of(member.metadata.get(FACTS_KEY))
-        answers = member.state in LIVING
-        load = self._load_of(member) if answers else NodeLoad()
+        is_living = member.state in LIVING
+        load = self._load_of(member) if is_living else NodeLoad()
         pause = pause_of(member)
         return MemberView(
             id=member.id,

@@ -29,7 +29,7 @@ ReadSegment = Callable[[str, int], AsyncGenerator[bytes, None]]
 CheckSegment = Callable[[str, str, int], Awaitable[None]]
 """Takes a segment's URL, its digest and an offset; raises OSError unless it is intact."""
 
-MADE_AGAIN = "the output cannot be read now and is being made again; retry later"
+RECOMPUTING = "the output cannot be read now and is being made again; retry later"
 
 
 class OutputsApi:
@@ -70,7 +70,7 @@ class OutputsApi:
         """The current location of the output `url`; with `pending=1`, an empty one while lost."""
         place = await self.locate(request.query.get("url", ""))
         if place is None and request.query.get("pending") != "1":
-            raise errors.Unavailable(MADE_AGAIN)
+            raise errors.Unavailable(RECOMPUTING)
         path = f"/api/v1/segments?url={quote(place, safe='')}" if place else ""
         return json_response(OutputView(path=path))
 

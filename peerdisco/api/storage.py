@@ -148,12 +148,12 @@ class StorageApi:
             nodes=progress.nodes,
             participants=progress.participants,
             tallies=tallies,
-            failed=self._in_words(progress),
+            failed=self._failure_reason(progress),
             sample=sample,
             began_at=state.began,
         )
 
-    def _in_words(self, progress: CollectionProgress) -> str:
+    def _failure_reason(self, progress: CollectionProgress) -> str:
         """The reason of a failure, with node ids replaced by names."""
         reason = progress.failed
         for node in self._storage.layout.nodes:

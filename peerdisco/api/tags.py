@@ -31,9 +31,9 @@ from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import (
     ANONYMOUS,
     Caller,
-    aside,
     caller_of,
     json_response,
+    offload,
     query_durability,
     query_flag,
     query_int,
@@ -41,7 +41,7 @@ from peerdisco_webui.http.wire import (
     stream_text,
     tag_name,
 )
-from peerdisco_webui.rest.disco_urls import entry_inward
+from peerdisco_webui.rest.disco_urls import stored_entry
 from peerdisco_webui.rest.errors import BadRequest, Conflict, NotFound, PreconditionFailed, TooLarge
 from peerdisco_webui.rest.messages import (
     Append,
@@ -122,7 +122,7 @@ class TagsApi:
     async def _append(self, request: web.Request) -> web.Response:
         """Prepend URLs, if `If-Match` or `if_version` in the body hold."""
         change = await read_json(request, Append)
-        change = msgspec.structs.replace(change, urls=await inward(change.urls))
+        change = msgspec.structs.replace(change, urls=await checked_entries(change.urls))
         if len(change.session) > SESSION_CHARACTERS_MAX or not 0 <= change.sequence < SEQUENCE_MAX:
             raise BadRequest(
                 f"invalid operation id: a session has at most {SESSION_CHARACTERS_MAX} "
@@ -138,7 +138,7 @@ class TagsApi:
     async def _replace(self, request: web.Request) -> web.Response:
         """Replace all URLs, if `If-Match` or `if_version` in the body hold."""
         change = await read_json(request, Replace)
-        change = msgspec.structs.replace(change, urls=await inward(change.urls))
+        change = msgspec.structs.replace(change, urls=await checked_entries(change.urls))
         expected = expected_version(request.headers)
         if expected is not None:
             change = msgspec.structs.replace(change, if_version=expected)
@@ -410,12 +410,12 @@ def _attribute_name(request: web.Request) -> str:
     return key
 
 
-async def inward(urls: Sequence[Sequence[str]]) -> tuple[tuple[str, ...], ...]:
+async def checked_entries(urls: Sequence[Sequence[str]]) -> tuple[tuple[str, ...], ...]:
     """`stored_entries`, without blocking the loop."""
-    return await aside(len(urls) * ENTRY_BYTES, entries_inward, urls)
+    return await offload(len(urls) * ENTRY_BYTES, stored_entries, urls)
 
 
-def entries_inward(urls: Sequence[Sequence[str]]) -> tuple[tuple[str, ...], ...]:
+def stored_entries(urls: Sequence[Sequence[str]]) -> tuple[tuple[str, ...], ...]:
     """Entries in their stored form: a Disco URL is preceded by that of its blob.
 
     Raises BadRequest or TooLarge for entries that no tag may have.
@@ -431,7 +431,7 @@ def entries_inward(urls: Sequence[Sequence[str]]) -> tuple[tuple[str, ...], ...]
         for url in replicas:
             if _URL.fullmatch(url) is None:
                 raise BadRequest(f"invalid URL in an entry: {url!r:.100}")
-    return tuple(entry_inward(replicas) for replicas in urls)
+    return tuple(stored_entry(replicas) for replicas in urls)
 
 
 def _tag_response(tag: TagView) -> web.Response:

@@ -21,9 +21,9 @@ from peerdisco_webui.http.wire import stream_body
 from peerdisco_webui.rest.errors import BadRequest, Conflict, NotFound, TooSlow, Unavailable
 from peerdisco_webui.rest.messages import UPLOAD_HEADER, BlobView
 
-KEPT_S = 180.0
+SUSPENDED_TIMEOUT_S = 180.0
 """How long an upload waits for its client after its connection broke."""
-KEPT_MAX = 4
+SUSPENDED_MAX = 4
 """Maximum number of suspended uploads: each occupies a file and an upload slot."""
 STORED_MAX = 1000
 """How many results are kept for clients that did not receive the response."""
@@ -36,15 +36,15 @@ Put = Callable[[AsyncIterator[bytes]], Awaitable[BlobView]]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class _Turn:
+class _Delivery:
     """A request that delivers bytes, and its response."""
 
     request: web.Request
-    answer: asyncio.Future[BlobView]
+    response: asyncio.Future[BlobView]
 
     def fail(self, reason: Exception) -> None:
-        if not self.answer.done():
-            self.answer.set_exception(reason)
+        if not self.response.done():
+            self.response.set_exception(reason)
 
 
 @dataclass(slots=True, eq=False)
@@ -53,8 +53,8 @@ class _Upload:
 
     total: int
     size: int = 0
-    turn: _Turn | None = None
-    turned: asyncio.Event = field(default_factory=asyncio.Event)
+    delivery: _Delivery | None = None
+    has_delivery: asyncio.Event = field(default_factory=asyncio.Event)
     task: asyncio.Task[None] | None = None
 
 
@@ -91,13 +91,13 @@ class Uploads:
         if name in self._stored:
             return self._stored[name].size
         upload = self._find(name)
-        if upload.turn is not None and upload.size < upload.total:
-            older = upload.turn.request
+        if upload.delivery is not None and upload.size < upload.total:
+            older = upload.delivery.request
             if older.transport is not None:
                 older.transport.abort()
                 older.protocol.force_close()  # or the server would keep reading this body
             older.content.set_exception(_superseded())  # or the put would keep waiting for it
-            self._suspend(name, upload, upload.turn, _superseded())
+            self._suspend(name, upload, upload.delivery, _superseded())
         return upload.size
 
     async def resume(self, name: str, offset: int, request: web.Request) -> BlobView:
@@ -116,11 +116,11 @@ class Uploads:
 
     async def _follow(self, upload: _Upload, request: web.Request) -> BlobView:
         """Read bytes from a request until the put or the request ends."""
-        if upload.turn is not None:
-            upload.turn.fail(_superseded())
-        upload.turn = _Turn(request, asyncio.get_running_loop().create_future())
-        upload.turned.set()
-        return await upload.turn.answer
+        if upload.delivery is not None:
+            upload.delivery.fail(_superseded())
+        upload.delivery = _Delivery(request, asyncio.get_running_loop().create_future())
+        upload.has_delivery.set()
+        return await upload.delivery.response
 
     async def _run(self, name: str, upload: _Upload, put: Put) -> None:
         """Run the put, and respond to the request that is current when it ends.
@@ -133,58 +133,60 @@ class Uploads:
                 blob = await put(pieces)
         except Exception as error:
             log.info(f"upload_failed error={error!r}")
-            if upload.turn is not None:
-                upload.turn.fail(error)
+            if upload.delivery is not None:
+                upload.delivery.fail(error)
         else:
             self._stored[name] = blob
             if len(self._stored) > STORED_MAX:
                 self._stored.popitem(last=False)
-            if upload.turn is not None and not upload.turn.answer.done():
-                upload.turn.answer.set_result(blob)
+            if upload.delivery is not None and not upload.delivery.response.done():
+                upload.delivery.response.set_result(blob)
         finally:
             if self._running.get(name) is upload:
                 del self._running[name]
-            if upload.turn is not None:
-                upload.turn.fail(Unavailable("the node is stopping"))
-            upload.turn = upload.task = None
+            if upload.delivery is not None:
+                upload.delivery.fail(Unavailable("the node is stopping"))
+            upload.delivery = upload.task = None
 
     async def _pieces(self, name: str, upload: _Upload) -> AsyncGenerator[bytes, None]:
         """The whole body, from one request after the other."""
         while upload.size < upload.total:
             try:
-                async with asyncio.timeout(KEPT_S):
-                    await upload.turned.wait()
+                async with asyncio.timeout(SUSPENDED_TIMEOUT_S):
+                    await upload.has_delivery.wait()
             except TimeoutError:
-                raise TooSlow(f"the client did not reconnect within {KEPT_S:.0f} seconds") from None
-            turn = upload.turn
-            if turn is None:
+                raise TooSlow(
+                    f"the client did not reconnect within {SUSPENDED_TIMEOUT_S:.0f} seconds"
+                ) from None
+            delivery = upload.delivery
+            if delivery is None:
                 continue  # that request failed before this task woke up
             try:
-                async with aclosing(stream_body(turn.request)) as pieces:
+                async with aclosing(stream_body(delivery.request)) as pieces:
                     async for piece in pieces:
-                        if upload.turn is not turn:
+                        if upload.delivery is not delivery:
                             break  # the client was given a smaller offset, and resends these
                         upload.size += len(piece)
                         yield piece
                         if upload.size == upload.total:
                             return
             except Exception as error:  # after any failure, another request may deliver the rest
-                self._suspend(name, upload, turn, error)
+                self._suspend(name, upload, delivery, error)
             else:
                 self._suspend(
-                    name, upload, turn, ConnectionResetError("the request body ended early")
+                    name, upload, delivery, ConnectionResetError("the request body ended early")
                 )
 
-    def _suspend(self, name: str, upload: _Upload, turn: _Turn, reason: Exception) -> None:
+    def _suspend(self, name: str, upload: _Upload, delivery: _Delivery, reason: Exception) -> None:
         """Suspend an upload; if there are too many, abandon the oldest."""
-        if upload.turn is not turn:
+        if upload.delivery is not delivery:
             return  # already suspended or resumed
-        turn.fail(reason)
-        upload.turn = None
-        upload.turned.clear()
+        delivery.fail(reason)
+        upload.delivery = None
+        upload.has_delivery.clear()
         self._running[name] = self._running.pop(name)
-        waiting = [other for other, each in self._running.items() if each.turn is None]
-        for other in waiting[:-KEPT_MAX]:
+        waiting = [other for other, each in self._running.items() if each.delivery is None]
+        for other in waiting[:-SUSPENDED_MAX]:
             self._give_up(other)
 
     def _give_up(self, name: str) -> None:

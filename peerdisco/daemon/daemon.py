@@ -41,17 +41,17 @@ from peerdisco.daemon.startup import (
 )
 from peerdisco.errors import ConfigurationError, PeerdiscoError
 from peerdisco.host.free_ports import free_ports
-from peerdisco.host.local_tokens import kept
+from peerdisco.host.local_tokens import published_token
 from peerdisco.host.machine import host_machine
-from peerdisco.host.memory import collect_seldom, keep_freed_memory
+from peerdisco.host.memory import keep_freed_memory, reduce_gc
 from peerdisco.host.own_address import (
     ALL_INTERFACES,
     advertised_address,
     check_global,
     own_host,
-    way_out,
+    wait_for_route,
 )
-from peerdisco.host.socket_owner import kernel_tells
+from peerdisco.host.socket_owner import kernel_reports_users
 from peerdisco.host.worker_user import worker_user
 from peerdisco.joining.adoption import adopt, finish_adoption
 from peerdisco.joining.entrance import UDP_TIMEOUT_S, known_addresses, no_datagrams
@@ -151,8 +151,8 @@ async def _serve(machine: Machine, root: Path, options: Options) -> int:
     token = _token(options.join)
 
     def announce(node: Node) -> None:
-        _say(_welcome(node, root))
-        collect_seldom()
+        _print(_welcome(node, root))
+        reduce_gc()
 
     stop_signals = _StopSignals(_this_task().cancel)
     try:
@@ -175,10 +175,12 @@ async def _serve(machine: Machine, root: Path, options: Options) -> int:
 async def _run_node(machine: Machine, config: NodeConfig, on_ready: Callable[[Node], None]) -> None:
     """Run a node, with a token for local programs if the kernel does not identify their user."""
     with contextlib.ExitStack() as stack:
-        if is_loopback(config.http_host) and not kernel_tells(machine.from_own_user):
+        if is_loopback(config.http_host) and not kernel_reports_users(machine.from_own_user):
             config = replace(config, local_token=machine.entropy(LOCAL_TOKEN_BYTES).hex())
             try:
-                stack.enter_context(kept((config.http_host, config.http_port), config.local_token))
+                stack.enter_context(
+                    published_token((config.http_host, config.http_port), config.local_token)
+                )
             except (OSError, RuntimeError) as error:
                 logger.warning(
                     "local_token_not_kept other programs of this user are refused unless the "
@@ -188,7 +190,7 @@ async def _run_node(machine: Machine, config: NodeConfig, on_ready: Callable[[No
         await run_node(machine, config, on_ready)
 
 
-def _say(text: str) -> None:
+def _print(text: str) -> None:
     """Print to standard output; a failure to do so does not stop the node."""
     encoding = sys.stdout.encoding or "utf-8"
     try:
@@ -212,7 +214,7 @@ async def _network(machine: Machine, options: Options, token: Token | None) -> l
         return []
     others = [*(token.addresses if token else ()), *await known_addresses(machine.disk)]
     if not all(is_loopback(host) for host, _ in others):
-        await way_out(others)
+        await wait_for_route(others)
     return others
 
 
@@ -232,12 +234,12 @@ async def _join(machine: Machine, config: NodeConfig, token: Token) -> None:
     if known is not None and is_for(token, known):
         return
     secret = await redeem_token(token, machine.wall_time)
-    if not await _datagrams_pass(machine, config, secret, token.addresses):
+    if not await _udp_works(machine, config, secret, token.addresses):
         raise no_datagrams(token.addresses)
     await adopt(machine, secret, token.addresses)
 
 
-async def _datagrams_pass(
+async def _udp_works(
     machine: Machine, config: NodeConfig, secret: ClusterSecret, addresses: tuple[Address, ...]
 ) -> bool:
     sender = node_id_of_private(machine.entropy(KEY_BYTES))  # a temporary identity for this check
@@ -343,7 +345,7 @@ def _welcome(node: Node, root: Path) -> str:
         client = node.client_string()
     if not sys.stdout.isatty():
         if not is_private:
-            client = _kept(root / CLIENT_PATH, client)
+            client = _save_client_string(root / CLIENT_PATH, client)
         join = f"run `PEERDISCO={client} peerdisco token join`"
     alive, holders = node.membership.alive(), node.storage.layout.nodes
     silent = sum(one.state is not NodeState.GONE and one.id not in alive for one in holders)
@@ -359,7 +361,7 @@ def _welcome(node: Node, root: Path) -> str:
     )
 
 
-def _kept(path: Path, client: str) -> str:
+def _save_client_string(path: Path, client: str) -> str:
     """Save a client string in a private file; returns a shell expression that reads it."""
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
         file.write(client + "\n")

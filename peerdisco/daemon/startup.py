@@ -39,7 +39,7 @@ NAME_FILE = "name"
 NEW = ".new"
 """The suffix of a temporary file that will replace another."""
 
-SELDOM_S = 60.0
+RATE_LIMIT_S = 60.0
 
 SLOT_BYTES_MIN = 128 << 20
 """There is a slot for each core, as long as each slot gets this much memory."""
@@ -87,8 +87,8 @@ def claimed(root: Path) -> Iterator[None]:
             _lock(root, lock)
             for number in range(_check_format(root), FORMAT):
                 STEPS[number](root)
-                _keep(root / FORMAT_FILE, f"peerdisco {number + 1}\n")
-            _keep(root / FORMAT_FILE, f"peerdisco {FORMAT}\n")
+                _save(root / FORMAT_FILE, f"peerdisco {number + 1}\n")
+            _save(root / FORMAT_FILE, f"peerdisco {FORMAT}\n")
         except OSError as error:
             raise ConfigurationError(
                 f"cannot use the data directory {root}: {error.strerror}. Choose another one "
@@ -119,7 +119,7 @@ def _lock(root: Path, lock: int) -> None:
     os.pwrite(lock, str(os.getpid()).encode(), 0)
 
 
-def _keep(path: Path, text: str) -> None:
+def _save(path: Path, text: str) -> None:
     """Replace a small file atomically; a full disk must not destroy the old content."""
     with contextlib.suppress(FileNotFoundError):
         if path.read_text("utf-8", errors="replace") == text:
@@ -164,7 +164,7 @@ def node_name(root: Path, given: str | None) -> str:
     """The display name of the node: as last configured, else that of its machine."""
     if given:
         name = _readable(given)
-        _keep(root / NAME_FILE, name)
+        _save(root / NAME_FILE, name)
         return name
     with contextlib.suppress(FileNotFoundError):
         return _readable((root / NAME_FILE).read_text("utf-8", errors="replace").strip())
@@ -203,7 +203,7 @@ def choose_ports(root: Path, listen: Address | None, http: Address | None) -> tu
     for _ in range(PORT_TRIES):
         busy = busy_port(peer_host, peer, client_host, client)
         if busy is None:
-            _keep(root / PORTS_FILE, json.dumps({"peer": peer, "http": client}))
+            _save(root / PORTS_FILE, json.dumps({"peer": peer, "http": client}))
             return peer, client
         if not first_start or (listen and http):
             break
@@ -311,24 +311,24 @@ def set_up_logging(level: str) -> None:
     logging.basicConfig(level=level.upper(), handlers=[handler])
     logging.getLogger("asyncio").setLevel(logging.WARNING)
     logging.getLogger("asyncio").addFilter(_is_not_a_second_close)
-    logging.getLogger("asyncio").addFilter(Seldom("socket.accept() out of system resource"))
+    logging.getLogger("asyncio").addFilter(RateLimit("socket.accept() out of system resource"))
     logging.getLogger("aiohttp.server").addFilter(_is_worth_logging)
 
 
-class Seldom(logging.Filter):
+class RateLimit(logging.Filter):
     """Passes one event with this prefix per `RATE_LIMIT_S`: asyncio logs every retry."""
 
-    def __init__(self, beginning: str) -> None:
+    def __init__(self, prefix: str) -> None:
         super().__init__()
-        self._beginning = beginning
+        self._prefix = prefix
         self._quiet_until = float("-inf")
 
     def filter(self, record: logging.LogRecord) -> bool:
-        if not record.getMessage().startswith(self._beginning):
+        if not record.getMessage().startswith(self._prefix):
             return True
         if record.created < self._quiet_until:
             return False
-        self._quiet_until = record.created + SELDOM_S
+        self._quiet_until = record.created + RATE_LIMIT_S
         return True
 
 

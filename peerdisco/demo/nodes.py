@@ -24,7 +24,7 @@ HOST = "127.0.0.1"
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 8.0
 POLL_S = 0.05
-ANSWER_TIMEOUT_S = 5.0
+RESPONSE_TIMEOUT_S = 5.0
 
 
 class DaemonProcess:
@@ -115,10 +115,12 @@ class DaemonProcess:
         """The JSON response to a REST request. Raises OSError on failure."""
         connection = Connection((HOST, self.http_port), None)
         try:
-            answer = connection.exchange(method, path, b"", {"X-Peerdisco": "1"}, ANSWER_TIMEOUT_S)
-            if answer.status != HTTPStatus.OK:
-                raise OSError(f"{self.name} responded with status {answer.status}")
-            return json.load(answer)
+            response = connection.exchange(
+                method, path, b"", {"X-Peerdisco": "1"}, RESPONSE_TIMEOUT_S
+            )
+            if response.status != HTTPStatus.OK:
+                raise OSError(f"{self.name} responded with status {response.status}")
+            return json.load(response)
         except http.client.HTTPException as error:
             raise OSError(f"{self.name} did not respond: {error!r}") from error
         finally:

@@ -29,7 +29,7 @@ KILL_WAIT_S = 60.0
 FAILOVER_WAIT_S = 60.0
 JOB_TIMEOUT_S = 300.0
 
-Tell = Callable[[str], None]
+Echo = Callable[[str], None]
 
 
 class DemoReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -72,7 +72,7 @@ def sum_counts(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
         yield word, sum(counts)
 
 
-def run_demo(files: list[Path], tell: Tell, *, keep: bool = False) -> DemoReport:
+def run_demo(files: list[Path], echo: Echo, *, keep: bool = False) -> DemoReport:
     """Run the demo, and pass each step to `echo` as a line of text.
 
     With `keep` the two surviving nodes run on until the process is interrupted.
@@ -81,41 +81,41 @@ def run_demo(files: list[Path], tell: Tell, *, keep: bool = False) -> DemoReport
         root = Path(directory)
         text = root / "text"
         size = write_text(text, files)
-        tell(f"Starting {NODES} daemons on this machine, each a process with its own disk ...")
+        echo(f"Starting {NODES} daemons on this machine, each a process with its own disk ...")
         began = time.monotonic()
         with daemons(root, NODES) as nodes:
-            tell(f"  {_names(nodes)} form one cluster ({time.monotonic() - began:.1f} s).")
-            report = _run_job(nodes, text, size, tell)
+            echo(f"  {_names(nodes)} form one cluster ({time.monotonic() - began:.1f} s).")
+            report = _run_job(nodes, text, size, echo)
             if keep:
-                tell(f"The cluster keeps running at {report.ui}. Press Ctrl-C to stop it.")
+                echo(f"The cluster keeps running at {report.ui}. Press Ctrl-C to stop it.")
                 with contextlib.suppress(KeyboardInterrupt):
                     signal.pause()
     return report
 
 
-def _run_job(nodes: list[DaemonProcess], text: Path, size: int, tell: Tell) -> DemoReport:
+def _run_job(nodes: list[DaemonProcess], text: Path, size: int, echo: Echo) -> DemoReport:
     by_name = {node.name: node for node in nodes}
     peers = ",".join(node.http for node in nodes)
-    _push(peers, text, size, tell)
+    _push(peers, text, size, echo)
     began = time.monotonic()
     job = Job("wordcount", peer=peers).run(
         input=[f"tag://{TAG}"], map=count_words, reduce=sum_counts, partitions=REDUCE_TASKS
     )
     job.cluster.ends_with_us = True
-    tell(f"Submitted {job.name}: {size / 1e6:.1f} MB, {REDUCE_TASKS} reduce tasks.")
+    echo(f"Submitted {job.name}: {size / 1e6:.1f} MB, {REDUCE_TASKS} reduce tasks.")
     victim = by_name[_wait_for_running_maps(job).coordinator]
     killed_at = time.time_ns() / 1e9
     victim.kill()
-    tell(f"Killed {victim.name} (SIGKILL), the coordinator, while map tasks were running.")
+    echo(f"Killed {victim.name} (SIGKILL), the coordinator, while map tasks were running.")
     view, failover_s = _wait_for_successor(job, victim.name, killed_at)
-    tell(f"  {view.coordinator} took over; the next task was assigned after {failover_s:.2f} s.")
+    echo(f"  {view.coordinator} took over; the next task was assigned after {failover_s:.2f} s.")
     results = job.wait(timeout=JOB_TIMEOUT_S)
     job_s = time.monotonic() - began
-    tell(f"The job finished after {job_s:.1f} s. Counting again in one process to compare ...")
+    echo(f"The job finished after {job_s:.1f} s. Counting again in one process to compare ...")
     counted = Counter(dict(result_iterator(results)))
     expected = _plain_count(text)
     exact = counted == expected
-    tell(f"  {len(counted)} words: " + ("every count is exact." if exact else "COUNTS DIFFER!"))
+    echo(f"  {len(counted)} words: " + ("every count is exact." if exact else "COUNTS DIFFER!"))
     stages = {stage.name: stage.total for stage in job.status().stages}
     survivor = next(node for node in nodes if node is not victim)
     return DemoReport(
@@ -132,11 +132,11 @@ def _run_job(nodes: list[DaemonProcess], text: Path, size: int, tell: Tell) -> D
     )
 
 
-def _push(peers: str, text: Path, size: int, tell: Tell) -> None:
+def _push(peers: str, text: Path, size: int, echo: Echo) -> None:
     began = time.monotonic()
     chunk_size = max(1, size // (MAP_TASKS_MIN + 1))
     _, urls = DDFS(peers).chunk(TAG, [text], chunk_size=chunk_size)
-    tell(
+    echo(
         f"Pushed {size / 1e6:.1f} MB of text into DDFS as {len(urls)} blobs, "
         f"{NODES} copies each ({time.monotonic() - began:.1f} s)."
     )

@@ -9,7 +9,7 @@ from peerdisco.addresses import format_address
 from peerdisco.connection_errors import reason_of
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.spool import PIECE_BYTES, SpoolFile
-from peerdisco.proxies import by_way_of, parsed, proxy_for
+from peerdisco.proxies import parsed, proxy_for, via_proxy
 
 PASSING = (407, 408, 425, 429)
 """Refusals that may be temporary, or caused by this node's proxy."""
@@ -40,7 +40,7 @@ async def fetch_http(url: str, file: SpoolFile, config: ExecutionConfig) -> None
                 raise NoDocument(f"{place} is not a valid URL") from error
             except (BadAnswer, TimeoutError, aiohttp.ClientError, ValueError) as error:
                 kind = type(error) if isinstance(error, BadAnswer) else OSError
-                raise kind(_reason(error, silence_s) + by_way_of(proxy)) from error
+                raise kind(_reason(error, silence_s) + via_proxy(proxy)) from error
             if elsewhere is None:
                 return
             place = place.join(_parsed(elsewhere))

@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path, PurePosixPath
 from typing import TypeVar
 
-from peerdisco.disk_space import NO_ROOM, check_room
+from peerdisco.disk_space import NO_SPACE, check_space
 from peerdisco.host.reserve import Reserve
 from peerdisco.machine import Space
 from peerdisco.private_dirs import make_private
@@ -91,7 +91,11 @@ class HostDisk:
             try:
                 _write_durably(self._directories, path, data)
             except OSError as error:
-                if error.errno in NO_ROOM and self._reserve is not None and self._reserve.give():
+                if (
+                    error.errno in NO_SPACE
+                    and self._reserve is not None
+                    and self._reserve.release()
+                ):
                     continue
                 raise
             return
@@ -212,7 +216,7 @@ class HostWriter:
             self._file.release()
             self._file = None
         if self._ahead is not None:
-            self._ahead.add_done_callback(_forgive)
+            self._ahead.add_done_callback(_discard_failure)
 
     async def _synced_ahead(self) -> None:
         """Wait for the background sync: the system reports a failure only once."""
@@ -224,7 +228,7 @@ class HostWriter:
         return self._file
 
 
-def _forgive(ahead: asyncio.Future[None]) -> None:
+def _discard_failure(ahead: asyncio.Future[None]) -> None:
     """Retrieve a failure that no longer matters, so that asyncio does not log it."""
     if not ahead.cancelled():
         ahead.exception()
@@ -258,7 +262,7 @@ def _create_file(path: Path) -> _File:
 
 def _write_bulk(file: _File, chunks: Sequence[bytes]) -> None:
     with file.used() as descriptor:
-        check_room(descriptor, sum(map(len, chunks)))
+        check_space(descriptor, sum(map(len, chunks)))
         _write_all(descriptor, chunks)
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from peerdisco.worker.process.handover import OWNER_VARIABLE
 
-LOOKS_MAX = 10
+SCANS_MAX = 10
 """Maximum number of scans, since a process may start another one just before it is killed."""
 
 
@@ -27,10 +27,10 @@ def mark_of(root: Path) -> dict[str, str]:
     return {OWNER_VARIABLE: f"{status.st_dev}:{status.st_ino}"}
 
 
-def end_leftovers(mark: dict[str, str]) -> None:
+def kill_leftovers(mark: dict[str, str]) -> None:
     """Kill all processes with that mark. Call it only while no parent of tasks is running."""
     [wanted] = [f"{name}={value}".encode() for name, value in mark.items()]
-    for _ in range(LOOKS_MAX):
+    for _ in range(SCANS_MAX):
         found = False
         for entry in Path("/proc").glob("[0-9]*"):
             # It may have ended meanwhile, or belong to another user.

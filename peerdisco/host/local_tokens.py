@@ -16,7 +16,7 @@ from peerdisco.addresses import Address
 
 
 @contextlib.contextmanager
-def kept(listener: Address, token: str) -> Iterator[None]:
+def published_token(listener: Address, token: str) -> Iterator[None]:
     """Publish the token to programs of this user within the block. Raises OSError, RuntimeError."""
     found = socket.getaddrinfo(*listener, type=socket.SOCK_STREAM)
     paths = [_path((str(address[0]), listener[1])) for *_, address in found]

@@ -14,7 +14,7 @@ from pathlib import Path
 from peerdisco.disk_space import reserve_of
 from peerdisco.host.disk import HostDisk, sync_directory
 from peerdisco.host.reserve import Reserve
-from peerdisco.host.socket_owner import Neighbours
+from peerdisco.host.socket_owner import SocketOwners
 from peerdisco.host.store import SqliteStore
 from peerdisco.host.task_processes import HostProcesses
 from peerdisco.host.tls import MutualTls
@@ -40,7 +40,7 @@ def host_machine(
     metadata = _lasting(root / "metadata")
     wanted_bytes = reserve_of(shutil.disk_usage(metadata).total) if lasting else 0
     reserve = Reserve(metadata / "reserve", wanted_bytes)
-    disk, neighbours = HostDisk(root, reserve), Neighbours()
+    disk, owners = HostDisk(root, reserve), SocketOwners()
     try:
         yield Machine(
             disk=disk,
@@ -50,11 +50,11 @@ def host_machine(
             entropy=os.urandom,
             wall_time=time.time,
             transport_security=partial(MutualTls, directory=root),
-            from_own_user=neighbours.from_own_user,
+            from_own_user=owners.from_own_user,
             setting=setting,
         )
     finally:
-        neighbours.close()
+        owners.close()
         disk.close()
 
 

@@ -22,7 +22,7 @@ reached by a few requests."""
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 
 
-def collect_seldom() -> None:
+def reduce_gc() -> None:
     """Exclude all current objects from garbage collection, and collect new ones less often.
 
     Reference counting frees nearly everything. Call this when the process has started up.

@@ -41,10 +41,10 @@ def advertised_address(
     if listen_host and listen_host not in ALL_INTERFACES:
         return _numeric(listen_host), port
     host = outward_host(others)
-    return (_host_without_way() if is_loopback(host) else host), port
+    return (_host_without_route() if is_loopback(host) else host), port
 
 
-def _host_without_way() -> str:
+def _host_without_route() -> str:
     """The address of a machine without a route to others; loopback when it has none or several."""
     hosts = interface_hosts()
     if len(hosts) == 1:
@@ -88,7 +88,7 @@ def check_global(host: str) -> None:
         )
 
 
-async def way_out(others: Sequence[Address]) -> None:
+async def wait_for_route(others: Sequence[Address]) -> None:
     """Wait until there is a route out of this machine, or at least to one of the others."""
     has_warned = False
     while is_loopback(outward_host(others)):

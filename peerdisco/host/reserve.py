@@ -61,7 +61,7 @@ class Reserve:
         """How much of the full size is missing."""
         return self._wanted_bytes - self._held_bytes
 
-    def give(self, heir: Path | None = None) -> bool:
+    def release(self, recipient: Path | None = None) -> bool:
         """Release a step, and extend the file `recipient` by it; False when nothing is left.
 
         Without a recipient, or where the system cannot extend it, any program may take the space.
@@ -75,9 +75,9 @@ class Reserve:
             except OSError as error:
                 logger.warning("reserve_stuck path=%s error=%s", self._path, error)
                 return False
-            if heir is not None:
+            if recipient is not None:
                 with contextlib.suppress(OSError):
-                    _lengthen(heir, self._held_bytes - left)
+                    _lengthen(recipient, self._held_bytes - left)
             if not self._is_in_use:
                 self._is_in_use = True
                 logger.warning(
@@ -97,8 +97,8 @@ class Reserve:
             return
         with self._lock:
             usage = shutil.disk_usage(self._path.parent)
-            room = usage.free - margin_of(usage.total)
-            while (step := min(self._step_bytes, self.missing_bytes)) and step <= room:
+            available = usage.free - margin_of(usage.total)
+            while (step := min(self._step_bytes, self.missing_bytes)) and step <= available:
                 try:
                     self._extend(step)
                 except OSError as error:
@@ -107,7 +107,7 @@ class Reserve:
                         os.truncate(self._path, self._held_bytes)
                     return
                 self._held_bytes += step
-                room -= step
+                available -= step
             if self._is_in_use and not self.missing_bytes:
                 self._is_in_use = False
                 logger.info("disk_space_recovered path=%s", self._path.parent)

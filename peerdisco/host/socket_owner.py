@@ -34,7 +34,7 @@ _EVERYBODY = ["0", "0", "4294967295"]
 """The user map of a process outside user namespaces."""
 
 
-class Neighbours:
+class SocketOwners:
     """Finds the users of connections. It keeps its netlink socket, as descriptors may run out.
 
     Raises nothing: without such a socket, as on other systems than Linux, all users are unknown.
@@ -43,10 +43,10 @@ class Neighbours:
         trusted_users: Users who count as this process's own.
     """
 
-    def __init__(self, *friends: int) -> None:
-        self._friends = friends
+    def __init__(self, *trusted_users: int) -> None:
+        self._trusted_users = trusted_users
         self._kernel: socket.socket | None = None
-        self._questions = 0
+        self._sequence = 0
         if sys.platform == "linux":
             with contextlib.suppress(OSError):
                 self._kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG)
@@ -68,31 +68,31 @@ class Neighbours:
             user = self._user_of(self._kernel, client, server)
         except OSError:
             return False
-        return user in (0, os.geteuid(), *self._friends) and user != _stranger()
+        return user in (0, os.geteuid(), *self._trusted_users) and user != _overflow_uid()
 
     def _user_of(self, kernel: socket.socket, client: Address, server: Address) -> int | None:
         """The user of the client's socket; None when it is closed."""
-        self._questions = (self._questions + 1) % (1 << 32)
+        self._sequence = (self._sequence + 1) % (1 << 32)
         family = socket.AF_INET6 if ":" in client[0] else socket.AF_INET
         ends = [socket.inet_pton(family, host.partition("%")[0]) for host, _ in (client, server)]
         size = _HEADER.size + _WANTED.size + _ENDS.size
         kernel.send(
-            _HEADER.pack(size, _BY_FAMILY, _REQUEST, self._questions, 0)
+            _HEADER.pack(size, _BY_FAMILY, _REQUEST, self._sequence, 0)
             + _WANTED.pack(family, socket.IPPROTO_TCP, _ALL_STATES)
             + _ENDS.pack(client[1], server[1], *ends, _ANY)
         )
         while True:
-            answer = kernel.recv(4096, socket.MSG_DONTWAIT)  # queued before `send` returned
-            _, kind, _, number, _ = _HEADER.unpack_from(answer)
-            if number == self._questions:
+            response = kernel.recv(4096, socket.MSG_DONTWAIT)  # queued before `send` returned
+            _, kind, _, number, _ = _HEADER.unpack_from(response)
+            if number == self._sequence:
                 break
         if kind != _BY_FAMILY:
             return None
-        _, state, user, inode = _FOUND.unpack_from(answer, _HEADER.size)
+        _, state, user, inode = _FOUND.unpack_from(response, _HEADER.size)
         return user if state == _ESTABLISHED and inode else None
 
 
-def kernel_tells(from_own_user: Callable[[Address, Address], bool]) -> bool:
+def kernel_reports_users(from_own_user: Callable[[Address, Address], bool]) -> bool:
     """Whether the kernel reports the user of a connection: not on all systems and containers."""
     try:
         with (
@@ -105,7 +105,7 @@ def kernel_tells(from_own_user: Callable[[Address, Address], bool]) -> bool:
 
 
 @functools.cache
-def _stranger() -> int | None:
+def _overflow_uid() -> int | None:
     """The overflow id, which stands for unmapped users; see user_namespaces(7)."""
     if Path("/proc/self/uid_map").read_text().split() == _EVERYBODY:
         return None

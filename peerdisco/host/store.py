@@ -47,12 +47,12 @@ PAGE_BYTES = 4096
 LOG_BYTES_MAX = 64 << 20
 """Above this length of the log, commits wait until it is emptied."""
 
-READER_PATIENCE_MS = 100
+READER_TIMEOUT_MS = 100
 """How long commits wait for that while another process, such as a backup, reads the database."""
 
 BUSY_TIMEOUT_MS = 10_000
 
-NO_ROOM = (
+NO_SPACE = (
     sqlite3.SQLITE_FULL,
     sqlite3.SQLITE_IOERR_WRITE,  # how it reports an exhausted user quota
     sqlite3.SQLITE_IOERR_SHMSIZE,
@@ -74,10 +74,10 @@ class SqliteStore:
         self._path = path
         self._log = Path(f"{path}-wal")
         self._reserve = reserve
-        _read_anew(path)
+        _evict_from_cache(path)
         try:
-            self._reader = self._with_room(_connect, path)
-            self._writer = self._with_room(_connect, path)
+            self._reader = self._with_reserve(_connect, path)
+            self._writer = self._with_reserve(_connect, path)
         except sqlite3.Error as error:
             raise OSError(f"cannot open {path}: {error}") from error
         self._threads = ThreadPoolExecutor(1, thread_name_prefix=f"store-{path.stem}")
@@ -152,11 +152,11 @@ class SqliteStore:
             logger.critical("store_poisoned error=%s", self._failure)
         return self._failure
 
-    def _with_room(
+    def _with_reserve(
         self,
         function: Callable[..., T],
         *arguments: object,
-        heir: Path | None = None,
+        recipient: Path | None = None,
         steps: float = math.inf,
     ) -> T:
         """Call SQLite; on a full disk release a step of the reserve and retry, up to `steps` times.
@@ -168,15 +168,15 @@ class SqliteStore:
                 return function(*arguments)
             except sqlite3.Error as error:
                 number = getattr(error, "sqlite_errorcode", None)  # our own errors have none
-                if number not in NO_ROOM or steps <= 0 or self._reserve is None:
+                if number not in NO_SPACE or steps <= 0 or self._reserve is None:
                     raise
-                if not self._reserve.give(heir):
+                if not self._reserve.release(recipient):
                     raise
                 steps -= 1
 
     def _commit(self, batches: Sequence[Sequence[Write]]) -> int:
         # SQLite locks the database, not the log, so another descriptor of the log is harmless.
-        return self._with_room(_apply, self._writer, batches, heir=self._log)
+        return self._with_reserve(_apply, self._writer, batches, recipient=self._log)
 
     def _start(self) -> None:
         """Hand all pending batches to the writer thread, unless it is busy."""
@@ -225,12 +225,12 @@ class SqliteStore:
         """
         try:
             if not CHECKPOINTS_BESIDE_COMMITS:
-                self._with_room(_copy_log, self._writer, steps=1)
+                self._with_reserve(_copy_log, self._writer, steps=1)
                 if self._is_log_long():
                     _empty_log(self._writer)
                 return
             with contextlib.closing(_connect(self._path)) as connection:
-                self._with_room(_copy_log, connection, steps=1)
+                self._with_reserve(_copy_log, connection, steps=1)
             if self._is_log_long():
                 self._threads.submit(_empty_log, self._writer).result()
         except (sqlite3.Error, OSError) as error:
@@ -245,7 +245,7 @@ _SCAN = "SELECT key, value FROM map WHERE key >= ? AND key < ? ORDER BY key LIMI
 _SCAN_BACKWARD = "SELECT key, value FROM map WHERE key >= ? AND key < ? ORDER BY key DESC LIMIT ?"
 
 
-def _read_anew(path: Path) -> None:
+def _evict_from_cache(path: Path) -> None:
     """Evict what a crash left behind from the page cache, so that it is read from the disk.
 
     After a failed sync, Linux treats pages as written that never reached the disk. The log's
@@ -334,7 +334,7 @@ def _copy_log(connection: sqlite3.Connection) -> None:
 
 def _empty_log(connection: sqlite3.Connection) -> None:
     """Copy the rest of the log back and truncate it, unless a reader takes too long."""
-    connection.execute(f"PRAGMA busy_timeout={READER_PATIENCE_MS}").fetchall()
+    connection.execute(f"PRAGMA busy_timeout={READER_TIMEOUT_MS}").fetchall()
     try:
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
     finally:

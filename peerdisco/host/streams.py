@@ -25,18 +25,18 @@ def open_standard_streams() -> None:
             # A new descriptor gets the lowest free number, which is this one.
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
         if getattr(sys, name) is None:
-            setattr(sys, name, _unread() if name == "stdin" else _unheard(number))
+            setattr(sys, name, _failing_input() if name == "stdin" else _discarding_output(number))
 
 
-def _unheard(number: int) -> io.TextIOWrapper:
+def _discarding_output(number: int) -> io.TextIOWrapper:
     return open(number, "w", encoding="utf-8", errors="replace", closefd=False)
 
 
-def _unread() -> io.TextIOWrapper:
-    return io.TextIOWrapper(io.BufferedReader(_Nothing()), encoding="utf-8")
+def _failing_input() -> io.TextIOWrapper:
+    return io.TextIOWrapper(io.BufferedReader(_ClosedInput()), encoding="utf-8")
 
 
-class _Nothing(io.RawIOBase):
+class _ClosedInput(io.RawIOBase):
     """Standard input when there is none."""
 
     name = "<stdin>"

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from peerdisco.host.leftovers import end_leftovers, mark_of
+from peerdisco.host.leftovers import kill_leftovers, mark_of
 from peerdisco.host.oom import OomKills
 from peerdisco.machine import Output
 from peerdisco.worker.foreign.user import WorkerUser
@@ -70,10 +70,10 @@ class HostProcesses:
         self._oom_kills = OomKills()
 
     async def prepare(self) -> None:
-        await self._present_parent()
+        await self._running_parent()
 
     async def start_worker(self, pack: str, path: str) -> HostProcess:
-        parent = await self._present_parent()
+        parent = await self._running_parent()
         fresh = NOT_FORKED or self._fresh.get(pack, "")
         frames, theirs = socket.socketpair()
         frames.setblocking(False)
@@ -103,23 +103,23 @@ class HostProcesses:
         async with self._starting:
             if (parent := self._parent) is not None:
                 self._parent = None
-                self._let_go(parent)  # it exits, and kills all its children
+                self._disconnect(parent)  # it exits, and kills all its children
                 parent.log.close()
                 await parent.process.wait()
 
-    async def _present_parent(self) -> _Parent:
+    async def _running_parent(self) -> _Parent:
         async with self._starting:
             parent = self._parent
             if parent is not None and parent.process.returncode is not None:
                 self._parent = None
-                self._let_go(parent)
+                self._disconnect(parent)
                 with parent.log:
                     parent.log.seek(0)
-                    said = parent.log.read().decode(errors="replace").strip()
+                    printed = parent.log.read().decode(errors="replace").strip()
                 parent = None
-                if said:
+                if printed:
                     raise OSError(
-                        f"the parent process of all tasks exited: {said.splitlines()[-1]}"
+                        f"the parent process of all tasks exited: {printed.splitlines()[-1]}"
                     )
             if parent is None:
                 parent = self._parent = await self._start_parent()
@@ -131,16 +131,16 @@ class HostProcesses:
     def _on_parent_gone(self, parent: _Parent) -> None:
         """Kill what its tasks had started now, since this node may never run another task."""
         asyncio.get_running_loop().remove_reader(parent.control)
-        end_leftovers(mark_of(self._root))
+        kill_leftovers(mark_of(self._root))
 
     @staticmethod
-    def _let_go(parent: _Parent) -> None:
+    def _disconnect(parent: _Parent) -> None:
         asyncio.get_running_loop().remove_reader(parent.control)
         parent.control.close()
 
     async def _start_parent(self) -> _Parent:
         mark = mark_of(self._root)
-        end_leftovers(mark)
+        kill_leftovers(mark)
         control, theirs = socket.socketpair()
         control.setblocking(False)
         log = tempfile.TemporaryFile("ab+", dir=self._root, prefix="worker-")  # noqa: SIM115 - kept
@@ -191,7 +191,7 @@ class HostProcess:
         self._output = output
         self._printed: Output | None = None
         self._status = status
-        self._told = b""
+        self._partial_report = b""
         self._on_fresh = on_fresh
         self._pid = 0
         self._is_unwanted = False
@@ -200,7 +200,7 @@ class HostProcess:
         self._oom_kills_before = oom_kills.count()
         os.set_blocking(output, False)
         os.set_blocking(status, False)
-        self._loop.add_reader(status, self._hear)
+        self._loop.add_reader(status, self._read_status)
 
     async def send(self, frame: bytes, output: Output) -> None:
         if self._ended.done():
@@ -260,10 +260,10 @@ class HostProcess:
                     return
                 self._printed.write(data)
 
-    def _hear(self) -> None:
+    def _read_status(self) -> None:
         """Read the parent's reports; the end of that pipe means that the process has ended."""
         data = os.read(self._status, 4096)
-        *lines, self._told = (self._told + data).split(b"\n")
+        *lines, self._partial_report = (self._partial_report + data).split(b"\n")
         for line in lines:
             word, _, rest = line.decode().partition(" ")
             if word == "started":

@@ -35,7 +35,7 @@ async def watch(
             await moved()
 
 
-async def give_way(membership: Membership) -> None:
+async def stop_if_duplicate(membership: Membership) -> None:
     """Raise ConfigurationError if another node has the same id and this one has to stop.
 
     Otherwise both would vote, and requests for data of one would reach the other.

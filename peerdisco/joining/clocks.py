@@ -21,7 +21,7 @@ from peerdisco_webui.present import few, span
 
 METHOD = "clock"
 INTERVAL_S = 30.0
-ASKED_MAX = 4
+PEERS_MAX = 4
 """Nodes to compare with. With this node's that makes five clocks, of which two may be wrong."""
 TIMEOUT_S = 2.0
 STEP_S = 10
@@ -46,13 +46,15 @@ class Clock:
         self._peers = peers
         self._membership = membership
         self._wall_time = wall_time
-        peers.serve(METHOD, self._on_ask)
+        peers.serve(METHOD, self._on_request)
 
     async def run(self) -> None:
         """Announce when the clock goes out of sync, and when it is back, until cancelled."""
         announced = 0
         while True:
-            ahead_s = round(usual([await self._ahead_of(node) for node in self._asked()]))
+            ahead_s = round(
+                median_difference([await self._ahead_of(node) for node in self._peers_to_compare()])
+            )
             if abs(ahead_s) < CLOCKS_DIFFER_S:
                 ahead_s = 0
             if abs(ahead_s - announced) >= STEP_S:
@@ -61,28 +63,28 @@ class Clock:
                 logger.warning("clock_differs ahead_s=%d", announced)
             await asyncio.sleep(INTERVAL_S)
 
-    def _asked(self) -> list[str]:
+    def _peers_to_compare(self) -> list[str]:
         """The next nodes by id: always the same, so that connections are reused."""
         alive = self._membership.alive()
         return [
             *(node for node in alive if node > self._me),
             *(node for node in alive if node < self._me),
-        ][:ASKED_MAX]
+        ][:PEERS_MAX]
 
     async def _ahead_of(self, node: str) -> float | None:
         """How far this clock is ahead of another one; None if unknown."""
         asked_at = self._wall_time()
         try:
-            answer = await self._peers.call(node, METHOD, b"", timeout=TIMEOUT_S)
-            return (asked_at + self._wall_time()) / 2 - decode(answer, Reading).wall_time
+            response = await self._peers.call(node, METHOD, b"", timeout=TIMEOUT_S)
+            return (asked_at + self._wall_time()) / 2 - decode(response, Reading).wall_time
         except (OSError, BadMessage):  # earlier versions do not respond
             return None
 
-    async def _on_ask(self, _: str, __: bytes) -> bytes:
+    async def _on_request(self, _: str, __: bytes) -> bytes:
         return encode(Reading(int(self._wall_time())))
 
 
-def usual(differences: Iterable[float | None]) -> float:
+def median_difference(differences: Iterable[float | None]) -> float:
     """The median difference from all clocks, including itself.
 
     With two clocks it is unknown which one is right, so both count as out of sync.
@@ -100,8 +102,8 @@ def differing(living: Sequence[Member]) -> tuple[str, ...]:
             off.append(f"{name_of(member)} is {span(abs(ahead_s))} {side}")
     if not off:
         return ()
-    cure = (
+    remedy = (
         "Set the time on these nodes, preferably with NTP: expiry of tokens and deleted tags "
         "depends on it."
     )
-    return (f"Clocks are out of sync: {few(off)}. {cure}",)
+    return (f"Clocks are out of sync: {few(off)}. {remedy}",)

@@ -81,9 +81,9 @@ class Entrance:
                 await self._try(list(self._seeds))
             elif loop.time() - missed_at >= MISSING_INTERVAL_S:
                 missed_at = loop.time()
-                await self._try([seed for seed in self._seeds if not self._is_inhabited(seed)])
+                await self._try([seed for seed in self._seeds if not self._has_living_member(seed)])
 
-    def _is_inhabited(self, address: Address) -> bool:
+    def _has_living_member(self, address: Address) -> bool:
         return any(
             member.address == address and member.state is MemberState.ALIVE
             for member in self._membership.members()

@@ -15,7 +15,7 @@ from typing import Protocol
 from peerdisco.addresses import Address
 
 CHANNEL = 3
-ASK, ANSWER = b"?", b"!"
+PING, PONG = b"?", b"!"
 INTERVAL_S = 0.25
 
 
@@ -34,28 +34,28 @@ class Reachability:
 
     def __init__(self, datagrams: Datagrams) -> None:
         self._datagrams = datagrams
-        self._answered = asyncio.Event()
+        self._responded = asyncio.Event()
         datagrams.subscribe(CHANNEL, self._on_datagram)
 
     async def reach(self, addresses: list[Address], *, timeout: float) -> bool:
         """Whether any of the addresses responds by UDP within `timeout` seconds."""
-        self._answered.clear()
+        self._responded.clear()
         try:
             async with asyncio.timeout(timeout):
                 numeric = await _resolve(addresses)
-                while not self._answered.is_set():
+                while not self._responded.is_set():
                     for address in numeric:
-                        self._datagrams.send(address, CHANNEL, ASK)
+                        self._datagrams.send(address, CHANNEL, PING)
                     await asyncio.sleep(INTERVAL_S)
         except TimeoutError:
-            return self._answered.is_set()
+            return self._responded.is_set()
         return True
 
     def _on_datagram(self, _: str, address: Address, payload: bytes) -> None:
-        if payload == ASK:
-            self._datagrams.send(address, CHANNEL, ANSWER)
-        elif payload == ANSWER:
-            self._answered.set()
+        if payload == PING:
+            self._datagrams.send(address, CHANNEL, PONG)
+        elif payload == PONG:
+            self._responded.set()
 
 
 async def _resolve(addresses: list[Address]) -> list[Address]:

@@ -32,7 +32,7 @@ IDLE_S = 60.0
 Connect = Callable[[str], AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]]
 
 _REQUEST = struct.Struct(">QH")
-_ANSWER = struct.Struct(">QB")
+_RESPONSE = struct.Struct(">QB")
 
 
 class Outcome(enum.IntEnum):
@@ -61,9 +61,9 @@ def decode_request(frame: bytes) -> tuple[int, str, bytes]:
     return number, frame[_REQUEST.size : end].decode(), frame[end:]
 
 
-def encode_answer(number: int, outcome: Outcome, body: bytes) -> bytes:
+def encode_response(number: int, outcome: Outcome, body: bytes) -> bytes:
     """The frame of a response."""
-    return _ANSWER.pack(number, outcome) + body
+    return _RESPONSE.pack(number, outcome) + body
 
 
 class _Stream:
@@ -73,20 +73,20 @@ class _Stream:
         self._loop = loop
         self.opened: asyncio.Future[aiohttp.ClientWebSocketResponse] = loop.create_future()
         self.pending: dict[int, asyncio.Future[bytes]] = {}
-        self.heard_at = loop.time()
+        self.received_at = loop.time()
         self.task: asyncio.Task[None] | None = None
 
-    def answer(self, frame: bytes) -> None:
+    def deliver(self, frame: bytes) -> None:
         """Deliver a response to its caller, if that is still waiting."""
-        self.heard_at = self._loop.time()
-        if len(frame) < _ANSWER.size:
+        self.received_at = self._loop.time()
+        if len(frame) < _RESPONSE.size:
             return
-        number, outcome = _ANSWER.unpack_from(frame)
+        number, outcome = _RESPONSE.unpack_from(frame)
         future = self.pending.pop(number, None)
         if future is None or future.done():
             return
         if outcome == Outcome.DONE:
-            future.set_result(frame[_ANSWER.size :])
+            future.set_result(frame[_RESPONSE.size :])
         elif outcome == Outcome.NOT_SERVED:
             future.set_exception(ConnectionError("the peer does not support this call"))
         else:
@@ -139,12 +139,12 @@ class Calls:
                     # `asyncio.shield` would report a failure as a bug when we are gone (3.14).
                     await asyncio.wait([stream.opened])
                 socket = stream.opened.result()
-                answer: asyncio.Future[bytes] = loop.create_future()
-                stream.pending[number] = answer
+                response: asyncio.Future[bytes] = loop.create_future()
+                stream.pending[number] = response
                 await socket.send_bytes(encode_request(number, method, body))
-                return await answer
+                return await response
         except TimeoutError:
-            if stream.opened.done() and stream.heard_at < began:
+            if stream.opened.done() and stream.received_at < began:
                 self._give_up(peer, stream)
             raise
         finally:
@@ -177,7 +177,7 @@ class Calls:
             async with self._connect(peer) as socket:
                 if not stream.opened.done():
                     stream.opened.set_result(socket)
-                while await self._hear(stream, socket):
+                while await self._receive(stream, socket):
                     pass
                 # From here on a new call opens a new stream.
                 self._forget(peer, stream)
@@ -185,13 +185,13 @@ class Calls:
             logger.debug("connection_lost peer=%s error=%r", peer, error)
             stream.fail(error)
 
-    async def _hear(self, stream: _Stream, socket: aiohttp.ClientWebSocketResponse) -> bool:
+    async def _receive(self, stream: _Stream, socket: aiohttp.ClientWebSocketResponse) -> bool:
         """Receive one response; False when the stream has ended."""
         try:
             message = await socket.receive(IDLE_S)
         except TimeoutError:
             return bool(stream.pending)
         if message.type is aiohttp.WSMsgType.BINARY:
-            stream.answer(message.data)
+            stream.deliver(message.data)
             return True
         return False

@@ -49,7 +49,7 @@ class OwnCalls:
             raise ConnectionError(
                 f"too many pending calls of this node to itself (limit {PENDING_MAX})"
             )
-        task = self._tasks.create_task(self._answer(method, handler, body))
+        task = self._tasks.create_task(self._handle(method, handler, body))
         self._running[task] = None
         task.add_done_callback(lambda done: self._running.pop(done))
         await asyncio.wait([task], timeout=timeout)
@@ -57,14 +57,14 @@ class OwnCalls:
             raise TimeoutError(f"{method}: no response within {timeout} s")
         if task.cancelled():
             raise ConnectionResetError(f"{method}: this node stopped")
-        answer = task.result()
-        if not isinstance(answer, Exception):
-            return answer
-        if isinstance(answer, OSError) or not isinstance(answer, self._failures):
-            raise answer
-        raise ConnectionResetError(f"{method}: {answer}") from answer
+        response = task.result()
+        if not isinstance(response, Exception):
+            return response
+        if isinstance(response, OSError) or not isinstance(response, self._failures):
+            raise response
+        raise ConnectionResetError(f"{method}: {response}") from response
 
-    async def _answer(self, method: str, handler: CallHandler, body: bytes) -> bytes | Exception:
+    async def _handle(self, method: str, handler: CallHandler, body: bytes) -> bytes | Exception:
         """What the handler returns or raises: an error belongs to the caller, not the task group.
 
         It is logged here, since the caller may be gone.

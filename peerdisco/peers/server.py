@@ -11,7 +11,7 @@ from aiohttp import ClientError, WSMsgType, web
 from aiohttp.typedefs import Handler
 
 from peerdisco.machine import TransportSecurity
-from peerdisco.peers.calls import PENDING_MAX, Outcome, decode_request, encode_answer
+from peerdisco.peers.calls import PENDING_MAX, Outcome, decode_request, encode_response
 from peerdisco.peers.handlers import Handlers
 from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections
 
@@ -91,7 +91,7 @@ class _Server:
 
     async def call(self, request: web.Request) -> web.Response:
         handler = _find(self._handlers.calls, request)
-        return await self._answer(request, handler(request[SENDER], await request.read()))
+        return await self._respond(request, handler(request[SENDER], await request.read()))
 
     async def fetch(self, request: web.Request) -> web.StreamResponse:
         handler = _find(self._handlers.fetches, request)
@@ -118,12 +118,12 @@ class _Server:
         if size > ARGUMENT_BYTES_MAX:
             raise web.HTTPRequestEntityTooLarge(ARGUMENT_BYTES_MAX, size)
         argument = await request.content.readexactly(size)
-        return await self._answer(request, handler(request[SENDER], argument, _pieces(request)))
+        return await self._respond(request, handler(request[SENDER], argument, _pieces(request)))
 
-    async def _answer(self, request: web.Request, answer: Awaitable[bytes]) -> web.Response:
+    async def _respond(self, request: web.Request, response: Awaitable[bytes]) -> web.Response:
         """The handler's response; 503 if a disk or a third node failed, which is not a bug."""
         try:
-            return web.Response(body=await answer)
+            return web.Response(body=await response)
         except self._failures as error:
             logger.info("call_failed method=%s error=%r", request.path, error)
             return web.Response(status=503)
@@ -131,35 +131,35 @@ class _Server:
     async def link(self, request: web.Request) -> web.StreamResponse:
         """Receive the frames of a link, in order."""
 
-        def take(frame: bytes) -> None:
+        def receive(frame: bytes) -> None:
             self._on_frame(request[SENDER], frame)
 
-        return await self._listen(request, take, _socket(LINK_HEARTBEAT_S))
+        return await self._listen(request, receive, _socket(LINK_HEARTBEAT_S))
 
     async def calls(self, request: web.Request) -> web.StreamResponse:
         """Serve calls concurrently, and respond to each as soon as it is done."""
         running = 0
 
-        async def answer(number: int, method: str, body: bytes) -> None:
+        async def respond(number: int, method: str, body: bytes) -> None:
             nonlocal running
-            outcome, answer = await self._outcome(method, request[SENDER], body)
+            outcome, response = await self._outcome(method, request[SENDER], body)
             running -= 1
             try:
-                await socket.send_bytes(encode_answer(number, outcome, answer))
+                await socket.send_bytes(encode_response(number, outcome, response))
             except ConnectionError:
                 logger.debug("response_undelivered method=%s", method)
 
-        def take(frame: bytes) -> None:
+        def receive(frame: bytes) -> None:
             nonlocal running
             number, method, body = decode_request(frame)
             if running >= PENDING_MAX:
                 raise ValueError("too many pending calls from this peer")
             running += 1
-            group.create_task(answer(number, method, body))
+            group.create_task(respond(number, method, body))
 
         socket = _socket(CALLS_HEARTBEAT_S)
         async with asyncio.TaskGroup() as group:
-            return await self._listen(request, take, socket)
+            return await self._listen(request, receive, socket)
 
     async def _outcome(self, method: str, sender: str, body: bytes) -> tuple[Outcome, bytes]:
         """The outcome of a call, and the body of its response."""
@@ -177,7 +177,7 @@ class _Server:
     async def _listen(
         self,
         request: web.Request,
-        take: Callable[[bytes], None],
+        receive: Callable[[bytes], None],
         socket: web.WebSocketResponse,
     ) -> web.StreamResponse:
         """Receive frames until the stream ends or delivers a malformed one."""
@@ -192,7 +192,7 @@ class _Server:
         try:
             async for message in socket:
                 if message.type is WSMsgType.BINARY:
-                    take(message.data)
+                    receive(message.data)
         except ValueError as error:
             logger.warning("bad_frame peer=%s error=%s", request[SENDER], error)
             await socket.close()

@@ -25,7 +25,7 @@ CHANNEL = 4
 """The datagram channel. An empty datagram is a request; the response is a `NodeUse`."""
 INTERVAL_S = 2.0
 """How often a node measures its load, and may be polled by another one."""
-ANSWER_S = 0.3
+POLL_TIMEOUT_S = 0.3
 """How long a status request waits for the responses of all nodes."""
 FREE_BYTES_STEP = 64 << 20
 REBUILD_BYTES_STEP = 1 << 20
@@ -60,7 +60,7 @@ class Datagrams(Protocol):
         """Receive what arrives on a channel."""
 
 
-class Answer(NamedTuple):
+class Report(NamedTuple):
     """A node's response, and what it had announced by then; it may announce newer figures."""
 
     use: NodeUse
@@ -85,11 +85,11 @@ class Loads:
         self._runner = runner
         self._storage = storage
         self._weakest = weakest
-        self._asked_at = -math.inf
+        self._polled_at = -math.inf
         self._silent: dict[str, bytes | None] = {}
         """Polled nodes that have not responded, with what they had announced."""
-        self._all_answered = asyncio.Event()
-        self._answers = {me: Answer(NodeUse(), None)}
+        self._all_responded = asyncio.Event()
+        self._reports = {me: Report(NodeUse(), None)}
         self.members, self.subscribe = membership.members, membership.subscribe
         datagrams.subscribe(CHANNEL, self._receive)
 
@@ -106,8 +106,8 @@ class Loads:
                 self._storage.handover_s(),
                 self._weakest(),
             )
-            if news_in(load) != reported:
-                reported, announced = news_in(load), encode(load)
+            if gossiped_part(load) != reported:
+                reported, announced = gossiped_part(load), encode(load)
                 self._membership.set_metadata(LOAD_KEY, announced)
             use = NodeUse(
                 load.slots_busy,
@@ -116,7 +116,7 @@ class Loads:
                 load.rebuild_s,
                 self._runner.ended,
             )
-            self._answers[self._me] = Answer(use, announced)
+            self._reports[self._me] = Report(use, announced)
             health.news.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(INTERVAL_S):
@@ -124,54 +124,54 @@ class Loads:
 
     def of(self, member: Member) -> NodeLoad:
         """The latest known load of a member, from its last response or from gossip."""
-        announced, answer = member.metadata.get(LOAD_KEY), self._answers.get(member.id)
+        announced, report = member.metadata.get(LOAD_KEY), self._reports.get(member.id)
         load = load_of(announced)
-        if answer is None:
+        if report is None:
             return load
-        if answer.announced != announced:
-            return replace(load, ended=answer.use.ended)
-        return replace(load, **asdict(answer.use))
+        if report.announced != announced:
+            return replace(load, ended=report.use.ended)
+        return replace(load, **asdict(report.use))
 
     async def refresh(self) -> None:
         """Poll all living nodes, unless that was done within INTERVAL_S."""
         now = asyncio.get_running_loop().time()
-        if now >= self._asked_at + INTERVAL_S:
-            self._asked_at = now
-            self._ask()
+        if now >= self._polled_at + INTERVAL_S:
+            self._polled_at = now
+            self._poll()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout_at(self._asked_at + ANSWER_S):
-                await self._all_answered.wait()
+            async with asyncio.timeout_at(self._polled_at + POLL_TIMEOUT_S):
+                await self._all_responded.wait()
 
-    def _ask(self) -> None:
-        self._all_answered.clear()
+    def _poll(self) -> None:
+        self._all_responded.clear()
         others = [
             member
             for member in self._membership.members()
             if member.state in (MemberState.ALIVE, MemberState.SUSPECT) and member.id != self._me
         ]
         self._silent = {member.id: member.metadata.get(LOAD_KEY) for member in others}
-        self._answers = {
-            node: answer
-            for node, answer in self._answers.items()
+        self._reports = {
+            node: report
+            for node, report in self._reports.items()
             if node in self._silent or node == self._me
         }
         for member in others:
             self._datagrams.send(member.address, CHANNEL, b"")
         if not others:
-            self._all_answered.set()
+            self._all_responded.set()
 
     def _receive(self, sender: str, address: Address, payload: bytes) -> None:
         if not payload:
-            self._datagrams.send(address, CHANNEL, encode(self._answers[self._me].use))
+            self._datagrams.send(address, CHANNEL, encode(self._reports[self._me].use))
         elif sender in self._silent:
             announced = self._silent.pop(sender)
             with contextlib.suppress(BadMessage):
-                self._answers[sender] = Answer(decode(payload, NodeUse), announced)
+                self._reports[sender] = Report(decode(payload, NodeUse), announced)
             if not self._silent:
-                self._all_answered.set()
+                self._all_responded.set()
 
 
-def news_in(load: NodeLoad) -> NodeLoad:
+def gossiped_part(load: NodeLoad) -> NodeLoad:
     """The part of a load whose changes are gossiped; of the free space only the magnitude."""
     magnitude = load.free_bytes.bit_length()
     return replace(load, slots_busy=0, free_bytes=magnitude, rebuild_bytes=0, rebuild_s=0)

@@ -60,7 +60,7 @@ class Pause(Message, frozen=True, array_like=True):
     is_own: bool = False
 
 
-class Order(Message, frozen=True, array_like=True):
+class PauseOrder(Message, frozen=True, array_like=True):
     """Asks a node to pause; without a reason, to resume."""
 
     reason: str
@@ -133,7 +133,9 @@ class Pauses:
 
         Raises OSError: the node did not respond, or cannot save it.
         """
-        await self._peers.call(node, PAUSE_METHOD, encode(Order(reason)), timeout=CALL_TIMEOUT_S)
+        await self._peers.call(
+            node, PAUSE_METHOD, encode(PauseOrder(reason)), timeout=CALL_TIMEOUT_S
+        )
         await gossiped(lambda: self.is_paused(node) == bool(reason))
 
     def is_paused(self, node: str) -> bool:
@@ -144,7 +146,7 @@ class Pauses:
         return member is not None and pause_of(member) is not None
 
     async def _on_order(self, _peer: str, body: bytes) -> bytes:
-        reason = decode(body, Order).reason
+        reason = decode(body, PauseOrder).reason
         logger.info("pause_ordered reason=%r", reason)
         await self._change(Pause(_cut(reason), self._wall_time()) if reason else None)
         return b""

@@ -18,7 +18,7 @@ from peerdisco_webui.rest.messages import Lack
 
 SETTLE_S = 4.0
 """For this time after a node joined or left, some nodes may not have reported the effects."""
-UNTOLD = -1
+UNREPORTED = -1
 """The `since` of a node whose version does not report it."""
 
 
@@ -27,7 +27,7 @@ def lacking(layout: Layout, living: Sequence[Member], quiet_s: float) -> tuple[L
 
     `quiet_s` is the time since a node last joined or left.
     """
-    lacks = [*_untold(living), *_unsettled(layout, _loads(living))]
+    lacks = [*_unreported(living), *_unsettled(layout, _loads(living))]
     if quiet_s < SETTLE_S:
         left_s = max(1, round(SETTLE_S - quiet_s))
         lacks.append(Lack(what="a node has just joined or left", seconds=left_s))
@@ -40,7 +40,7 @@ def stuck(living: Sequence[Member]) -> tuple[str, ...]:
     return _groups(loads)
 
 
-def standing_still(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+def unavailable_groups(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
     """These groups, and the layout's, even if no living node can report it."""
     groups, alive = stuck(living), [member.id for member in living]
     votes = sum(voter in alive for voter in layout.voters)
@@ -55,17 +55,19 @@ def fewest_copies(living: Sequence[Member]) -> int:
 
 def _loads(living: Sequence[Member]) -> Mapping[str, NodeLoad]:
     """The report of each node, by its name."""
-    return {name_of(each): load_of(each.metadata[LOAD_KEY]) for each in living if _tells(each)}
+    return {
+        name_of(each): load_of(each.metadata[LOAD_KEY]) for each in living if _has_reported(each)
+    }
 
 
-def _tells(member: Member) -> bool:
+def _has_reported(member: Member) -> bool:
     return LOAD_KEY in member.metadata
 
 
-def _untold(living: Sequence[Member]) -> Iterator[Lack]:
-    if silent := [name_of(each) for each in living if not _tells(each)]:
+def _unreported(living: Sequence[Member]) -> Iterator[Lack]:
+    if silent := [name_of(each) for each in living if not _has_reported(each)]:
         yield Lack(what=f"no status received yet from {few(silent)}")
-    if old := [name for name, load in _loads(living).items() if load.since == UNTOLD]:
+    if old := [name for name, load in _loads(living).items() if load.since == UNREPORTED]:
         yield Lack(
             what="these nodes run an older version that does not report whether data is safe: "
             f"{few(old)}"
@@ -77,7 +79,7 @@ def _unsettled(layout: Layout, loads: Mapping[str, NodeLoad]) -> Iterator[Lack]:
         what = "tags and jobs are moving to other nodes"
         yield Lack(what=what, seconds=_longest(loads.values()))
     search = {
-        name: load for name, load in loads.items() if load.since not in (UNTOLD, layout.since)
+        name: load for name, load in loads.items() if load.since not in (UNREPORTED, layout.since)
     }
     if search:
         what = f"still checking for missing file copies: {few([*search])}"
@@ -98,5 +100,5 @@ def _groups(loads: Iterable[NodeLoad]) -> tuple[str, ...]:
 
 def _longest(loads: Iterable[NodeLoad]) -> int:
     """The longest remaining time of these nodes; -1 if one of them does not know."""
-    times = [load.safe_s for load in loads if load.since != UNTOLD]
+    times = [load.safe_s for load in loads if load.since != UNREPORTED]
     return -1 if min(times, default=-1) < 0 else max(times)

@@ -24,13 +24,13 @@ METHOD = "node/slots"
 SLOTS_MAX = 1024
 
 
-class Order(Message, frozen=True, array_like=True):
+class SlotsOrder(Message, frozen=True, array_like=True):
     """Asks a node to change its number of slots."""
 
     slots: int
 
 
-class Kept(Message, frozen=True, array_like=True):
+class SavedSlots(Message, frozen=True, array_like=True):
     """A saved number of slots, valid while the node is started with the same number."""
 
     slots: int
@@ -65,12 +65,12 @@ class Slots:
         if await self._disk.size(PATH) is None:
             return
         try:
-            kept = decode(await self._disk.read(PATH), Kept)
+            saved = decode(await self._disk.read(PATH), SavedSlots)
         except BadMessage as error:
             logger.warning("slots_unreadable path=%s error=%s", PATH, error)
             return
-        if kept.started_with == self._started_with:
-            await self._become(kept.slots)
+        if saved.started_with == self._started_with:
+            await self._become(saved.slots)
         else:
             await self._disk.remove(PATH)
 
@@ -79,7 +79,7 @@ class Slots:
 
         Raises OSError: the node did not respond, is of an earlier release, or cannot save it.
         """
-        await self._peers.call(node, METHOD, encode(Order(slots)), timeout=CALL_TIMEOUT_S)
+        await self._peers.call(node, METHOD, encode(SlotsOrder(slots)), timeout=CALL_TIMEOUT_S)
         await gossiped(lambda: self._announced(node) == slots)
 
     def _announced(self, node: str) -> int:
@@ -87,11 +87,11 @@ class Slots:
         return 0 if member is None else facts_of(member.metadata.get(FACTS_KEY)).slots
 
     async def _on_order(self, _peer: str, body: bytes) -> bytes:
-        slots = decode(body, Order).slots
+        slots = decode(body, SlotsOrder).slots
         if not 1 <= slots <= SLOTS_MAX:
             raise BadMessage(f"a node has 1 to {SLOTS_MAX} slots; got {slots}")
         async with self._saving:  # of concurrent changes, the last one wins
-            await self._disk.write(PATH, encode(Kept(slots, self._started_with)))
+            await self._disk.write(PATH, encode(SavedSlots(slots, self._started_with)))
             await self._become(slots)
         return b""
 

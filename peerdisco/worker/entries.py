@@ -44,7 +44,7 @@ from peerdisco.dataflow.texts.decoding import line_decoder, lines, utf8
 from peerdisco.dataflow.texts.lines import decoded
 from peerdisco.dataflow.texts.streams import READ_BYTES, joined
 from peerdisco.dataflow.texts.texts import HEAD_BYTES
-from peerdisco.disk_space import NO_ROOM
+from peerdisco.disk_space import NO_SPACE
 from peerdisco.job_options import BYTES
 from peerdisco.util import call_reader
 from peerdisco.worker.messages import InputKind, LocalInput
@@ -274,7 +274,7 @@ def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = No
         try:
             return remote.open(local.url)
         except Exception as error:  # the opener is the job's, or that of a library
-            if isinstance(error, OSError) and error.errno in NO_ROOM:
+            if isinstance(error, OSError) and error.errno in NO_SPACE:
                 raise  # it is the copy that fails
             reason = f"{type(error).__name__}: {error}"
             raise InputError(f"cannot read {local.url}: {reason}") from error

@@ -6,7 +6,7 @@ import io
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from peerdisco.disk_space import check_room
+from peerdisco.disk_space import check_space
 from peerdisco.private_dirs import make_private
 
 if TYPE_CHECKING:
@@ -42,5 +42,5 @@ class _Bulk(io.FileIO):
 
     def write(self, data: ReadableBuffer, /) -> int | None:  # type: ignore[override]  # overloads
         with memoryview(data) as view:
-            check_room(self.fileno(), view.nbytes)
+            check_space(self.fileno(), view.nbytes)
         return super().write(data)

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from peerdisco.joining.clocks import INTERVAL_S, usual
+from peerdisco.joining.clocks import INTERVAL_S, median_difference
 from peerdisco_sim.run.daemon import PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.world import World
@@ -40,4 +40,4 @@ def test_a_wrong_clock_is_reported_until_it_is_set():
     ids=["alone", "of two nobody knows", "another's", "one's own", "silent ones", "two of five"],
 )
 def test_the_majority_of_clocks_is_right(differences, off):
-    assert off == usual(differences)
+    assert off == median_difference(differences)

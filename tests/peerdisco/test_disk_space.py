@@ -7,16 +7,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco.disk_space import check_room
+from peerdisco.disk_space import check_space
 from peerdisco.host.store import LOG_BYTES_MAX
 from peerdisco.worker.local_files import LocalFiles
 
 
 def test_writes_into_the_reserve_are_refused(tmp_path):
     with (tmp_path / "file").open("wb") as file:
-        check_room(file.fileno(), 1)
+        check_space(file.fileno(), 1)
         with pytest.raises(OSError, match="No space left") as caught:
-            check_room(file.fileno(), shutil.disk_usage(tmp_path).free)
+            check_space(file.fileno(), shutil.disk_usage(tmp_path).free)
     assert errno.ENOSPC == caught.value.errno
 
 
@@ -26,7 +26,7 @@ def test_the_logs_of_both_metadata_stores_fit_into_the_reserve(tmp_path, monkeyp
     system = SimpleNamespace(f_blocks=total, f_bavail=logs * LOG_BYTES_MAX, f_frsize=1)
     monkeypatch.setattr(os, "fstatvfs", lambda _: system)
     with (tmp_path / "file").open("wb") as file, pytest.raises(OSError, match="No space left"):
-        check_room(file.fileno(), 1)
+        check_space(file.fileno(), 1)
 
 
 def test_a_worker_writes_complete_files_or_none(tmp_path):

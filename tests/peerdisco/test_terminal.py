@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from peerdisco.client.errors import JobError
-from peerdisco.daemon.startup import SELDOM_S, LineFormatter, Seldom
+from peerdisco.daemon.startup import RATE_LIMIT_S, LineFormatter, RateLimit
 from peerdisco.terminal import EscapingStream, escape_line, escape_text, unguarded_terminal
 
 TITLE = "\x1b]0;TITLE\x07"
@@ -55,12 +55,12 @@ def test_a_traceback_in_the_log_keeps_its_lines():
 
 
 def test_a_repeated_event_is_logged_once_a_minute():
-    seldom, told = Seldom("no descriptor"), []
-    for second in range(int(2 * SELDOM_S)):
+    seldom, told = RateLimit("no descriptor"), []
+    for second in range(int(2 * RATE_LIMIT_S)):
         record = logging.LogRecord("asyncio", 40, "", 0, "no descriptor left", (), None)
         record.created = 1e9 + second
         told.append(seldom.filter(record))
-    assert [0, SELDOM_S] == [second for second, passed in enumerate(told) if passed]
+    assert [0, RATE_LIMIT_S] == [second for second, passed in enumerate(told) if passed]
     assert seldom.filter(logging.LogRecord("asyncio", 40, "", 0, "another", (), None))
 
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco_webui.rest.disco_urls import disco_blob_url, entry_inward, entry_outward
+from peerdisco_webui.rest.disco_urls import disco_blob_url, disco_entry, stored_entry
 from peerdisco_webui.rest.file_names import (
     FileName,
     Part,
@@ -75,11 +75,9 @@ def test_a_name_cannot_overwrite_a_message():
 def test_disco_programs_see_safe_names():
     """So do nodes and programs of earlier releases."""
     for name in NAMES:
-        stored = entry_inward([f"blob:{BLOB}", file_url(BLOB, name, 1.0)])
+        stored = stored_entry([f"blob:{BLOB}", file_url(BLOB, name, 1.0)])
         assert stored == (f"blob:{BLOB}", file_url(BLOB, name, 1.0))
-        assert entry_outward("h", stored) == [
-            disco_blob_url("h", BLOB, f"{disco_name(name)}$0-1-0")
-        ]
+        assert disco_entry("h", stored) == [disco_blob_url("h", BLOB, f"{disco_name(name)}$0-1-0")]
     assert file_url(BLOB, "log", 1.0) == f"disco://localhost/ddfs/vol0/blob/{BLOB}/log$0-1-0"
 
 

@@ -16,7 +16,7 @@ from peerdisco.api.jobs import JobsApi
 from peerdisco.api.tags import TagsApi
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.assets import Assets
-from peerdisco_webui.progress import Progress
+from peerdisco_webui.progress import StageLoader
 from peerdisco_webui.rest.errors import NotFound
 from peerdisco_webui.rest.jobs import (
     AttemptView,
@@ -252,7 +252,7 @@ async def test_a_list_of_jobs_keeps_no_results_in_memory(jobs):
     stages = (StageView(name="map", done=3),)
     jobs.add("j", JobState.READY, stages=stages, results=(("raw://x",),))
     page = await jobs.list()
-    progress = Progress(jobs)
+    progress = StageLoader(jobs)
     for _ in range(2):
         (shown,) = await progress.of(page.jobs)
         assert (JobSummary, stages) == (type(shown), shown.stages)

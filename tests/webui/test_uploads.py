@@ -139,7 +139,7 @@ async def test_only_missing_bytes_are_accepted(web, begin, puts):
 
 
 async def test_an_abandoned_upload_is_deleted(web, begin, puts, monkeypatch):
-    monkeypatch.setattr(uploads, "KEPT_S", 0.05)
+    monkeypatch.setattr(uploads, "SUSPENDED_TIMEOUT_S", 0.05)
     sender = await begin(DATA[:1_000_000])
     await arrived(puts, 1_000_000)
     sender.cut()
@@ -150,12 +150,14 @@ async def test_an_abandoned_upload_is_deleted(web, begin, puts, monkeypatch):
 
 
 async def test_only_the_latest_interrupted_uploads_are_kept(web, begin, puts):
-    names = [f"{NAME}-{number}" for number in range(uploads.KEPT_MAX + 2)]
+    names = [f"{NAME}-{number}" for number in range(uploads.SUSPENDED_MAX + 2)]
     for number, name in enumerate(names, 1):
         await begin(DATA[:100_000], name)
         await arrived(puts, number * 100_000)
         assert await reached(web, name) == 100_000
-    assert [await reached(web, name) for name in names] == [None] * 2 + [100_000] * uploads.KEPT_MAX
+    assert [await reached(web, name) for name in names] == [None] * 2 + [
+        100_000
+    ] * uploads.SUSPENDED_MAX
     assert len(puts.failures) == 2
 
 

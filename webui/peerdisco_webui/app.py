@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager
 from aiohttp import hdrs, web
 from aiohttp.typedefs import Middleware
 
-from peerdisco_webui.disco_errors import in_discos_words
+from peerdisco_webui.disco_errors import disco_error_response
 from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections, listening
 from peerdisco_webui.http.routes import Handler, Route
 from peerdisco_webui.http.security import (
@@ -101,7 +101,7 @@ def make_app(
     for route in table:
         heads = (hdrs.METH_HEAD,) if route.method == hdrs.METH_GET else ()
         for method in (route.method, *heads):
-            app.router.add_route(method, route.path, route.handler, expect_handler=_ask_later)
+            app.router.add_route(method, route.path, route.handler, expect_handler=_defer_continue)
     return app
 
 
@@ -171,7 +171,7 @@ async def _close_after_disco(request: web.Request, response: web.StreamResponse)
         response.force_close()
 
 
-async def _ask_later(_: web.Request) -> None:
+async def _defer_continue(_: web.Request) -> None:
     """Defer `100 Continue` until the body is read; aiohttp would send it at once."""
 
 
@@ -190,13 +190,13 @@ def _gatekeeper(
                 request.app[UNAUTHENTICATED].authorized(request)
             response = await handler(request)
         except web.HTTPException as error:
-            response = _refusal(request, _translate(error), guard, pages)
+            response = _error_response(request, _translate(error), guard, pages)
             response.headers.update(
                 {name: value for name, value in error.headers.items() if name == hdrs.ALLOW}
             )
             return response
         except Exception as error:
-            return _refusal(request, _explain(request, error), guard, pages)
+            return _error_response(request, _as_api_error(request, error), guard, pages)
         if needed is not None and needed > Access.PUBLIC and not response.prepared:
             response.headers[CLUSTER_HEADER] = cluster
         return response
@@ -221,7 +221,7 @@ def _translate(error: web.HTTPException) -> ApiError:
     return translated
 
 
-def _explain(request: web.Request, error: Exception) -> ApiError:
+def _as_api_error(request: web.Request, error: Exception) -> ApiError:
     if isinstance(error, ApiError):
         return error
     if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -234,10 +234,12 @@ def _explain(request: web.Request, error: Exception) -> ApiError:
     return unexpected
 
 
-def _refusal(request: web.Request, error: ApiError, guard: Guard, pages: Pages) -> web.Response:
+def _error_response(
+    request: web.Request, error: ApiError, guard: Guard, pages: Pages
+) -> web.Response:
     """A page for browsers with access, Disco's text for its programs, else problem+json."""
     if is_discos(request.path):
-        return in_discos_words(error)
+        return disco_error_response(error)
     is_page = not request.path.startswith("/api/")
     wants_page = is_page and "text/html" in request.headers.get(hdrs.ACCEPT, "")
     if wants_page and isinstance(error, Unauthorized):

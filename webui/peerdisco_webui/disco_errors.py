@@ -31,7 +31,7 @@ class Refused(ApiError):
         self.status = status
 
 
-def in_discos_words(error: ApiError) -> web.Response:
+def disco_error_response(error: ApiError) -> web.Response:
     """An error as a response for Disco's clients, which retry after a 503 and nothing else."""
     status, text, headers = error.status, error.detail, {"Cache-Control": "no-store"}
     if isinstance(error, TagTokenNeeded):

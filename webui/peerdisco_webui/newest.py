@@ -13,11 +13,11 @@ from dataclasses import dataclass, replace
 from aiohttp import web
 
 from peerdisco_webui.ports import Jobs
-from peerdisco_webui.progress import Progress
+from peerdisco_webui.progress import StageLoader
 from peerdisco_webui.rest.jobs import JobSummary
 
 SHOWN_MAX = 12
-PATIENCE_S = 0.5
+NEWEST_TIMEOUT_S = 0.5
 """How long the front page waits before it shows the previous list."""
 
 
@@ -38,34 +38,34 @@ class Newest:
 class NewestJobs:
     """Fetches the newest jobs; concurrent pages share one request."""
 
-    def __init__(self, jobs: Jobs, progress: Progress) -> None:
+    def __init__(self, jobs: Jobs, progress: StageLoader) -> None:
         self._jobs = jobs
         self._progress = progress
         self._group: asyncio.TaskGroup | None = None
-        self._asking: asyncio.Task[Exception | None] | None = None
+        self._fetching: asyncio.Task[Exception | None] | None = None
         self._known = Newest()
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
         """Run the background requests while the application serves."""
         async with asyncio.TaskGroup() as self._group:
             yield
-            if self._asking is not None:
-                self._asking.cancel()
+            if self._fetching is not None:
+                self._fetching.cancel()
 
     async def get(self) -> Newest:
         """The current jobs, or the last known ones if the cluster is slow. Raises like `list`."""
         assert self._group is not None, "requests come while the application serves"
-        asking = self._asking
-        if asking is None or asking.done():
-            asking = self._asking = self._group.create_task(self._ask())
-        done, _ = await asyncio.wait([asking], timeout=PATIENCE_S)
+        fetching = self._fetching
+        if fetching is None or fetching.done():
+            fetching = self._fetching = self._group.create_task(self._fetch())
+        done, _ = await asyncio.wait([fetching], timeout=NEWEST_TIMEOUT_S)
         if not done:
             return replace(self._known, incomplete=True)
-        if (error := asking.result()) is not None:
+        if (error := fetching.result()) is not None:
             raise error
         return self._known
 
-    async def _ask(self) -> Exception | None:
+    async def _fetch(self) -> Exception | None:
         try:
             page = await self._jobs.list(prefix="", after="", limit=SHOWN_MAX)
             jobs = await self._progress.of(page.jobs)

@@ -16,7 +16,7 @@ from peerdisco_webui.http.security import GRANTED, Access
 from peerdisco_webui.http.wire import BROWSER_CHALLENGE, query_int, tag_name
 from peerdisco_webui.newest import NewestJobs
 from peerdisco_webui.ports import Views
-from peerdisco_webui.progress import Progress
+from peerdisco_webui.progress import StageLoader
 from peerdisco_webui.rest.errors import ApiError, NotFound
 from peerdisco_webui.rest.messages import TagPage
 from peerdisco_webui.rest.tasks import JobTimeline
@@ -29,7 +29,7 @@ TAGS_PER_PAGE = 50
 URLS_PER_PAGE = 200
 EVENTS_SHOWN = 100
 TASKS_PER_PAGE = 100
-TIMELINE_PATIENCE_S = 1.5
+TIMELINE_TIMEOUT_S = 1.5
 """How long a job's page waits for the timeline before it is rendered without one."""
 
 JOBS_TAGS = ("disco:input", "disco:job:~")
@@ -56,7 +56,7 @@ class Pages:
         self._wall_time = wall_time
         self._assets = Assets()
         self._sizes = Sizes(views.tags, views.blobs)
-        self._progress = Progress(views.jobs)
+        self._progress = StageLoader(views.jobs)
         self.newest = NewestJobs(views.jobs, self._progress)
 
     async def cluster(self, request: web.Request) -> web.Response:
@@ -99,7 +99,7 @@ class Pages:
     async def _times(self, job: str) -> JobTimeline | None:
         """The job's timeline; None if it is not available in time."""
         try:
-            async with asyncio.timeout(TIMELINE_PATIENCE_S):
+            async with asyncio.timeout(TIMELINE_TIMEOUT_S):
                 return await self._views.tasks.timeline(job)
         except (ApiError, OSError):
             return None

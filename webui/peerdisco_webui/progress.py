@@ -19,17 +19,17 @@ from peerdisco_webui.rest.jobs import JobSummary
 
 CACHED_MAX = 1000
 CONCURRENT_MAX = 8
-PATIENCE_S = 1.0
+STAGES_TIMEOUT_S = 1.0
 """How long a page waits for stages: a job whose nodes are down takes seconds to time out."""
 
 
-class Progress:
+class StageLoader:
     """Adds the stages to the jobs of a list, a few at a time; ended jobs are cached."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._ended: OrderedDict[str, JobSummary] = OrderedDict()
-        self._gate = asyncio.Semaphore(CONCURRENT_MAX)
+        self._semaphore = asyncio.Semaphore(CONCURRENT_MAX)
 
     async def of(self, jobs: Sequence[JobSummary]) -> list[JobSummary]:
         """The same jobs in the same order; one that does not respond in time is unchanged."""
@@ -39,7 +39,7 @@ class Progress:
             filled[place] = await self._fill(job)
 
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
+            async with asyncio.timeout(STAGES_TIMEOUT_S), asyncio.TaskGroup() as group:
                 for place, job in enumerate(jobs):
                     group.create_task(fill(place, job))
         return filled
@@ -50,7 +50,7 @@ class Progress:
         if job.name in self._ended:
             return self._ended[job.name]
         try:
-            async with self._gate:
+            async with self._semaphore:
                 status = await self._jobs.status(job.name)
         except (ApiError, OSError):
             return job

@@ -59,7 +59,7 @@ class Sizes:
         self._tags = tags
         self._blobs = blobs
         self._known: OrderedDict[str, int] = OrderedDict()
-        self._gate = asyncio.Semaphore(CONCURRENT_MAX)
+        self._semaphore = asyncio.Semaphore(CONCURRENT_MAX)
 
     async def of_tags(self, names: Sequence[str]) -> list[TagRow]:
         """One row for each name, in order; a tag that cannot be read has an unknown size."""
@@ -75,7 +75,7 @@ class Sizes:
 
     async def _tag(self, name: str) -> TagRow:
         try:
-            async with self._gate:
+            async with self._semaphore:
                 tag = await self._tags.tag(name, stale_ok=True, brief=True)
         except (ApiError, OSError):
             return TagRow(name, -1, -1)
@@ -93,7 +93,7 @@ class Sizes:
     async def _blob(self, blob: str) -> int:
         if blob not in self._known:
             try:
-                async with self._gate:
+                async with self._semaphore:
                     self._known[blob] = (await self._blobs.stat(blob)).size
             except (ApiError, OSError):
                 return -1

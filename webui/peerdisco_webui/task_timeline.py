@@ -38,7 +38,7 @@ def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
     for span in times.spans:
         began = max(span.started_at - start, 0.0)
         ended = span.finished_at - start if span.finished_at else end
-        bars[span.node].append(Bar(_at(began), _at(ended), LOOKS[span.state], _words(span)))
+        bars[span.node].append(Bar(_at(began), _at(ended), LOOKS[span.state], _label(span)))
         marks[span.node] += _marks(span, _at(began), _at(ended))
     for number, change in enumerate(times.coordinators):
         words = "took over as coordinator" if number else "coordinates the job"
@@ -61,7 +61,7 @@ def _at(seconds: float) -> float:
     return round(seconds, 3)
 
 
-def _words(span: SpanView) -> str:
+def _label(span: SpanView) -> str:
     """What a bar stands for: `map 3`, or `map 3 and 45 more, 2 failed: ValueError: ...`."""
     words = f"{span.stage} {span.task}"
     if span.attempts > 1:
@@ -81,5 +81,5 @@ def _marks(span: SpanView, began: float, ended: float) -> list[Mark]:
     if span.backup:
         found.append(Mark(began, Look.QUIET, f"backup of {name}"))
     if span.failed:
-        found.append(Mark(ended, Look.FAILED, _words(span)))
+        found.append(Mark(ended, Look.FAILED, _label(span)))
     return found

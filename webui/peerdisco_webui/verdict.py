@@ -38,14 +38,14 @@ def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
     copies = min(facts.replicas, len(stores)) - len(silent)
     if facts.copies >= 0:
         copies = min(copies, facts.copies)
-    verdict = replace(_say(facts, alive, stores, silent), copies=max(0, copies))
+    verdict = replace(_base_verdict(facts, alive, stores, silent), copies=max(0, copies))
     if facts.single_copies:
-        verdict = _besides_single(verdict, facts.single_copies)
+        verdict = _with_single_copies(verdict, facts.single_copies)
     full = [member.name or member.id[:8] for member in alive if member.space == READ_ONLY]
-    return _besides_full(verdict, full) if full else verdict
+    return _with_full_disks(verdict, full) if full else verdict
 
 
-def _say(
+def _base_verdict(
     facts: ClusterFacts,
     alive: Sequence[MemberView],
     stores: Sequence[MemberView],
@@ -59,7 +59,7 @@ def _say(
     if facts.awaited:
         return _incomplete(count, facts.awaited)
     if silent:
-        return _wounded(count, silent, margin, facts.lacking)
+        return _degraded(count, silent, margin, facts.lacking)
     if len(stores) < NODES_FOR_SAFETY:
         return _small(count, len(stores), facts.lacking)
     if margin < 1:
@@ -69,7 +69,7 @@ def _say(
         "loss of its coordinator."
     )
     if margin < usual:
-        detail = f"Pending before it can lose {usual}: {_in_words(facts.lacking)}."
+        detail = f"Pending before it can lose {usual}: {_describe(facts.lacking)}."
     return Verdict(
         level=Level.GOOD,
         headline=f"{count}; can lose {margin} of them without losing data or jobs",
@@ -78,7 +78,7 @@ def _say(
     )
 
 
-def _besides_single(verdict: Verdict, tags: Sequence[str]) -> Verdict:
+def _with_single_copies(verdict: Verdict, tags: Sequence[str]) -> Verdict:
     """Exempt tags with one copy from the guarantee. Their owners chose that: it is no warning."""
     names = ", ".join(tags[:TAGS_SHOWN_MAX]) + (" and others" if tags[TAGS_SHOWN_MAX:] else "")
     if verdict.can_lose:
@@ -89,7 +89,7 @@ def _besides_single(verdict: Verdict, tags: Sequence[str]) -> Verdict:
     return replace(verdict, detail=f"{verdict.detail} {what}.".lstrip())
 
 
-def _besides_full(verdict: Verdict, names: Sequence[str]) -> Verdict:
+def _with_full_disks(verdict: Verdict, names: Sequence[str]) -> Verdict:
     """A full disk loses no data, but the operator has to free space."""
     what = f"The disk of {few(names)} is full, so no new data is stored there: free some space"
     return replace(
@@ -128,20 +128,20 @@ def _unsettled(count: str, lacks: Sequence[Lack]) -> Verdict:
     """There are enough nodes, but some data still has to be copied."""
     return Verdict(
         level=Level.WARNING,
-        headline=f"{count}; cannot lose a node yet: {_in_words(lacks[:1])}",
+        headline=f"{count}; cannot lose a node yet: {_describe(lacks[:1])}",
         detail="Do not stop any node until this is done."
-        + (f" Also pending: {_in_words(lacks[1:])}." if lacks[1:] else ""),
+        + (f" Also pending: {_describe(lacks[1:])}." if lacks[1:] else ""),
     )
 
 
-def _in_words(lacks: Sequence[Lack]) -> str:
+def _describe(lacks: Sequence[Lack]) -> str:
     """The pending work, with its remaining time where that is known."""
     return "; ".join(
         lack.what + (f" (about {span(lack.seconds)})" if lack.seconds > 0 else "") for lack in lacks
     )
 
 
-def _wounded(
+def _degraded(
     count: str, silent: Sequence[MemberView], margin: int, lacks: Sequence[Lack]
 ) -> Verdict:
     names = few([member.name or member.id[:8] for member in silent])
@@ -158,7 +158,7 @@ def _wounded(
             headline=f"{headline}; everything works, but no other node may fail",
             detail="If another node fails now, some jobs and tags become unavailable. If a "
             "machine is gone for good, remove it: `peerdisco layout remove NODE "
-            "--force`." + (f" Also pending: {_in_words(lacks)}." if lacks else ""),
+            "--force`." + (f" Also pending: {_describe(lacks)}." if lacks else ""),
         )
     return Verdict(
         level=Level.DANGER,
@@ -173,7 +173,7 @@ def _small(count: str, stores: int, lacks: Sequence[Lack]) -> Verdict:
     if stores <= 1:
         detail = "All files and jobs are lost if this machine or its disk fails."
     elif lacks:
-        detail = f"A disk failure can still lose data: {_in_words(lacks)}."
+        detail = f"A disk failure can still lose data: {_describe(lacks)}."
     else:
         detail = (
             "Files have two copies, so a disk failure loses none; but if either node stops, "

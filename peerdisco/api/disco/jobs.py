@@ -36,7 +36,7 @@ from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
-from peerdisco_webui.http.wire import aside, json_response, query_int, read_body
+from peerdisco_webui.http.wire import json_response, offload, query_int, read_body
 from peerdisco_webui.rest.disco_urls import calendar
 from peerdisco_webui.rest.errors import ApiError
 from peerdisco_webui.rest.file_names import safe_name
@@ -112,12 +112,12 @@ class DiscoJobs:
         if not self._settings.get(ACCEPT, 1):
             raise Refused(403, "This node does not accept new jobs")
         body = await read_body(request, jobpack.PACK_BYTES_MAX)
-        digest = await aside(len(body), _digest, body)
+        digest = await offload(len(body), _digest, body)
         if (job := self._unconfirmed.take(digest)) is not None:
             with suppress(JobRefused):  # it was given up meanwhile, and will never be accepted
                 return await self._start(request, digest, job, body)
         try:
-            pack = await aside(len(body), _runnable, body)
+            pack = await offload(len(body), _runnable, body)
             inputs = [one for given in pack.inputs for one in await self._outputs.inputs(given)]
             options = RunOptions(retries=self._settings.get(FAILURES), max_cores=pack.max_cores)
             job = self._submissions.disco_job(pack, inputs, options)
@@ -135,7 +135,7 @@ class DiscoJobs:
         """Submit a job. Raises JobRefused, or Refused when the outcome is unknown."""
         self._unconfirmed.begin(digest, job, request)
         try:
-            made = await aside(len(body), jobpack.build, job, {DISCO_PACK: body})
+            made = await offload(len(body), jobpack.build, job, {DISCO_PACK: body})
             await self._jobs.submit(made)
         except JobUnreachable as error:
             self._unconfirmed.end(digest, request, is_known=False)
@@ -283,7 +283,7 @@ class DiscoJobs:
         names = [stage.name for stage in status.stages]
         if names == [INPUT_STAGE] and _state_name(status) == JobState.READY.value:
             data = _disco_pack(await self._views.pack(status.name))
-            if data and not (pack := await aside(len(data), parse_disco, data)).stages:
+            if data and not (pack := await offload(len(data), parse_disco, data)).stages:
                 return [list(one.urls) for one in pack.inputs]
         return results_of(request, status)
 

@@ -21,7 +21,7 @@ from aiohttp import hdrs, web
 from peerdisco import jobpack
 from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.failures import translated
-from peerdisco.api.outputs import MADE_AGAIN, OutputsApi
+from peerdisco.api.outputs import RECOMPUTING, OutputsApi
 from peerdisco.coordination import JobStatus, JobUnreachable, NoSuchJob
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader, changed
@@ -135,7 +135,7 @@ class DiscoOutputs:
             output_url(part["node"], address), int(start[1]) if start else 0
         )
         if segment is None:
-            raise errors.Unavailable(MADE_AGAIN)
+            raise errors.Unavailable(RECOMPUTING)
         return segment
 
     async def find(self, name: str) -> JobStatus | None:

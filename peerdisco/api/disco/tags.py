@@ -23,7 +23,7 @@ from aiohttp import hdrs, web
 
 from peerdisco.api.disco.blobs import checked_name
 from peerdisco.api.storage import StorageApi
-from peerdisco.api.tags import ATTRIBUTE_BYTES_MAX, ATTRIBUTE_NAME_MAX, TagsApi, inward
+from peerdisco.api.tags import ATTRIBUTE_BYTES_MAX, ATTRIBUTE_NAME_MAX, TagsApi, checked_entries
 from peerdisco_webui.disco_errors import Refused, existing_tag
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access, is_program
@@ -31,8 +31,8 @@ from peerdisco_webui.http.wire import Caller, caller_of, json_response, read_ite
 from peerdisco_webui.rest.disco_urls import (
     as_disco,
     calendar,
+    disco_entry,
     disco_tag_url,
-    entry_outward,
     tag_id,
     without_port,
 )
@@ -283,7 +283,7 @@ def _attribute_of(request: web.Request) -> str:
 async def _urls(request: web.Request) -> tuple[tuple[str, ...], ...]:
     entries = await _body(request, tuple[tuple[str, ...], ...])
     try:
-        return await inward(entries)
+        return await checked_entries(entries)
     except ApiError:
         raise Refused(403, "Invalid url object") from None
 
@@ -294,7 +294,7 @@ def _tag_response(request: web.Request, tag: TagView) -> web.Response:
 
 def _outward(request: web.Request, tag: TagView) -> list[list[str]]:
     """Entries as Disco's programs read them."""
-    return [entry_outward(without_port(request.host), entry) for entry in tag.urls]
+    return [disco_entry(without_port(request.host), entry) for entry in tag.urls]
 
 
 def _write_response(request: web.Request, tag: TagView) -> web.Response:

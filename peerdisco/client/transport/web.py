@@ -11,7 +11,7 @@ from typing import IO, TYPE_CHECKING, Any, cast
 from yarl import URL
 
 from peerdisco.connection_errors import reason_of
-from peerdisco.proxies import by_way_of, parsed, proxy_for
+from peerdisco.proxies import parsed, proxy_for, via_proxy
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -36,7 +36,7 @@ def open_web(url: str, timeout_s: float) -> HTTPResponse:
         if is_response := isinstance(error, urllib.error.HTTPError):
             error.close()
         cause = error if is_response or isinstance(error.reason, str) else error.reason
-        raise OSError(reason_of(cause) + by_way_of(proxy_for(target))) from error
+        raise OSError(reason_of(cause) + via_proxy(proxy_for(target))) from error
 
 
 class _Download(io.RawIOBase):

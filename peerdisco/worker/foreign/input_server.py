@@ -44,11 +44,14 @@ class InputServer(ThreadingHTTPServer):
     daemon_threads = True
 
     def __init__(self, directory: Path, *friends: int) -> None:
-        from peerdisco.host.socket_owner import Neighbours, kernel_tells  # few tasks need them
+        from peerdisco.host.socket_owner import (  # few tasks need them
+            SocketOwners,
+            kernel_reports_users,
+        )
 
         super().__init__(("127.0.0.1", 0), _Handler)
-        self._neighbours = Neighbours(*friends)
-        self._is_known = kernel_tells(self._neighbours.from_own_user)
+        self._neighbours = SocketOwners(*friends)
+        self._is_known = kernel_reports_users(self._neighbours.from_own_user)
         self.directory = directory
         self.port = self.server_address[1]
         self.prefix = f"/{secrets.token_hex(16)}/"

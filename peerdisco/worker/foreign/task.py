@@ -26,7 +26,7 @@ from peerdisco.dataflow.record_stream import is_record_stream
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.texts.lines import is_lines
 from peerdisco.dataflow.texts.texts import HEAD_BYTES, text_in
-from peerdisco.disk_space import check_room
+from peerdisco.disk_space import check_space
 from peerdisco.foreign.packs import parse_disco
 from peerdisco.foreign.protocol import (
     Conversation,
@@ -244,7 +244,7 @@ def unpack(data: bytes, home: Path, worker: str) -> str:
             if size > HOME_BYTES_MAX:
                 raise BadFunctions(f"the job's files take more than {HOME_BYTES_MAX >> 30} GiB")
             with (home / "jobfile").open("wb") as file:  # any file there will do
-                check_room(file.fileno(), size)
+                check_space(file.fileno(), size)
             for one in files.infolist():
                 place = Path(files.extract(one, home))
                 if place.is_file() and (one.external_attr >> 16) & 0o111:

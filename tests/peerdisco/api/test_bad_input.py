@@ -243,7 +243,7 @@ async def test_malformed_http_is_refused(web, request_bytes):
 @pytest.mark.parametrize("path", [TAG, BLOBS, CHUNKS, "/ddfs/tag/t"])
 async def test_a_client_that_stops_sending_times_out(web, monkeypatch, path):
     before = await stored(web)
-    monkeypatch.setattr(wire, "BODY_SILENCE_S", 0.05)
+    monkeypatch.setattr(wire, "BODY_TIMEOUT_S", 0.05)
     answer = await raw(web, head("POST", path, "Content-Length: 100") + b'{"urls": [')
     assert b" 408 " in answer
     assert await stored(web) == before
@@ -252,7 +252,7 @@ async def test_a_client_that_stops_sending_times_out(web, monkeypatch, path):
 @pytest.mark.parametrize("path", [TAG, BLOBS])
 async def test_a_client_that_sends_very_slowly_times_out(web, monkeypatch, path):
     before = await stored(web)
-    monkeypatch.setattr(wire, "BODY_SILENCE_S", 0.2)
+    monkeypatch.setattr(wire, "BODY_TIMEOUT_S", 0.2)
     assert web._base_url is not None
     reader, writer = await asyncio.open_connection(web._base_url.host, web._base_url.port)
     writer.write(head("POST", path, "Content-Length: 1000"))
@@ -270,7 +270,7 @@ async def test_a_client_that_sends_very_slowly_times_out(web, monkeypatch, path)
 
 
 async def test_a_client_that_stops_reading_times_out(web, monkeypatch):
-    monkeypatch.setattr(blobs, "READER_SILENCE_S", 0.05)
+    monkeypatch.setattr(blobs, "READER_TIMEOUT_S", 0.05)
     blob = await put(web, bytes(32 << 20))
     assert web._base_url is not None
     _, writer = await asyncio.open_connection(web._base_url.host, web._base_url.port)

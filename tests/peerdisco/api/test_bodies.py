@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from peerdisco.api import tags
-from peerdisco_webui.http.wire import ASIDE_BYTES, ITEMS_MAX
+from peerdisco_webui.http.wire import ITEMS_MAX, OFFLOAD_BYTES
 
 JSON = {"Content-Type": "application/json"}
 
@@ -25,14 +25,14 @@ async def test_a_body_that_would_decode_to_gigabytes_is_refused(web, path):
 
 async def test_a_long_list_of_blobs_does_not_block_other_requests(web, monkeypatch):
     """The check continues only after another request was answered."""
-    served, check = threading.Event(), tags.entries_inward
+    served, check = threading.Event(), tags.stored_entries
 
     def patient(urls):
         assert served.wait(30)
         return check(urls)
 
-    monkeypatch.setattr(tags, "entries_inward", patient)
-    urls = [[f"raw://{number}"] for number in range(ASIDE_BYTES // 64)]
+    monkeypatch.setattr(tags, "stored_entries", patient)
+    urls = [[f"raw://{number}"] for number in range(OFFLOAD_BYTES // 64)]
 
     async def append():
         async with web.post("/api/v1/tags/long", json={"urls": urls}) as response:

@@ -14,7 +14,7 @@ import pytest
 
 from peerdisco.dataflow.texts.lines import decoded
 from peerdisco_webui import Access, by_token
-from peerdisco_webui.http.codings import PIECE_BYTES, unpacked
+from peerdisco_webui.http.codings import PIECE_BYTES, decompressed
 
 TEXT = "".join(f"line {number} {'x' * (number % 60)}\n" for number in range(20_000)).encode()
 CHUNKS = "/api/v1/tags/t/chunks"
@@ -90,7 +90,7 @@ async def test_decompression_yields_bounded_blocks():
 
     for size in (0, 1, PIECE_BYTES, 3 * PIECE_BYTES, 3 * PIECE_BYTES + 1):
         text = random.Random(size).randbytes(7) * (size // 7 + 1)
-        pieces = [piece async for piece in unpacked(once(gzip.compress(text[:size])), "gzip")]
+        pieces = [piece async for piece in decompressed(once(gzip.compress(text[:size])), "gzip")]
         assert b"".join(pieces) == text[:size]
         assert max(map(len, pieces)) <= PIECE_BYTES
 

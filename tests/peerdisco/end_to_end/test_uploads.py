@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from peerdisco.api.uploads import KEPT_MAX
+from peerdisco.api.uploads import SUSPENDED_MAX
 
 pytestmark = pytest.mark.slow
 
@@ -35,11 +35,11 @@ def test_abandoned_uploads_leave_no_files(nodes, until):
             client.sendall(head.encode() + bytes(SIZE // 8))
             until(partial(has_spools, node, spools), f"{spools} spools")
 
-    for number in range(KEPT_MAX + 2):
-        abandon(f"abandoned-upload-{number}", min(number, KEPT_MAX) + 1)
-    until(partial(has_spools, node, KEPT_MAX), "the oldest are given up")
+    for number in range(SUSPENDED_MAX + 2):
+        abandon(f"abandoned-upload-{number}", min(number, SUSPENDED_MAX) + 1)
+    until(partial(has_spools, node, SUSPENDED_MAX), "the oldest are given up")
     node.kill()
-    assert len(spools(node)) == KEPT_MAX
+    assert len(spools(node)) == SUSPENDED_MAX
     node.start()
     node.wait_ready()
     assert spools(node) == []

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.host.leftovers import end_leftovers, mark_of
+from peerdisco.host.leftovers import kill_leftovers, mark_of
 from peerdisco.worker.process.handover import OWNER_VARIABLE
 from peerdisco.worker.process.subprocesses import environment
 from tests.peerdisco.worker.processes import is_gone, until
@@ -83,7 +83,7 @@ def test_only_what_belongs_to_the_same_data_is_ended(tmp_path):
         for more in (mark_of(tmp_path / "one"), mark_of(tmp_path / "two"), {OWNER_VARIABLE: "0:1"})
     ]
     try:
-        end_leftovers(mark_of(tmp_path / "link"))
+        kill_leftovers(mark_of(tmp_path / "link"))
         assert programs[0].wait(10) == -signal.SIGKILL
         assert [program.poll() for program in programs[1:]] == [None, None]
     finally:

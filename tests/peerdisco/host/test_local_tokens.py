@@ -9,8 +9,8 @@ from peerdisco.client.errors import Refused
 from peerdisco.client.target import Target
 from peerdisco.client.transport.session import Session
 from peerdisco.daemon.daemon import start_embedded
-from peerdisco.host.local_tokens import kept, token_for
-from peerdisco.host.socket_owner import Neighbours
+from peerdisco.host.local_tokens import published_token, token_for
+from peerdisco.host.socket_owner import SocketOwners
 
 NODE = ("127.0.0.1", 8989)
 
@@ -24,7 +24,7 @@ def home(tmp_path, monkeypatch):
 def test_a_token_is_there_for_its_user_while_the_node_runs(home):
     (home / ".config/peerdisco").mkdir(parents=True)
     (home / ".config/peerdisco/127.0.0.1-8989.token").touch(0o644)  # of a node that was killed
-    with kept(("localhost", 8989), "secret"):
+    with published_token(("localhost", 8989), "secret"):
         assert "secret" == token_for(NODE)
         assert "" == token_for(("127.0.0.1", 8990))
         files = [path for path in home.rglob("*") if path.is_file()]
@@ -36,7 +36,7 @@ def test_a_token_is_there_for_its_user_while_the_node_runs(home):
 def test_programs_get_in_by_it_without_settings(home, monkeypatch):
     """As on macOS: nothing is known of any connection."""
 
-    monkeypatch.setattr(Neighbours, "from_own_user", lambda *_: False)
+    monkeypatch.setattr(SocketOwners, "from_own_user", lambda *_: False)
     node = start_embedded()
     try:
         cluster = Cluster(Session(Target((node.http_address,))))

@@ -41,12 +41,12 @@ def test_what_was_freed_is_used_again():
 
 CYCLES = """
 import weakref
-from peerdisco.host.memory import collect_seldom
+from peerdisco.host.memory import reduce_gc
 
 class Thing:
     pass
 
-collect_seldom()
+reduce_gc()
 living = weakref.WeakSet()
 most = 0
 for _ in range(100_000):

@@ -50,13 +50,13 @@ def test_it_has_real_blocks_and_is_whole_again_after_it_gave_some(tmp_path):
     path, wanted = tmp_path / "reserve", 10 * STEP_BYTES_MIN
     reserve = Reserve(path, wanted)
     assert wanted <= blocks(path)
-    assert all(reserve.give() for _ in range(3))
+    assert all(reserve.release() for _ in range(3))
     assert 3 * STEP_BYTES_MIN == reserve.missing_bytes
     assert 8 * STEP_BYTES_MIN > blocks(path)
     reserve.fill()
     assert (0, wanted) == (reserve.missing_bytes, path.stat().st_size)
     assert wanted <= blocks(path)
-    assert 10 == sum(reserve.give() for _ in range(99))
+    assert 10 == sum(reserve.release() for _ in range(99))
 
 
 def test_a_copy_without_blocks_is_filled(tmp_path):
@@ -84,7 +84,7 @@ def test_one_that_cannot_be_had_is_told_and_no_reason_to_stop(tmp_path, monkeypa
     reserve = Reserve(tmp_path / "reserve", 1 << 20)
     assert 1 << 20 == reserve.missing_bytes
     assert "Disk quota exceeded" in caplog.text
-    assert not reserve.give()
+    assert not reserve.release()
 
 
 async def commit(machine, count):

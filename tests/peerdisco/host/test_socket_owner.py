@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from peerdisco.addresses import Address
-from peerdisco.host.socket_owner import Neighbours, kernel_tells
+from peerdisco.host.socket_owner import SocketOwners, kernel_reports_users
 from tests.peerdisco.users import NOBODY, as_user, needs_root
 
 pytestmark = pytest.mark.skipif(
@@ -31,7 +31,7 @@ class Pair:
 
     @property
     def is_own(self):
-        with contextlib.closing(Neighbours()) as neighbours:
+        with contextlib.closing(SocketOwners()) as neighbours:
             return neighbours.from_own_user(*self.addresses)
 
 
@@ -62,8 +62,8 @@ def listener():
 
 
 def test_a_connection_of_the_same_user_is_known(connect, listener):
-    with contextlib.closing(Neighbours()) as neighbours:
-        assert kernel_tells(neighbours.from_own_user)
+    with contextlib.closing(SocketOwners()) as neighbours:
+        assert kernel_reports_users(neighbours.from_own_user)
     assert connect(listener).is_own
     assert connect(listener, source="127.0.0.9").is_own
 
@@ -103,8 +103,8 @@ def test_a_connection_that_is_over_is_nobodys(connect, listener):
 def test_users_without_a_number_are_strangers():
     """In a user namespace all of them share one, perhaps with the node."""
     program = (
-        "import os; from peerdisco.host.socket_owner import Neighbours, kernel_tells; "
-        "print(os.geteuid(), kernel_tells(Neighbours().from_own_user))"
+        "import os; from peerdisco.host.socket_owner import SocketOwners, kernel_reports_users; "
+        "print(os.geteuid(), kernel_reports_users(SocketOwners().from_own_user))"
     )
     command = ["unshare", "--user", sys.executable, "-c", program]
     done = subprocess.run(command, capture_output=True, text=True, check=False)

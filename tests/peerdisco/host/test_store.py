@@ -266,7 +266,7 @@ async def test_what_a_crash_left_is_read_from_the_disk(on_disk):
     if is_cached(other):
         pytest.skip("this machine keeps temporary files in memory")
     assert is_cached(path)
-    store_module._read_anew(path)
+    store_module._evict_from_cache(path)
     assert not is_cached(path)
 
 

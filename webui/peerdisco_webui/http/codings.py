@@ -22,7 +22,7 @@ WINDOW_BITS = {
 PIECE_BYTES = 256 << 10
 
 
-async def unpacked(pieces: AsyncIterator[bytes], coding: str) -> AsyncGenerator[bytes, None]:
+async def decompressed(pieces: AsyncIterator[bytes], coding: str) -> AsyncGenerator[bytes, None]:
     """The decompressed body, in pieces of at most PIECE_BYTES whatever the compression ratio.
 
     Raises WrongMediaType for an unsupported coding, and BadRequest for corrupt data.

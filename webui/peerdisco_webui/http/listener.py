@@ -21,9 +21,9 @@ UNAUTHENTICATED_MAX = 200
 """Unauthenticated connections per port; each occupies one of 1,024 descriptors."""
 UNAUTHENTICATED_PER_ADDRESS_MAX = 50
 """The same per address; not for local programs, which share one address."""
-HANDSHAKE_S = 30.0
+HANDSHAKE_TIMEOUT_S = 30.0
 """The timeout of a TLS handshake."""
-TELL_S = 60.0
+LOG_INTERVAL_S = 60.0
 """Closed connections are logged at most once in this time."""
 BACKLOG = 128
 
@@ -36,7 +36,7 @@ class UnauthenticatedConnections:
     def __init__(self) -> None:
         self._waiting: dict[object, asyncio.Transport] = {}
         self._dropped = 0
-        self._told_at = float("-inf")
+        self._logged_at = float("-inf")
         self._handshakes: asyncio.TaskGroup | None = None
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
@@ -47,41 +47,41 @@ class UnauthenticatedConnections:
                 transport.abort()
             self._waiting.clear()
 
-    def shake_hands(self, handshake: Coroutine[object, object, None]) -> None:
+    def start_handshake(self, handshake: Coroutine[object, object, None]) -> None:
         """Run a TLS handshake concurrently with the others."""
         assert self._handshakes is not None, "connections come while the application serves"
         self._handshakes.create_task(handshake)
 
-    def arrive(self, transport: asyncio.Transport) -> None:
+    def add(self, transport: asyncio.Transport) -> None:
         """Count a connection, and close the one that has waited longest if there are too many."""
         host = _host(transport)
         self._waiting[_ends(transport)] = transport
         if not _is_local(host):
-            self._leave_room(UNAUTHENTICATED_PER_ADDRESS_MAX, host)
-        self._leave_room(UNAUTHENTICATED_MAX, None)
+            self._enforce_limit(UNAUTHENTICATED_PER_ADDRESS_MAX, host)
+        self._enforce_limit(UNAUTHENTICATED_MAX, None)
 
     def authorized(self, request: web.Request) -> None:
         """A request on this connection was authorized: stop counting it."""
         if self._waiting and request.transport is not None:
             self._waiting.pop(_ends(request.transport), None)
 
-    def _leave_room(self, most: int, host: str | None) -> None:
-        if len(self._waiting) <= most:
+    def _enforce_limit(self, maximum: int, host: str | None) -> None:
+        if len(self._waiting) <= maximum:
             return
         for ends in [ends for ends, one in self._waiting.items() if one.is_closing()]:
             del self._waiting[ends]
-        alike = [ends for ends, one in self._waiting.items() if host in (None, _host(one))]
-        for ends in alike[: max(0, len(alike) - most)]:
+        matching = [ends for ends, one in self._waiting.items() if host in (None, _host(one))]
+        for ends in matching[: max(0, len(matching) - maximum)]:
             self._waiting.pop(ends).abort()
             self._dropped += 1
-            self._tell(host)
+            self._log_closed(host)
 
-    def _tell(self, host: str | None) -> None:
+    def _log_closed(self, host: str | None) -> None:
         now = asyncio.get_running_loop().time()
-        if now - self._told_at >= TELL_S:
+        if now - self._logged_at >= LOG_INTERVAL_S:
             whose = "all addresses" if host is None else host
             log.warning(f"idle_connections_closed count={self._dropped} from={whose}")
-            self._told_at, self._dropped = now, 0
+            self._logged_at, self._dropped = now, 0
 
 
 UNAUTHENTICATED = web.AppKey("unauthenticated", UnauthenticatedConnections)
@@ -115,12 +115,12 @@ async def listening(
 ) -> AsyncIterator[tuple[str, int]]:
     """Serve a port with a runner that is set up; yields the address that was bound."""
 
-    def entrance() -> _Entrance:
-        return _Entrance(runner, unauthenticated, context)
+    def acceptor() -> _Acceptor:
+        return _Acceptor(runner, unauthenticated, context)
 
     # asyncio takes "::" for IPv6 alone, and None for both.
     where = None if host == "::" else host
-    server = await asyncio.get_running_loop().create_server(entrance, where, port, backlog=BACKLOG)
+    server = await asyncio.get_running_loop().create_server(acceptor, where, port, backlog=BACKLOG)
     try:
         bound = server.sockets[0].getsockname()
         yield bound[0], bound[1]
@@ -128,7 +128,7 @@ async def listening(
         server.close()
 
 
-class _Entrance(asyncio.Protocol):
+class _Acceptor(asyncio.Protocol):
     """Holds a connection until aiohttp can take it: at once, or after the TLS handshake."""
 
     def __init__(
@@ -144,12 +144,12 @@ class _Entrance(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         plain = cast("asyncio.Transport", transport)
-        self._unauthenticated.arrive(plain)
+        self._unauthenticated.add(plain)
         if self._context is None:
             self._hand_over(plain)
         else:
             plain.pause_reading()  # the next bytes belong to the TLS handshake
-            self._unauthenticated.shake_hands(self._secure(plain, self._context))
+            self._unauthenticated.start_handshake(self._secure(plain, self._context))
 
     def data_received(self, data: bytes) -> None:
         """Buffer data that arrived together with the end of the handshake."""
@@ -158,7 +158,7 @@ class _Entrance(asyncio.Protocol):
     async def _secure(self, plain: asyncio.Transport, context: ssl.SSLContext) -> None:
         try:
             secure = await asyncio.get_running_loop().start_tls(
-                plain, self, context, server_side=True, ssl_handshake_timeout=HANDSHAKE_S
+                plain, self, context, server_side=True, ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S
             )
         except Exception as error:  # whatever a client sends instead of TLS
             log.debug(f"handshake_failed peer={_host(plain)} error={error!r}")

@@ -84,13 +84,13 @@ class Policy:
     """
 
     verify: Callable[[str], Access]
-    knows: Callable[[web.Request], bool]
+    trusts: Callable[[web.Request], bool]
 
     def __call__(self, request: web.Request) -> Access:
         """The access of a request."""
         token = token_of(request)
         access = self.verify(token) if token else Access.PUBLIC
-        return Access.ADMIN if access is Access.PUBLIC and self.knows(request) else access
+        return Access.ADMIN if access is Access.PUBLIC and self.trusts(request) else access
 
 
 def by_token(verify: Callable[[str], Access]) -> Policy:
@@ -157,7 +157,7 @@ def check_exposure(host: str, *, tls: bool, authorize: Policy) -> None:
         return
     if not tls:
         raise InsecureListener(f"HTTP on {host or 'all interfaces'} requires TLS")
-    if authorize.knows is any_client:
+    if authorize.trusts is any_client:
         raise InsecureListener(f"HTTP on {host or 'all interfaces'} requires tokens")
 
 

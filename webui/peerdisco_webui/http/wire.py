@@ -18,7 +18,7 @@ from urllib.parse import unquote
 import msgspec
 from aiohttp import HttpVersion11, StreamReader, hdrs, web
 
-from peerdisco_webui.http.codings import unpacked
+from peerdisco_webui.http.codings import decompressed
 from peerdisco_webui.rest.errors import (
     ApiError,
     BadRequest,
@@ -35,9 +35,9 @@ T = TypeVar("T")
 JSON_BYTES_MAX = 32 << 20
 ITEMS_MAX = 2_000_000
 """Maximum of lists and commas in a JSON body; the largest list of blobs has half as many."""
-ASIDE_BYTES = 256 << 10
+OFFLOAD_BYTES = 256 << 10
 """Work on a larger input runs in a thread."""
-BODY_SILENCE_S = 60.0
+BODY_TIMEOUT_S = 60.0
 """A body is abandoned if no data arrives for this time."""
 BODY_BYTES_PER_S_MIN = 500
 """A slower body is abandoned too, measured over BODY_TIMEOUT_S of waiting for the client."""
@@ -138,9 +138,9 @@ def checked_json(body: bytes) -> bytes:
     return body
 
 
-async def aside(size: int, function: Callable[..., T], *arguments: object) -> T:
+async def offload(size: int, function: Callable[..., T], *arguments: object) -> T:
     """Call a function directly, or in a thread if its input is large enough to block the loop."""
-    if size <= ASIDE_BYTES:
+    if size <= OFFLOAD_BYTES:
         return function(*arguments)
     return await asyncio.get_running_loop().run_in_executor(None, function, *arguments)
 
@@ -166,23 +166,23 @@ async def stream_body(request: web.Request) -> AsyncGenerator[bytes, None]:
 
 def stream_text(request: web.Request) -> AsyncGenerator[bytes, None]:
     """The body in pieces, with its `Content-Encoding` removed."""
-    return unpacked(stream_body(request), request.headers.get(hdrs.CONTENT_ENCODING, ""))
+    return decompressed(stream_body(request), request.headers.get(hdrs.CONTENT_ENCODING, ""))
 
 
 async def _pieces(request: web.Request) -> AsyncIterator[bytes]:
     """The body as it arrives. Raises TooSlow if it stalls or trickles."""
     content, clock = request.content, asyncio.get_running_loop().time
     waited_s, size = 0.0, 0
-    await _ask(request)
+    await _send_continue(request)
     while not content.at_eof():
         # Buffered data, which is all of most small bodies, needs no timer.
         piece = content.read_nowait()
         if not piece:
             began = clock()
-            piece = await _awaited(content)
+            piece = await _next_piece(content)
             waited_s += clock() - began
         size += len(piece)
-        if waited_s >= BODY_SILENCE_S and not content.at_eof():
+        if waited_s >= BODY_TIMEOUT_S and not content.at_eof():
             if size < BODY_BYTES_PER_S_MIN * waited_s:
                 raise TooSlow(
                     f"upload too slow: {size} bytes in {waited_s:.0f} seconds; at least "
@@ -193,7 +193,7 @@ async def _pieces(request: web.Request) -> AsyncIterator[bytes]:
             yield piece
 
 
-async def _ask(request: web.Request) -> None:
+async def _send_continue(request: web.Request) -> None:
     """Send `100 Continue` if the client waits for it."""
     expects = request.headers.get(hdrs.EXPECT, "").lower() == "100-continue"
     if expects and request.version == HttpVersion11:
@@ -201,13 +201,13 @@ async def _ask(request: web.Request) -> None:
         request.writer.output_size = 0  # the response itself has not begun
 
 
-async def _awaited(content: StreamReader) -> bytes:
+async def _next_piece(content: StreamReader) -> bytes:
     """The next piece; empty at the end of the body."""
     try:
-        async with asyncio.timeout(BODY_SILENCE_S):
+        async with asyncio.timeout(BODY_TIMEOUT_S):
             return await content.readany()
     except TimeoutError:
-        raise TooSlow(f"no data received for {BODY_SILENCE_S:.0f} seconds") from None
+        raise TooSlow(f"no data received for {BODY_TIMEOUT_S:.0f} seconds") from None
 
 
 def slices(piece: bytes) -> Iterator[bytes | memoryview]:

@@ -25,7 +25,7 @@ ALIAS = re.compile(
 )
 
 
-def entry_inward(entry: Sequence[str]) -> tuple[str, ...]:
+def stored_entry(entry: Sequence[str]) -> tuple[str, ...]:
     """An entry in its stored form: a Disco URL is preceded by that of its blob."""
     urls: dict[str, None] = {}
     named = False
@@ -41,7 +41,7 @@ def entry_inward(entry: Sequence[str]) -> tuple[str, ...]:
     return tuple(urls)
 
 
-def entry_outward(host: str, entry: Sequence[str]) -> list[str]:
+def disco_entry(host: str, entry: Sequence[str]) -> list[str]:
     """An entry as Disco's programs read it, with blobs at that host."""
     names = {}
     for url in entry:

@@ -28,7 +28,7 @@ HOST, NAMED = "localhost", "name="
 
 _REPLACED = re.compile(r"[^A-Za-z0-9_\-@:]")
 _NUMBER = re.compile(r"[0-9]{1,18}")
-_UNSEEN = re.compile(r"[\x00-\x1f\x7f-\x9f\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]")
+_INVISIBLE = re.compile(r"[\x00-\x1f\x7f-\x9f\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]")
 # Characters that would end a part of the URL, split a line of URLs, or control a terminal. The rest
 # of a name stays readable.
 _QUOTED = re.compile(
@@ -129,7 +129,7 @@ def disco_name(name: str) -> str:
 def printable_name(name: str) -> str:
     """A name for display, with invisible characters escaped."""
     name = name.encode(errors="backslashreplace").decode()
-    return _UNSEEN.sub(lambda found: found[0].encode("unicode_escape").decode(), name)
+    return _INVISIBLE.sub(lambda found: found[0].encode("unicode_escape").decode(), name)
 
 
 def _volume(name: str) -> str:

@@ -4,8 +4,8 @@
 // reload does the same job.
 
 const PERIOD_MS = 2000;
-const PATIENCE_MS = 6000;
-const ACTION_PATIENCE_MS = 60000;
+const TIMEOUT_MS = 6000;
+const ACTION_TIMEOUT_MS = 60000;
 const FAILURES_UNTIL_NOTICE = 2;
 
 let failures = 0;
@@ -21,7 +21,7 @@ function schedule() {
 async function refresh() {
   let refusal = "";
   try {
-    const response = await fetch(location.href, { signal: AbortSignal.timeout(PATIENCE_MS) });
+    const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
     if (response.ok) {
       const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
       for (const part of document.querySelectorAll("[data-live]")) exchange(part, fresh);
@@ -82,7 +82,7 @@ async function showJoinCommand(button) {
     const response = await fetch("/api/v1/join-command", {
       method: "POST",
       headers: { "X-Peerdisco": "1" },
-      signal: AbortSignal.timeout(PATIENCE_MS),
+      signal: AbortSignal.timeout(TIMEOUT_MS),
     });
     place.querySelector("span").textContent = response.ok
       ? "On the other machine, run:"
@@ -110,7 +110,7 @@ async function act(button) {
     const response = await fetch(path, {
       method,
       headers: { "X-Peerdisco": "1" },
-      signal: AbortSignal.timeout(ACTION_PATIENCE_MS),
+      signal: AbortSignal.timeout(ACTION_TIMEOUT_MS),
     });
     if (!response.ok) text = await reason(response);
     else if (then?.includes("{name}")) {

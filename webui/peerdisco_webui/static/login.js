@@ -1,6 +1,6 @@
 // Exchanges the token after # for a session, and leaves no trace of it in the address bar.
 
-const PATIENCE_MS = 10000;
+const TIMEOUT_MS = 10000;
 
 async function logIn() {
   const token = location.hash.slice(1);
@@ -10,7 +10,7 @@ async function logIn() {
     const response = await fetch("/api/v1/login", {
       method: "POST",
       headers: { "X-Peerdisco": "1", Authorization: `Bearer ${token}` },
-      signal: AbortSignal.timeout(PATIENCE_MS),
+      signal: AbortSignal.timeout(TIMEOUT_MS),
     });
     if (response.ok) location.replace("/");
     else say((await response.json()).detail);
