@@ -22,7 +22,7 @@ from peerdisco.security.certificates import authority_certificate
 from peerdisco.status.facts import FACTS_KEY, NodeLoad, facts_of
 from peerdisco.status.load import Loads
 from peerdisco.status.pauses import pause_of, paused
-from peerdisco.status.promise import fewest_copies, lacking, unavailable_groups
+from peerdisco.status.safety import fewest_copies, lacking, unavailable_groups
 from peerdisco.status.single_copies import single_copies
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberChanged

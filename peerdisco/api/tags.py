@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from contextlib import aclosing, contextmanager, suppress
 
 import msgspec
@@ -24,7 +24,6 @@ from peerdisco_dht import (
     Unavailable,
 )
 from peerdisco_dht import Caller as StorageCaller
-from peerdisco_webui.http.chunks import LineTooLong, chunks_of_lines
 from peerdisco_webui.http.conditions import check_match, expected_version, not_modified
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -68,6 +67,10 @@ ENTRY_BYTES = 80
 """The size of an entry that is only a blob's URL."""
 SESSION_CHARACTERS_MAX, SEQUENCE_MAX = 64, 10**15
 _URL = re.compile(r"[a-z][a-z0-9+.\-]*:[^\x00-\x1f\x7f\ud800-\udfff]+")
+
+CHUNK_BYTES = 32 << 20
+"""A chunk ends at the first line end after this many bytes."""
+LINE_BYTES_MAX = 32 << 20
 
 
 class TagsApi:
@@ -490,3 +493,30 @@ def _view(tag: Tag, *, stale: bool = False) -> TagView:
         write_protected=tag.write_protected,
         entries=tag.entries,
     )
+
+
+class LineTooLong(ValueError):
+    """A line exceeds LINE_BYTES_MAX; the stream is probably not text."""
+
+
+async def chunks_of_lines(
+    source: AsyncIterator[bytes], size: int = CHUNK_BYTES, line_max: int = LINE_BYTES_MAX
+) -> AsyncGenerator[bytes, None]:
+    """Chunks of at least `size` bytes that end with a line end; the last one may be smaller.
+
+    A missing final newline is added, since other texts may follow in the same tag.
+
+    Holds one chunk in memory. An empty stream yields nothing. Raises LineTooLong.
+    """
+    chunk = bytearray()
+    async for piece in source:
+        searched = max(len(chunk), size - 1)
+        chunk += piece
+        while (end := chunk.find(b"\n", searched) + 1) > 0:
+            yield bytes(chunk[:end])
+            del chunk[:end]
+            searched = size - 1
+        if len(chunk) > size + line_max:
+            raise LineTooLong(f"line too long: at most {line_max} bytes are allowed")
+    if chunk:
+        yield bytes(chunk if chunk.endswith(b"\n") else chunk + b"\n")

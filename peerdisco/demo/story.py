@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import signal
+import sysconfig
 import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +18,6 @@ import msgspec
 
 from peerdisco.client import DDFS, Job, result_iterator
 from peerdisco.demo.nodes import DaemonProcess, daemons
-from peerdisco.demo.text import write_text
 from peerdisco.errors import PeerdiscoError, TimedOut
 from peerdisco.util import kvgroup
 from peerdisco_webui.rest.jobs import JobView
@@ -30,6 +32,8 @@ FAILOVER_WAIT_S = 60.0
 JOB_TIMEOUT_S = 300.0
 
 Echo = Callable[[str], None]
+
+TEXT_BYTES_MIN = 20_000_000
 
 
 class DemoReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -181,3 +185,47 @@ def _plain_count(text: Path) -> Counter[str]:
 
 def _names(nodes: list[DaemonProcess]) -> str:
     return ", ".join(f"{node.name} (pid {node.pid})" for node in nodes)
+
+
+def write_text(target: Path, files: list[Path], size_min: int = TEXT_BYTES_MIN) -> int:
+    """Write the given files, or the interpreter's sources, to `target`; returns its size in bytes.
+
+    The interpreter's sources come in a fixed order, and again from the start until `size_min`;
+    given files are taken once, as they are.
+    """
+    size = 0
+    with target.open("wb") as out:
+        for piece in chain.from_iterable(map(_lines_of, files)) if files else _endless_sources():
+            size += out.write(piece)
+            if not files and size >= size_min:
+                break
+    return size
+
+
+def _endless_sources() -> Iterator[bytes]:
+    sources = _python_sources()
+    assert sources, "this Python installation has no source files; pass text files instead"
+    while True:
+        for path in sources:
+            for piece in _lines_of(path):
+                if _is_utf8(piece):  # some tests of other encodings are not
+                    yield piece
+
+
+def _python_sources() -> list[Path]:
+    roots = [Path(sysconfig.get_path(name)) for name in ("stdlib", "purelib")]
+    unique = dict.fromkeys(path for root in roots for path in sorted(root.rglob("*.py")))
+    return [path for path in unique if path.is_file() and os.access(path, os.R_OK)]
+
+
+def _lines_of(path: Path) -> Iterator[bytes]:
+    content = path.read_bytes()
+    yield content if content.endswith(b"\n") else content + b"\n"
+
+
+def _is_utf8(content: bytes) -> bool:
+    try:
+        content.decode()
+    except UnicodeDecodeError:
+        return False
+    return True

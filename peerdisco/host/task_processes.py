@@ -2,6 +2,10 @@
 
 What a task prints comes through a pipe, so it arrives at once and survives the task. The other end
 is in `peerdisco/worker/process/`.
+
+The parent of all task processes adopts and kills orphans. If it is killed itself they survive, but
+still have the mark in their environment that it got from the node. The node kills these leftovers
+when it notices that, and before it starts a new parent (Linux only).
 """
 
 from __future__ import annotations
@@ -18,11 +22,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from peerdisco.host.leftovers import kill_leftovers, mark_of
-from peerdisco.host.oom import OomKills
 from peerdisco.machine import Output
 from peerdisco.worker.foreign.user import WorkerUser
-from peerdisco.worker.process.handover import Descriptors, Request, send
+from peerdisco.worker.process.handover import OWNER_VARIABLE, Descriptors, Request, send
 
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 """A longer frame means that the worker is broken."""
@@ -44,6 +46,12 @@ MATHS_THREADS = (
 )
 """A task has one slot. Libraries that start a thread for each core when they are imported would use
 the cores of all other slots, and could not be forked."""
+
+OOM_COUNTERS = ("memory.events", "memory.oom_control")
+"""The files with a control group's counter, in version 2 and in version 1."""
+
+SCANS_MAX = 10
+"""Maximum number of scans, since a process may start another one just before it is killed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,3 +319,73 @@ def _environment() -> dict[str, str]:
         # A partition function may call `hash`, which must agree for a string in every worker.
         "PYTHONHASHSEED": "0",
     }
+
+
+class OomKills:
+    """Counts out-of-memory kills in this process's control group, or else on the whole machine.
+
+    Args:
+        proc: The mount point of procfs.
+        groups: The mount point of control groups.
+    """
+
+    def __init__(self, proc: Path = Path("/proc"), groups: Path = Path("/sys/fs/cgroup")) -> None:
+        self._file = next(
+            (file for file in _oom_counter_files(proc, groups) if _oom_count(file) is not None),
+            proc / "vmstat",
+        )
+
+    def count(self) -> int:
+        """The number of kills so far; 0 where the system does not report it."""
+        return _oom_count(self._file) or 0
+
+
+def _oom_counter_files(proc: Path, groups: Path) -> list[Path]:
+    """Where the counter may be: below the group's own path, or at the root in a container."""
+    found = []
+    for line in _text(proc / "self/cgroup").splitlines():
+        _, controllers, path = line.split(":", 2)
+        if controllers in ("", "memory"):
+            root = groups / controllers
+            name = OOM_COUNTERS[controllers == "memory"]
+            found += [root / path.lstrip("/") / name, root / name]
+    return found
+
+
+def _oom_count(file: Path) -> int | None:
+    for line in _text(file).splitlines():
+        name, _, value = line.partition(" ")
+        if name == "oom_kill":
+            return int(value)
+    return None
+
+
+def _text(file: Path) -> str:
+    try:
+        return file.read_text()
+    except OSError:
+        return ""
+
+
+def mark_of(root: Path) -> dict[str, str]:
+    """The environment variable that marks a node's task processes and their descendants.
+
+    It identifies the node's data directory, whatever path leads to it.
+    """
+    status = root.stat()
+    return {OWNER_VARIABLE: f"{status.st_dev}:{status.st_ino}"}
+
+
+def kill_leftovers(mark: dict[str, str]) -> None:
+    """Kill all processes with that mark. Call it only while no parent of tasks is running."""
+    [wanted] = [f"{name}={value}".encode() for name, value in mark.items()]
+    for _ in range(SCANS_MAX):
+        found = False
+        for entry in Path("/proc").glob("[0-9]*"):
+            # It may have ended meanwhile, or belong to another user.
+            with contextlib.suppress(OSError):
+                if wanted in (entry / "environ").read_bytes().split(b"\0"):
+                    os.kill(int(entry.name), signal.SIGKILL)
+                    found = True
+        if not found:
+            break

@@ -14,10 +14,9 @@ from aiohttp import web
 from peerdisco.addresses import Address, format_address
 from peerdisco.connection_errors import reason_of
 from peerdisco.machine import TransportSecurity
-from peerdisco.peers.calls import Calls
+from peerdisco.peers.calls import Calls, OwnCalls
 from peerdisco.peers.handlers import CallHandler, FetchHandler, Handlers, PushHandler
 from peerdisco.peers.links import CONNECT_TIMEOUT_S, Links
-from peerdisco.peers.own_calls import OwnCalls
 from peerdisco.peers.server import (
     BODY_BYTES_MAX,
     LINK_HEARTBEAT_S,

@@ -16,7 +16,7 @@ from peerdisco.api.jobs import JobsApi
 from peerdisco.api.tags import TagsApi
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.assets import Assets
-from peerdisco_webui.progress import StageLoader
+from peerdisco_webui.job_lists import StageLoader
 from peerdisco_webui.rest.errors import NotFound
 from peerdisco_webui.rest.jobs import (
     AttemptView,

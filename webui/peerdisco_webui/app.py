@@ -150,7 +150,7 @@ async def serving(
         shutdown_timeout=STOP_TIMEOUT_S,
         read_bufsize=READ_AHEAD_BYTES,
         keepalive_timeout=IDLE_S,
-        auto_decompress=False,  # see codings.py
+        auto_decompress=False,  # see http/wire.py
     )
     await runner.setup()
     try:

@@ -14,9 +14,8 @@ from aiohttp import hdrs, web
 from peerdisco_webui.assets import Assets
 from peerdisco_webui.http.security import GRANTED, Access
 from peerdisco_webui.http.wire import BROWSER_CHALLENGE, query_int, tag_name
-from peerdisco_webui.newest import NewestJobs
+from peerdisco_webui.job_lists import NewestJobs, StageLoader
 from peerdisco_webui.ports import Views
-from peerdisco_webui.progress import StageLoader
 from peerdisco_webui.rest.errors import ApiError, NotFound
 from peerdisco_webui.rest.messages import TagPage
 from peerdisco_webui.rest.tasks import JobTimeline

@@ -21,7 +21,7 @@ from peerdisco_common.codec import Message, decode, encode
 
 REQUEST_BYTES_MAX = 1 << 20
 OWNER_VARIABLE = "PEERDISCO_TASKS_OF"
-"""Marks all that tasks start, so that the node finds and ends it; see `host/leftovers.py`."""
+"""Marks all that tasks start, so that the node finds and ends it; see `host/task_processes.py`."""
 _LENGTH = struct.Struct(">I")
 
 

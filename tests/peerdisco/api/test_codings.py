@@ -14,7 +14,7 @@ import pytest
 
 from peerdisco.dataflow.texts.lines import decoded
 from peerdisco_webui import Access, by_token
-from peerdisco_webui.http.codings import PIECE_BYTES, decompressed
+from peerdisco_webui.http.wire import PIECE_BYTES, decompressed
 
 TEXT = "".join(f"line {number} {'x' * (number % 60)}\n" for number in range(20_000)).encode()
 CHUNKS = "/api/v1/tags/t/chunks"

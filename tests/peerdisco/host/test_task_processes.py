@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.host.oom import OomKills
+from peerdisco.host.task_processes import OomKills
 from tests.peerdisco.worker.processes import is_gone, until
 
 LINUX = pytest.mark.skipif(sys.platform != "linux", reason="tasks are forked on Linux only")

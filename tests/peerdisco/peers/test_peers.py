@@ -18,7 +18,8 @@ from aiohttp.test_utils import TestServer
 
 from peerdisco.host.tls import MutualTls
 from peerdisco.machine import TransportSecurity
-from peerdisco.peers import Peers, own_calls
+from peerdisco.peers import Peers
+from peerdisco.peers import calls as calls_module
 from peerdisco.peers.handlers import Handlers
 from peerdisco.peers.links import CONNECT_TIMEOUT_S
 from peerdisco.peers.server import peer_app
@@ -174,7 +175,7 @@ async def test_a_node_has_no_more_calls_to_itself_than_a_peer_may_have(
     monkeypatch,
 ):
     """Handlers that hang would pile up, as each caller gives up and asks again."""
-    monkeypatch.setattr(own_calls, "PENDING_MAX", 2)
+    monkeypatch.setattr(calls_module, "PENDING_MAX", 2)
     go_on = asyncio.Event()
 
     async def hanging(sender, body):

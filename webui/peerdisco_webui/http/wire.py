@@ -3,12 +3,16 @@
 A body is never buffered beyond its route's limit: a declared length over it is refused unread, an
 undeclared one is cut off at it. Streams are passed on in pieces and never buffered. A client that
 sends `Expect: 100-continue` is asked for the body when it is read, which is after authorization.
+
+aiohttp's own decompression is off: it would run before authorization, and a blob must be stored as
+it was sent. Handlers of text and JSON decompress here, piece by piece.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
+import zlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -18,7 +22,6 @@ from urllib.parse import unquote
 import msgspec
 from aiohttp import HttpVersion11, StreamReader, hdrs, web
 
-from peerdisco_webui.http.codings import decompressed
 from peerdisco_webui.rest.errors import (
     ApiError,
     BadRequest,
@@ -27,6 +30,7 @@ from peerdisco_webui.rest.errors import (
     TooLarge,
     TooSlow,
     Unauthorized,
+    WrongMediaType,
 )
 from peerdisco_webui.rest.messages import OPERATION_HEADER, PROOF_HEADER, USER_HEADER, Durability
 
@@ -56,6 +60,15 @@ CHALLENGES = f'{BROWSER_CHALLENGE}, Basic realm="peerdisco", charset="UTF-8"'
 
 Browsers do not get it: they would show a dialog each time a page refreshes.
 """
+
+PLAIN = ("", "identity")
+WINDOW_BITS = {
+    "gzip": 16 + zlib.MAX_WBITS,
+    "x-gzip": 16 + zlib.MAX_WBITS,
+    "deflate": zlib.MAX_WBITS,
+}
+"""Supported codings, with the window size for zlib."""
+PIECE_BYTES = 256 << 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -296,3 +309,36 @@ def tag_name(request: web.Request) -> str:
     if _TAG_NAME.fullmatch(name) is None:
         raise BadRequest("invalid tag name: use 1-511 characters from A-Z a-z 0-9 _ - @ :")
     return name
+
+
+async def decompressed(pieces: AsyncIterator[bytes], coding: str) -> AsyncGenerator[bytes, None]:
+    """The decompressed body, in pieces of at most PIECE_BYTES whatever the compression ratio.
+
+    Raises WrongMediaType for an unsupported coding, and BadRequest for corrupt data.
+    """
+    coding = coding.strip().lower()
+    if coding in PLAIN:
+        async for piece in pieces:
+            yield piece
+        return
+    if coding not in WINDOW_BITS:
+        raise WrongMediaType(
+            f"unsupported Content-Encoding {coding[:40]!r}: use {', '.join(WINDOW_BITS)}, or "
+            "send the body uncompressed without this header"
+        )
+    stream = zlib.decompressobj(WINDOW_BITS[coding])
+    is_empty = True
+    try:
+        async for piece in pieces:
+            is_empty, data = False, b""
+            while piece or (len(data) == PIECE_BYTES and not stream.eof):
+                if stream.eof:  # streams may be concatenated, as by `cat`
+                    stream = zlib.decompressobj(WINDOW_BITS[coding])
+                data = stream.decompress(piece, PIECE_BYTES)
+                piece = stream.unused_data or stream.unconsumed_tail
+                yield data
+                await asyncio.sleep(0)  # a small input can expand a lot: do not block the loop
+    except zlib.error as error:
+        raise BadRequest(f"cannot decompress the {coding} body: {error}") from None
+    if not is_empty and not stream.eof:
+        raise BadRequest(f"the {coding} body is truncated")

@@ -5,7 +5,7 @@ import pytest
 
 from peerdisco.status.facts import FACTS_KEY, LOAD_KEY, NodeFacts, NodeLoad
 from peerdisco.status.load import load_now
-from peerdisco.status.promise import SETTLE_S, fewest_copies, lacking, stuck
+from peerdisco.status.safety import SETTLE_S, fewest_copies, lacking, stuck
 from peerdisco_common.codec import encode
 from peerdisco_dht import Condition, Layout, RepairProgress, StorageNode
 from peerdisco_gossip import Member, MemberState
