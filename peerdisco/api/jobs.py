@@ -23,6 +23,7 @@ from peerdisco.coordination.errors import JobLost
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.history import numbered
 from peerdisco.messages import TaskError
+from peerdisco_common.urls import SEGMENT
 from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -301,7 +302,7 @@ def _error(error: TaskError) -> ErrorView:
 
 def _input(error: TaskError) -> str:
     """The input at which a task failed; a segment's URL would mean nothing to users."""
-    if error.input.startswith("segment://"):
+    if error.input.startswith(SEGMENT):
         return error.origin or "the output of an earlier task"
     return f"{error.origin} ({error.input})" if error.origin else error.input
 

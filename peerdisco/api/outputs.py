@@ -13,10 +13,10 @@ from urllib.parse import quote
 from aiohttp import hdrs, web
 
 from peerdisco.coordination import JobUnreachable
-from peerdisco.coordination.inputs.resolving import BLOB
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.coordination.state.kept_outputs import output_urls
 from peerdisco.execution.segments import SegmentMissing
+from peerdisco_common.urls import BLOB
 from peerdisco_webui.http.conditions import byte_range
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access

@@ -11,17 +11,12 @@ from peerdisco import jobpack
 from peerdisco.api.failures import translated
 from peerdisco.api.jobs import translated_jobs
 from peerdisco.coordination import Coordination
-from peerdisco.coordination.archive import AMBIGUOUS, INPUT_TAG, JOB_TAG
-from peerdisco.coordination.inputs.resolving import (
-    BLOB,
-    Unresolvable,
-    named_inputs,
-    names_tag,
-    resolve,
-)
-from peerdisco.coordination.state.kept_outputs import SCHEME, output_address
+from peerdisco.coordination.archive import AMBIGUOUS
+from peerdisco.coordination.inputs.resolving import Unresolvable, named_inputs, names_tag, resolve
+from peerdisco.coordination.state.kept_outputs import output_address
 from peerdisco.job_names import PREFIX_CHARACTERS_MAX
 from peerdisco.messages import JobSpec
+from peerdisco_common.urls import BLOB, INPUT_TAG, JOB, JOB_TAG
 from peerdisco_dht import Caller, Storage, StorageError
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -145,7 +140,7 @@ class RerunApi:
         await self._check_outputs(name, [urls[0] for urls in spec.inputs if urls])
 
     async def _check_outputs(self, name: str, urls: Sequence[str]) -> None:
-        addresses = map(output_address, (url for url in urls if url.startswith(SCHEME)))
+        addresses = map(output_address, (url for url in urls if url.startswith(JOB)))
         for job, stage in dict.fromkeys(address[:2] for address in addresses):
             try:
                 with translated_jobs():

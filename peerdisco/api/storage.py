@@ -11,6 +11,7 @@ from aiohttp import web
 
 from peerdisco.api.failures import translated
 from peerdisco.layout_group import LayoutGroup
+from peerdisco_common.urls import BLOB, TAG, tag_name
 from peerdisco_dht import (
     PARTITIONS,
     CollectionProgress,
@@ -64,9 +65,8 @@ from peerdisco_webui.rest.upkeep import (
     UsageView,
 )
 
-_BLOB = re.compile("(?:blob:)?(b3-[0-9a-f]{64})")
+_BLOB = re.compile(f"(?:{BLOB})?(b3-[0-9a-f]{{64}})")
 _KEY = re.compile("[0-9a-fA-F]{40}")
-TAG_SCHEME = "tag://"
 TAG_REGISTER = "t/"
 """The prefix of tag registers in the key space."""
 
@@ -478,8 +478,8 @@ def _key_of(text: str) -> bytes:
     blob = _BLOB.fullmatch(text)
     if blob is not None:
         return key_of_blob(blob[1])
-    if text.startswith(TAG_SCHEME):
-        return key_of_name(TAG_REGISTER + text.removeprefix(TAG_SCHEME))
+    if text.startswith(TAG):
+        return key_of_name(TAG_REGISTER + tag_name(text))
     if _KEY.fullmatch(text):
         return bytes.fromhex(text)
     raise BadRequest(f"invalid key {text!r}: use a blob, tag://NAME, or 40 hexadecimal digits")

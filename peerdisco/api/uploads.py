@@ -10,13 +10,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field
 
 from aiohttp import web
 
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_webui.http.wire import stream_body
 from peerdisco_webui.rest.errors import BadRequest, Conflict, NotFound, TooSlow, Unavailable
 from peerdisco_webui.rest.messages import UPLOAD_HEADER, BlobView
@@ -64,7 +64,7 @@ class Uploads:
     def __init__(self) -> None:
         self._group: asyncio.TaskGroup | None = None
         self._running: dict[str, _Upload] = {}
-        self._stored: OrderedDict[str, BlobView] = OrderedDict()
+        self._stored: BoundedDict[str, BlobView] = BoundedDict(STORED_MAX)
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
         """Run uploads while the application serves; abandon unfinished ones at its end."""
@@ -137,8 +137,6 @@ class Uploads:
                 upload.delivery.fail(error)
         else:
             self._stored[name] = blob
-            if len(self._stored) > STORED_MAX:
-                self._stored.popitem(last=False)
             if upload.delivery is not None and not upload.delivery.response.done():
                 upload.delivery.response.set_result(blob)
         finally:

@@ -20,6 +20,7 @@ from peerdisco.client import DDFS, Job, result_iterator
 from peerdisco.demo.nodes import DaemonProcess, daemons
 from peerdisco.errors import PeerdiscoError, TimedOut
 from peerdisco.util import kvgroup
+from peerdisco_common.urls import tag_url
 from peerdisco_webui.rest.jobs import JobView
 
 NODES = 3
@@ -103,7 +104,7 @@ def _run_job(nodes: list[DaemonProcess], text: Path, size: int, echo: Echo) -> D
     _push(peers, text, size, echo)
     began = time.monotonic()
     job = Job("wordcount", peer=peers).run(
-        input=[f"tag://{TAG}"], map=count_words, reduce=sum_counts, partitions=REDUCE_TASKS
+        input=[tag_url(TAG)], map=count_words, reduce=sum_counts, partitions=REDUCE_TASKS
     )
     job.cluster.ends_with_us = True
     echo(f"Submitted {job.name}: {size / 1e6:.1f} MB, {REDUCE_TASKS} reduce tasks.")

@@ -6,7 +6,6 @@ import contextlib
 import os
 import ssl
 import tempfile
-from collections import OrderedDict
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
@@ -21,6 +20,7 @@ from peerdisco.security.certificates import (
     private_key_pem,
 )
 from peerdisco.security.secrets import ClusterSecret
+from peerdisco_common.bounded import BoundedDict
 
 IDENTITIES_MAX = 4096
 """Certificates whose node id is cached."""
@@ -36,7 +36,7 @@ class MutualTls:
         self._secret = ClusterSecret(secret)
         self._private_key = private_key
         self._directory = directory
-        self._identities: OrderedDict[bytes, str | None] = OrderedDict()
+        self._identities: BoundedDict[bytes, str | None] = BoundedDict(IDENTITIES_MAX)
 
     def server_context(self) -> ssl.SSLContext:
         """Clients may connect without a certificate or an identity."""
@@ -78,8 +78,6 @@ class MutualTls:
             return None
         if certificate not in self._identities:
             self._identities[certificate] = certificate_node_id(certificate)
-            if len(self._identities) > IDENTITIES_MAX:
-                self._identities.popitem(last=False)
         return self._identities[certificate]
 
     def _context(self, protocol: ssl._SSLMethod, hosts: Sequence[str] = ()) -> ssl.SSLContext:

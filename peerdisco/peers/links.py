@@ -15,6 +15,8 @@ from contextlib import AbstractAsyncContextManager
 
 import aiohttp
 
+from peerdisco_common.backoff import Backoff
+
 logger = logging.getLogger(__name__)
 
 QUEUED_FRAMES_MAX = 1024
@@ -71,7 +73,7 @@ class Links:
 
     async def _keep(self, peer: str) -> None:
         """Keep one link open, until reconnecting has failed RETRIES_MAX times."""
-        queue, wait_s, failures = self._queues[peer], RETRY_FIRST_S, 0
+        queue, backoff, failures = self._queues[peer], Backoff(RETRY_FIRST_S, RETRY_LAST_S), 0
         loop = asyncio.get_running_loop()
         while failures < RETRIES_MAX:
             try:
@@ -79,7 +81,8 @@ class Links:
                     made_at = loop.time()
                     await _pump(queue, socket)
                 if loop.time() - made_at >= LASTING_S:
-                    wait_s, failures = RETRY_FIRST_S, 0
+                    backoff.reset()
+                    failures = 0
                 else:
                     failures += 1
                 logger.debug("link_closed peer=%s", peer)
@@ -89,8 +92,7 @@ class Links:
                 logger.debug("link_failed peer=%s error=%r", peer, error)
                 failures += 1
             if failures:
-                await asyncio.sleep(wait_s)
-                wait_s = min(wait_s * 2, RETRY_LAST_S)
+                await asyncio.sleep(backoff.next())
         self.dropped += queue.qsize()
         del self._queues[peer], self._kept[peer]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TypeVar
 
 from aiohttp import ClientError, WSMsgType, web
@@ -14,6 +14,7 @@ from peerdisco.machine import TransportSecurity
 from peerdisco.peers.calls import PENDING_MAX, Outcome, decode_request, encode_response
 from peerdisco.peers.handlers import Handlers
 from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections
+from peerdisco_webui.http.wire import slices
 
 logger = logging.getLogger(__name__)
 
@@ -24,7 +25,6 @@ ARGUMENT_BYTES_MAX = 4 * 1024 * 1024
 """Longest argument that precedes a pushed stream."""
 
 PIECE_BYTES = 1 << 20
-WRITE_BYTES = 256 << 10
 LINK_HEARTBEAT_S = 10.0
 CALLS_HEARTBEAT_S = 90.0
 """Longer than callers leave a stream idle, so only a stream whose caller is gone is pinged."""
@@ -216,16 +216,6 @@ def _hang_up(request: web.Request) -> None:
 
 def _socket(heartbeat_s: float) -> web.WebSocketResponse:
     return web.WebSocketResponse(max_msg_size=BODY_BYTES_MAX, heartbeat=heartbeat_s, compress=False)
-
-
-def slices(piece: bytes) -> Iterator[bytes | memoryview]:
-    """A piece in parts of a size that TLS on asyncio encrypts and sends at the least cost."""
-    if len(piece) <= WRITE_BYTES:
-        yield piece
-        return
-    view = memoryview(piece)
-    for start in range(0, len(piece), WRITE_BYTES):
-        yield view[start : start + WRITE_BYTES]
 
 
 def _find(handlers: dict[str, H], request: web.Request) -> H:

@@ -23,10 +23,10 @@ from peerdisco.peers.server import (
     PIECE_BYTES,
     OnFrame,
     peer_app,
-    slices,
 )
 from peerdisco.security.certificates import ANY_NODE, host_name
 from peerdisco_webui.http.listener import UNAUTHENTICATED, listening
+from peerdisco_webui.http.wire import slices
 
 logger = logging.getLogger(__name__)
 

@@ -12,6 +12,7 @@ from functools import cached_property
 from importlib import resources
 from typing import TYPE_CHECKING
 
+from peerdisco_common.urls import BLOB, TAG, blob_id, tag_name
 from peerdisco_webui import present
 
 if TYPE_CHECKING:
@@ -61,7 +62,8 @@ class Assets:
             lstrip_blocks=True,
             auto_reload=False,
         )
-        environment.filters.update(present.FILTERS)
+        environment.filters.update(present.FILTERS, blob_id=blob_id, tag_name=tag_name)
+        environment.globals.update(BLOB=BLOB, TAG=TAG)
         return environment
 
 

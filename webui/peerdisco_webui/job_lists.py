@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, replace
 
 import msgspec
 from aiohttp import web
 
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_webui.ports import Jobs
 from peerdisco_webui.rest.errors import ApiError
 from peerdisco_webui.rest.jobs import JobSummary
@@ -37,7 +37,7 @@ class StageLoader:
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
-        self._ended: OrderedDict[str, JobSummary] = OrderedDict()
+        self._ended: BoundedDict[str, JobSummary] = BoundedDict(CACHED_MAX)
         self._semaphore = asyncio.Semaphore(CONCURRENT_MAX)
 
     async def of(self, jobs: Sequence[JobSummary]) -> list[JobSummary]:
@@ -67,8 +67,6 @@ class StageLoader:
         full = msgspec.convert(status, JobSummary, from_attributes=True)
         if full.state.is_final:
             self._ended[job.name] = full
-            while len(self._ended) > CACHED_MAX:
-                self._ended.popitem(last=False)
         return full
 
 

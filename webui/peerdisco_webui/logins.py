@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from aiohttp import web
 
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_webui.http.security import session_cookie, token_of
 from peerdisco_webui.http.wire import json_response
 from peerdisco_webui.rest.errors import Forbidden
@@ -52,15 +53,13 @@ class Logins:
         self._make_token = make_token
         self._entropy = entropy
         self._now = now
-        self._links: dict[str, _Link] = {}
+        self._links: BoundedDict[str, _Link] = BoundedDict(LINKS_MAX)
 
     async def create(self, request: web.Request) -> web.Response:
         """Create a link."""
         del request
         token = base64.urlsafe_b64encode(self._entropy(_TOKEN_BYTES)).decode()
         self._links[token] = _Link(self._now())
-        if len(self._links) > LINKS_MAX:
-            del self._links[next(iter(self._links))]
         return json_response(LoginLink(link=f"{self._address()}login#{token}"))
 
     async def redeem(self, request: web.Request) -> web.Response:

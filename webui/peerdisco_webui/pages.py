@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from aiohttp import hdrs, web
 
+from peerdisco_common.urls import INPUT_TAG, JOB_TAG
 from peerdisco_webui.assets import Assets
 from peerdisco_webui.http.security import GRANTED, Access
 from peerdisco_webui.http.wire import BROWSER_CHALLENGE, query_int, tag_name
@@ -31,7 +32,7 @@ TASKS_PER_PAGE = 100
 TIMELINE_TIMEOUT_S = 1.5
 """How long a job's page waits for the timeline before it is rendered without one."""
 
-JOBS_TAGS = ("disco:input", "disco:job:~")
+JOBS_TAGS = (INPUT_TAG.removesuffix(":"), JOB_TAG + "~")
 """The range of names of jobs' own tags, which usually outnumber those of users."""
 
 PAGE_HEADERS = {

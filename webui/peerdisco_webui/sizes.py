@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from urllib.parse import quote
 
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_webui.ports import Blobs, Tags
 from peerdisco_webui.rest.errors import ApiError
@@ -58,7 +58,7 @@ class Sizes:
     def __init__(self, tags: Tags, blobs: Blobs) -> None:
         self._tags = tags
         self._blobs = blobs
-        self._known: OrderedDict[str, int] = OrderedDict()
+        self._known: BoundedDict[str, int] = BoundedDict(CACHED_MAX)
         self._semaphore = asyncio.Semaphore(CONCURRENT_MAX)
 
     async def of_tags(self, names: Sequence[str]) -> list[TagRow]:
@@ -97,7 +97,4 @@ class Sizes:
                     self._known[blob] = (await self._blobs.stat(blob)).size
             except (ApiError, OSError):
                 return -1
-            while len(self._known) > CACHED_MAX:
-                self._known.popitem(last=False)
-            return self._known.get(blob, -1)
         return self._known[blob]

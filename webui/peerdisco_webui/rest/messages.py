@@ -11,6 +11,8 @@ import enum
 
 import msgspec
 
+from peerdisco_common.urls import blob_url
+
 PROOF_HEADER = "X-Peerdisco-Tag-Token"
 """A token of the tag that a request is about, percent-encoded; it may be empty."""
 USER_HEADER = "X-Peerdisco-User"
@@ -210,7 +212,7 @@ class BlobView(View, frozen=True, kw_only=True):
     @property
     def url(self) -> str:
         """The URL that tags and job inputs contain."""
-        return f"blob:{self.id}"
+        return blob_url(self.id)
 
 
 class UploadView(View, frozen=True, kw_only=True):
