@@ -122,7 +122,7 @@ def open_to_network(living: Sequence[Member]) -> tuple[str, ...]:
     if not names:
         return ()
     warning = (
-        "Everyone on the network can run code on these nodes, since they answer Disco's programs "
+        "Everyone on the network can run code on these nodes, since they serve Disco's programs "
         f"without a token (--disco-clients trusted-network): {few(names)}."
     )
     return (warning,)

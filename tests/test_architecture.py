@@ -50,6 +50,7 @@ PURE = (
     "peerdisco/limits.py",
     "common/peerdisco_common/backoff.py",
     "common/peerdisco_common/bounded.py",
+    "common/peerdisco_common/plural.py",
     "common/peerdisco_common/urls.py",
     "peerdisco/dataflow/*.py",
     "peerdisco/coordination/state/*.py",

@@ -29,7 +29,7 @@ ReadSegment = Callable[[str, int], AsyncGenerator[bytes, None]]
 CheckSegment = Callable[[str, str, int], Awaitable[None]]
 """Takes a segment's URL, its digest and an offset; raises OSError unless it is intact."""
 
-RECOMPUTING = "the output cannot be read now and is being made again; retry later"
+RECOMPUTING = "the output cannot be read now and is being recomputed; retry later"
 
 
 class OutputsApi:

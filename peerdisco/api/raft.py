@@ -111,11 +111,12 @@ class RaftApi:
             state = GroupState.STUCK if stuck else GroupState.ELECTING
         if silent:
             names = self._names(silent)
-            detail = f"{len(silent)} of {len(newest.voters)} voters are not responding: {names}"
+            verb = "is" if len(silent) == 1 else "are"
+            detail = f"{len(silent)} of {len(newest.voters)} voters {verb} not responding: {names}"
         if state is GroupState.STUCK:
             detail += (
                 "; the group cannot commit anything until it has a majority again. Only if the "
-                f"voters are lost for good: peerdisco raft recover {name} --keep NODE"
+                f"voters are permanently lost: peerdisco raft recover {name} --keep NODE"
             )
         return GroupView(
             name=name,

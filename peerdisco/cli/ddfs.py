@@ -25,6 +25,7 @@ from peerdisco.cli.tagging import (
     update_option,
     version_option,
 )
+from peerdisco_common.plural import plural
 from peerdisco_common.urls import BLOB, INPUT_TAG, JOB_TAG, PINNED_INPUTS_TAG, blob_id
 
 if TYPE_CHECKING:
@@ -71,7 +72,7 @@ def ls(
         names = [name for name in names if not name.startswith(JOBS_TAGS)]
         if found > len(names):
             hint = "`peerdisco ddfs ls disco:` lists them"
-            click.echo(f"({found - len(names)} tags of jobs not shown; {hint})", err=True)
+            click.echo(f"({plural(found - len(names), 'tag')} of jobs not shown; {hint})", err=True)
     denied: list[str] = []
     if recursive:
         tree, denied = _read_all(files, names)
@@ -283,7 +284,8 @@ def stat(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Output) -> No
             "read_protected": found.read_protected,
             "write_protected": found.write_protected,
         }
-        text = f"{found.name}: version {found.version}, {len(found.urls)} entries, {size(total)}"
+        entries = plural(len(found.urls), "entry")
+        text = f"{found.name}: version {found.version}, {entries}, {size(total)}"
         text += f", of {found.owner}" if found.owner else ""
         text += f"; {' and '.join(protected)} requires a token" if protected else ""
         output.value(summary, text)
@@ -421,4 +423,5 @@ def _summary(tag: TagView) -> str:
     """
     entries = max(tag.entries, len(tag.urls))
     is_known = entries or tag.modified or tag.owner
-    return f"{tag.name}: {entries} entries" if is_known else f"{tag.name}: version {tag.version}"
+    summary = plural(entries, "entry") if is_known else f"version {tag.version}"
+    return f"{tag.name}: {summary}"

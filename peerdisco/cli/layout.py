@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from peerdisco.cli.output import client_command
+from peerdisco_common.plural import plural
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -184,7 +185,8 @@ def _show_plan(plan: LayoutPlan, output: Output) -> None:
         return
     share = 100 * plan.moved / plan.homes if plan.homes else 0
     click.echo(
-        f"{plan.blobs} copies, {size(plan.bytes)} to move; {share:.0f} % of replica assignments",
+        f"{plural(plan.blobs, 'copy')}, {size(plan.bytes)} to move; "
+        f"{share:.0f} % of replica assignments",
         err=True,
     )
     if plan.copies < plan.copies_before:

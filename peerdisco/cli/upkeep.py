@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from peerdisco.cli.output import client_command
+from peerdisco_common.plural import plural
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -98,7 +99,7 @@ def _pass(scrubbed: PassView | None) -> str:
 
     if scrubbed is None:
         return ""
-    parts = [f"{scrubbed.blobs} blobs, {size(scrubbed.bytes)}"]
+    parts = [f"{plural(scrubbed.blobs, 'blob')}, {size(scrubbed.bytes)}"]
     parts += [f"{scrubbed.rotten} corrupt"] if scrubbed.rotten else []
     parts += [f"{scrubbed.unreadable} unreadable"] if scrubbed.unreadable else []
     return ", ".join(parts)
@@ -116,7 +117,9 @@ def du(prefix: str, owner: str, cluster: Cluster, output: Output) -> None:
     row = (size(used.bytes), used.blobs, used.tags, f"{prefix}*")
     output.table(("Bytes", "Blobs", "Tags", "Prefix"), [row], used)
     if used.unknown and not output.json:
-        click.echo(f"{used.unknown} blobs were not found, so the total may be higher", err=True)
+        click.echo(
+            f"{plural(used.unknown, 'blob')} not found, so the total may be higher", err=True
+        )
 
 
 @click.group()
@@ -239,13 +242,14 @@ def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Output) -> N
 def _print_collection(view: CollectionView, output: Output) -> None:
     from peerdisco_webui.present import size
 
+    blobs = plural(view.references, "blob")
     lines = [
         f"generation {view.generation}: {view.phase}{', a dry run' * view.dry_run}",
-        f"{view.references} blobs referenced by {view.registers} tags and other registers",
+        f"{blobs} referenced by {view.registers} tags and other registers",
     ]
     for tally in view.tallies:
         label = VERDICTS.get(tally.verdict, tally.verdict)
-        lines.append(f"{label}: {tally.copies} copies, {size(tally.bytes)}")
+        lines.append(f"{label}: {plural(tally.copies, 'copy')}, {size(tally.bytes)}")
     for one in view.sample:
         label = VERDICTS.get(one.verdict, one.verdict)
         lines.append(f"{one.id}\t{size(one.bytes)}\t{label}: {one.reason}")

@@ -352,7 +352,7 @@ def _welcome(node: Node, root: Path) -> str:
     members = len(alive) + silent
     count = "a cluster of one node" if members == 1 else f"a cluster of {members} nodes"
     if silent:
-        count += f", {silent} of which have not responded yet"
+        count += f", {silent} of which {'has' if silent == 1 else 'have'} not responded yet"
     return (
         f"Node {node.config.name} runs in {count}. Data: {root}\n"
         f"  Look:    {node.web_address}\n"

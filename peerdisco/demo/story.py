@@ -20,6 +20,7 @@ from peerdisco.client import DDFS, Job, result_iterator
 from peerdisco.demo.nodes import DaemonProcess, daemons
 from peerdisco.errors import PeerdiscoError, TimedOut
 from peerdisco.util import kvgroup
+from peerdisco_common.plural import plural
 from peerdisco_common.urls import tag_url
 from peerdisco_webui.rest.jobs import JobView
 
@@ -142,7 +143,7 @@ def _push(peers: str, text: Path, size: int, echo: Echo) -> None:
     chunk_size = max(1, size // (MAP_TASKS_MIN + 1))
     _, urls = DDFS(peers).chunk(TAG, [text], chunk_size=chunk_size)
     echo(
-        f"Pushed {size / 1e6:.1f} MB of text into DDFS as {len(urls)} blobs, "
+        f"Pushed {size / 1e6:.1f} MB of text into DDFS as {plural(len(urls), 'blob')}, "
         f"{NODES} copies each ({time.monotonic() - began:.1f} s)."
     )
 

@@ -53,7 +53,7 @@ class Reserve:
                 path,
                 self._held_bytes,
                 self.missing_bytes,
-                self._refusal or "no room",
+                self._refusal or "no space",
             )
 
     @property

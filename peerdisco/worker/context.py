@@ -21,6 +21,7 @@ from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.tasks import Task
 from peerdisco_common.codec import encode
+from peerdisco_common.plural import plural
 
 PROFILE_KEY = "profile-{stage}-{task}"
 """The key of a task's profile among the side results, if the job asks for profiles."""
@@ -71,13 +72,14 @@ class TaskContext:
                     self._step(steps)
                 except StopIteration as end:
                     if self._interval:
-                        print(f"Done: {task.records_in} entries read, {task.records_out} written")
+                        read = plural(task.records_in, "entry")
+                        print(f"Done: {read} read, {task.records_out} written")
                     segments: list[Segment] = end.value
                     self.side_results = self._write_side_results()
                     return segments
                 if self._interval and task.records_in // self._interval > reported:
                     reported = task.records_in // self._interval
-                    print(f"{task.records_in} entries read")
+                    print(f"{plural(task.records_in, 'entry')} read")
                 yield
         finally:
             steps.close()

@@ -6,6 +6,7 @@ import datetime as dt
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
+from peerdisco_common.plural import plural
 from peerdisco_webui.rest.jobs import ErrorView, JobState, JobSummary, StageView
 from peerdisco_webui.rest.messages import MemberState
 from peerdisco_webui.rest.tasks import AttemptState, SlowTaskView, TaskState
@@ -133,11 +134,11 @@ def tally(stages: StageView | Iterable[StageView]) -> str:
     total = sum(stage.total for stage in chosen)
     if total == 0:
         return "no tasks yet"
-    words = [f"{sum(stage.done for stage in chosen)} of {total} tasks done"]
+    words = [f"{sum(stage.done for stage in chosen)} of {plural(total, 'task')} done"]
     if running := sum(stage.running for stage in chosen):
         words.append(f"{running} running")
     if failed := sum(stage.failed for stage in chosen):
-        words.append(f"{failed} failed attempt" + ("s" if failed > 1 else ""))
+        words.append(plural(failed, "failed attempt"))
     return ", ".join(words)
 
 

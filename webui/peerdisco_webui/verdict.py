@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from peerdisco_common.plural import plural
 from peerdisco_webui.present import few, span
 from peerdisco_webui.rest.messages import (
     ClusterFacts,
@@ -53,7 +54,7 @@ def _base_verdict(
 ) -> Verdict:
     usual = (min(facts.replicas, len(stores)) - 1) // 2 - len(silent)
     margin = min([usual, *(lack.can_lose for lack in facts.lacking)])
-    count = nodes(len(alive)) + " alive"
+    count = plural(len(alive), "node") + " alive"
     if facts.stuck:
         return _stuck(count, facts.stuck)
     if facts.awaited:
@@ -108,7 +109,8 @@ def _stuck(count: str, groups: Sequence[str]) -> Verdict:
         headline=f"{count}; no majority in these Raft groups, which are unavailable: {names}",
         detail=(frozen if "layout" in groups else "")
         + "Restart the nodes that are down; the groups then recover automatically. Only if the "
-        "nodes are lost for good: `peerdisco raft show GROUP`, then `peerdisco raft recover`."
+        "nodes are permanently lost: `peerdisco raft show GROUP`, then "
+        "`peerdisco raft recover`."
         + (lost if any(group.startswith("job/") for group in groups) else ""),
     )
 
@@ -119,7 +121,7 @@ def _incomplete(count: str, awaited: Sequence[str]) -> Verdict:
         level=Level.DANGER,
         headline=f"{count}; some tags are unavailable without {few(awaited)}",
         detail="Restart these nodes; the tags then recover automatically. Only if the nodes "
-        "are lost for good: `peerdisco layout give-up NODE` shows what may be lost and "
+        "are permanently lost: `peerdisco layout give-up NODE` shows what may be lost and "
         "asks for confirmation.",
     )
 
@@ -157,14 +159,14 @@ def _degraded(
             level=Level.WARNING,
             headline=f"{headline}; everything works, but no other node may fail",
             detail="If another node fails now, some jobs and tags become unavailable. If a "
-            "machine is gone for good, remove it: `peerdisco layout remove NODE "
+            "machine is permanently lost, remove it: `peerdisco layout remove NODE "
             "--force`." + (f" Also pending: {_describe(lacks)}." if lacks else ""),
         )
     return Verdict(
         level=Level.DANGER,
         headline=f"{headline}; some jobs and tags are unavailable",
         detail="Acknowledged data is still on the disks of these nodes: restart one of them. "
-        "Only if they are lost for good: `peerdisco layout give-up NODE` continues "
+        "Only if they are permanently lost: `peerdisco layout give-up NODE` continues "
         "without them.",
     )
 
@@ -183,14 +185,9 @@ def _small(count: str, stores: int, lacks: Sequence[Lack]) -> Verdict:
     return Verdict(
         level=Level.WARNING,
         headline=f"{count}; cannot survive the loss of one: "
-        f"add {nodes(missing)} to be safe from any single failure",
+        f"add {plural(missing, 'node')} to be safe from any single failure",
         detail=detail,
     )
-
-
-def nodes(count: int) -> str:
-    """`1 node`, `2 nodes`."""
-    return f"{count} node" if count == 1 else f"{count} nodes"
 
 
 def summarize(facts: ClusterFacts, members: Sequence[MemberView]) -> ClusterView:

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from peerdisco_common.codec import Message
+from peerdisco_common.plural import plural
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import partition_of_blob
 from peerdisco_dht.blobs.messages import BlobRow, Role, Where
@@ -75,9 +76,9 @@ class Inventory:
             )
         draining = entry is not None and entry.state is not NodeState.UP
         if not draining and holding.replicas[0]:
-            return f"still holds {holding.replicas[0]} blobs: drain it first"
+            return f"still holds {plural(holding.replicas[0], 'blob')}: drain it first"
         if holding.leaving[0]:
-            return f"is still draining: {holding.leaving[0]} blobs left"
+            return f"is still draining: {plural(holding.leaving[0], 'blob')} left"
         return ""
 
     def sizes(self) -> dict[int, Size]:

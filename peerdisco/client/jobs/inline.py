@@ -39,6 +39,7 @@ from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import Input, JobSpec
 from peerdisco.worker.loading import PlainLoader
 from peerdisco.worker.local import LocalRunner, live_functions
+from peerdisco_common.plural import plural
 from peerdisco_webui.rest.file_names import file_name, readable
 from peerdisco_webui.rest.jobs import EventView, JobState, JobView, StageView
 from peerdisco_webui.rest.messages import BlobView
@@ -179,7 +180,9 @@ def _task_inputs(
     step = spec.stages[stage]
     groups = group(step.grouping, parts, predecessors=1)
     if not 0 <= number < len(groups):
-        raise NotFound(404, f"stage {step.name} of job {spec.name} has {len(groups)} tasks, from 0")
+        raise NotFound(
+            404, f"stage {step.name} of job {spec.name} has {plural(len(groups), 'task')}, from 0"
+        )
     if step.concurrent and len(groups) > 1:  # its tasks were numbered as their inputs arrived
         raise BadJob(
             f"cannot tell what task {number} of the concurrent stage {step.name} "

@@ -33,6 +33,7 @@ from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, FRAME_BYTES_MAX
 from peerdisco.dataflow.texts.streams import LongLine, blocks_of_lines
 from peerdisco.util import call_reader
+from peerdisco_common.plural import plural
 
 RECORD_BYTES_MAX = FRAME_BYTES_MAX - FRAME_BYTES
 
@@ -240,7 +241,7 @@ def _records(
         raise
     except Exception as error:
         raise BadInput(
-            f"{source.name}: the reader failed after {number} records: "
+            f"{source.name}: the reader failed after {plural(number, 'record')}: "
             f"{type(error).__name__}: {error}"
         ) from error
     where = f"record {number + 1}, which ends at or before byte {file.tell()},"

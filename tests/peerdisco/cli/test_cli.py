@@ -367,7 +367,7 @@ def test_files_are_stored_and_read(run, tmp_path):
     assert run("ddfs", "blobs", "texts").output == run("ddfs", "urls", "texts").output
     assert json.loads(run("ddfs", "get", "texts").output)["version"] == 2
     assert run("ddfs", "stat", "texts").output.startswith("texts: version 2, 2 entries, 14 B, of ")
-    assert run("ddfs", "tag", "u", "tag://texts", "-u").output == "u: 1 entries\n"
+    assert run("ddfs", "tag", "u", "tag://texts", "-u").output == "u: 1 entry\n"
     assert run("ddfs", "cat", "u").stdout_bytes == b"three\none\ntwo\n"
     assert run("ddfs", "exists", "texts").output == "True\n"
     assert json.loads(run("ddfs", "stat", "texts", "--json").output)["bytes"] == 14

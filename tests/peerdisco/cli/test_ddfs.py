@@ -57,7 +57,7 @@ def test_tags_are_put_copied_touched_and_found(run):
     assert run(*changing, str(version + 1)).exit_code == 1
     assert as_json(run(*changing, str(version)))["version"] == version + 1
     assert run("ddfs", "setattr", "a", "colour", "red").exit_code == 0
-    assert run("ddfs", "cp", "a", "b").output == "b: 1 entries\n"
+    assert run("ddfs", "cp", "a", "b").output == "b: 1 entry\n"
     assert run("ddfs", "attrs", "b").output == ""
     assert run("ddfs", "touch", "a", "c").exit_code == 0
     assert as_json(run("ddfs", "ls", "--json")) == ["a", "b", "c"]
@@ -85,7 +85,7 @@ def test_deleted_tags_are_listed_and_restored(run):
     assert run("ddfs", "ls").output == ""
     assert run("ddfs", "ls", "--deleted").output == "a\nb\n"
     assert run("ddfs", "ls", "--deleted", "-r").exit_code == 2
-    assert run("ddfs", "undelete", "a").output == "a: 1 entries\n"
+    assert run("ddfs", "undelete", "a").output == "a: 1 entry\n"
     assert run("ddfs", "undelete", "a").exit_code == 1
     mistyped = run("ddfs", "rm", "aa")
     assert (mistyped.stdout, mistyped.stderr) == ("", "tag aa does not exist\n")

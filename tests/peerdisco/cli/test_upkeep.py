@@ -212,7 +212,7 @@ def test_du_shows_the_size_of_tags(run_there, tell, tmp_path):
     tell(
         "GET /api/v1/usage", UsageView(prefix="", owner="", tags=2, blobs=5, bytes=5000, unknown=1)
     )
-    assert "1 blobs were not found" in run_there("ddfs", "du").stderr
+    assert "1 blob not found" in run_there("ddfs", "du").stderr
 
 
 def test_quotas_are_set_shown_and_removed(run_there, tmp_path):

@@ -138,7 +138,7 @@ def test_damaged_inputs_and_failing_readers_change_no_tag(ddfs, tmp_path):
         path.write_bytes(data)
         with pytest.raises(BadInput, match=f"damaged-{number} is damaged or truncated"):
             ddfs.chunk("t", [path], chunk_size=300_000)
-    with pytest.raises(BadInput, match="failed after 1 records: KeyError: 'two'"):
+    with pytest.raises(BadInput, match="failed after 1 record: KeyError: 'two'"):
         ddfs.chunk("t", io.BytesIO(b"x"), reader=fails)
     with pytest.raises(BadInput, match="cannot be pickled"):
         ddfs.chunk("t", io.BytesIO(b"x"), reader=lambda fd, size, url: [fd], format="disco")

@@ -230,7 +230,7 @@ def test_a_task_of_a_failed_job_runs_again_here(cluster, tmp_path):
         Job(job.name, cluster).debug()
     with pytest.raises(BadJob, match=r"has no task 'maps:1': .* debug\('map:0'\)"):
         job.debug("maps:1")
-    with pytest.raises(NotFound, match="has 1 tasks"):
+    with pytest.raises(NotFound, match="has 1 task,"):
         job.debug("map:1")
     with pytest.raises(BadJob, match="has no failed task"):
         Job(peer=cluster).run(input=[tmp_path / "text"], map=pairs).debug()

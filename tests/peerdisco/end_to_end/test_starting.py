@@ -167,7 +167,7 @@ def test_a_node_that_restarts_alone_finds_its_cluster_later(nodes, until):
         node.kill()
     second.start()
     # It knocks at a door behind which nobody is yet.
-    told = "runs in a cluster of 2 nodes, 1 of which have not responded yet"
+    told = "runs in a cluster of 2 nodes, 1 of which has not responded yet"
     until(lambda: told in second.log.read_text(), "it says who is missing")
     first.start()
     for node in (first, second):

@@ -222,7 +222,7 @@ class Guard:
         site = request.headers.get("Sec-Fetch-Site")
         if site is None and is_discos(request.path) and _is_browser(request):
             raise Forbidden(
-                "Disco's routes do not answer browsers: open the node's web pages instead, or, in "
+                "Disco's routes do not serve browsers: open the node's web pages instead, or, in "
                 "a program, send a User-Agent that is not a browser's"
             )
         if site in (None, "none", "same-origin"):

@@ -1,0 +1,12 @@
+"""Numbers with their nouns."""
+
+from peerdisco_common.plural import plural
+
+
+def test_only_one_is_singular():
+    assert ["0 blobs", "1 blob", "2 blobs"] == [plural(count, "blob") for count in range(3)]
+    assert ["1 entry", "2 entries", "3 copies"] == [
+        plural(1, "entry"),
+        plural(2, "entry"),
+        plural(3, "copy"),
+    ]
