@@ -36,7 +36,7 @@ from raft_parts.children import Answer, Child, ask_all
 
 HERE = Path(__file__).parent
 ROOT = HERE.parent
-ROOMS = (".", "common", "gossip", "election")
+PACKAGES = (".", "common", "gossip", "election")
 NODES = 3
 GROUPS = 100
 IDLE_GROUPS = 1000
@@ -96,7 +96,7 @@ class Cluster:
             "directory": str(home),
             "generation": self._starts[number],
         }
-        paths = os.pathsep.join(str(ROOT / room) for room in ROOMS)
+        paths = os.pathsep.join(str(ROOT / package) for package in PACKAGES)
         log = self._directory / f"{number}.log"
         inherited = os.environ.get("PYTHONPATH", "")
         return Child(

@@ -102,7 +102,7 @@ class System:
             raise SystemFailed(f"{self.name}: {answer.get('error', 'its process has ended')}")
         return answer
 
-    def _end(self, patience_s: float) -> None:
+    def _end(self, timeout_s: float) -> None:
         """Let the process end what it has started, or else kill all of that."""
         process, self._process = self._process, None
         if process is None:
@@ -111,7 +111,7 @@ class System:
         with process:
             process.stdin.close()
             try:
-                process.wait(patience_s)
+                process.wait(timeout_s)
             except subprocess.TimeoutExpired:
                 for one in (process.pid, *descendants(process.pid)):
                     with suppress(ProcessLookupError):

@@ -149,7 +149,7 @@ class Node:
         pass
 
     async def call(self, peer: str, method: str, body: bytes, *, timeout: float) -> bytes:
-        """See Rpc. Each end has callbacks of its own."""
+        """Call a peer; the caller and the callee run in separate callbacks."""
         if peer not in self.cluster.up:
             raise ConnectionRefusedError(peer)
         handler: Awaitable[bytes] = self.cluster.nodes[peer].handlers[method](self.name, body)

@@ -99,7 +99,7 @@ class BlobChecker:
         return self._has(name, blob) and not is_in_trash(self._arena.cluster.node(name), blob)
 
     def _has(self, name: str, blob: str) -> bool:
-        """Whether a machine has an intact copy; once it has, in the recovery phase, it keeps it."""
+        """Whether a machine has an intact copy; cached until that copy is deleted."""
         if (name, blob) not in self._seen and has_intact(self._arena.cluster.node(name), blob):
             self._seen[name, blob] = None
         # Corruption is found when the copy is read or scrubbed, which may be two weeks later.

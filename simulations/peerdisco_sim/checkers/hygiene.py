@@ -61,8 +61,8 @@ class HygieneChecker:
         machine = self._arena.cluster.node(name)
         loop = asyncio.get_running_loop()
         me = asyncio.current_task()
-        # Cancelled tasks, and what aiohttp has not ended in time, run on in `asyncio.run` on a real
-        # machine, and so do their children.
+        # On a real machine `asyncio.run` finishes cancelled tasks, handlers that aiohttp has not
+        # stopped in time, and their children.
         tasks = [task for task in asyncio.all_tasks() if task is not me]
         handlers = [task for task in tasks if describe(task).startswith("RequestHandler.")]
         ending = dict.fromkeys([*handlers, *(task for task in tasks if task.cancelling())])

@@ -5,7 +5,7 @@ appended to are judged exactly (`list_append.py`), others by a search with a bud
 (`linearizability.py` with `tag_model.py`); histories that it cannot decide are counted.
 
     B5  no acknowledged append is lost or duplicated, and every tag is linearizable
-    R7  the same, of operations that change and read and depend on versions
+    R7  the same for tags with replacements, deletions and conditional writes
     R8  a repeated request with the same number is applied once
 """
 

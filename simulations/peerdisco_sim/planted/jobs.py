@@ -160,8 +160,8 @@ def retry_storm() -> None:
             return await original(self, peer, method, body, timeout=timeout)
         except OSError:
             again = (self.call(peer, method, body, timeout=timeout) for _ in range(2))
-            answers = await asyncio.gather(*again)
-            return answers[0]
+            responses = await asyncio.gather(*again)
+            return responses[0]
 
     put(Peers, "call", call)
 

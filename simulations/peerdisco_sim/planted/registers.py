@@ -42,8 +42,8 @@ def stale_read() -> None:
 def lost_append() -> None:
     """A new proposer continues from any response of its quorum instead of the newest one."""
 
-    def newest(answers: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
-        return answers[min(answers)]
+    def newest(responses: Mapping[str, AcceptorResponse]) -> AcceptorResponse:
+        return responses[min(responses)]
 
     put(quorum, "newest", newest)
 

@@ -1,6 +1,6 @@
 """A cluster of real daemons, each on its own host if this machine allows that.
 
-With namespaces every daemon has an address of its own and its REST port speaks TLS, as between real
+With namespaces every daemon has its own address and its REST port speaks TLS, as between real
 machines; without, all are on loopback. All know the cluster's secret from the start, so they need
 only addresses to join. `open_cluster` removes everything at the end.
 """

@@ -1,6 +1,6 @@
 """One real daemon on one host, which can be started, killed, paused and powered off.
 
-The host is a network namespace with an address of its own, or this machine's loopback; the data
+The host is a network namespace with its own address, or this machine's loopback; the data
 directory is on a file system that can lose power, or an ordinary one.
 """
 

@@ -77,7 +77,9 @@ def end_marked(*marks: str) -> None:
 @contextlib.contextmanager
 def _held(pid: int) -> Iterator[Callable[[int], None]]:
     """Yield a function that signals the process that has this pid now, never a later one."""
-    if not hasattr(os, "pidfd_open"):  # as in conda's builds: only the caller's check guards then
+    if not hasattr(
+        os, "pidfd_open"
+    ):  # as in conda's builds: then the caller's check is the only guard
         yield partial(os.kill, pid)
         return
     handle = os.pidfd_open(pid)

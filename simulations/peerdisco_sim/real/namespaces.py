@@ -3,7 +3,7 @@
     switch namespace: bridge -- port1 port2 ...
     host namespace i: eth0, 10.99.0.i
 
-Each host drops packets in a filter of its own, so every fault is one-way, as in the simulator.
+Each host drops packets in its own filter, so every fault is one-way, as in the simulator.
 Nothing here is connected to the machine's own network. Needs root, `ip` and `nft`.
 """
 

@@ -1,6 +1,6 @@
 """The rules for blobs. Pure; `checkers/blobs.py` observes the real stores.
 
-B1  an acknowledged blob has enough durable copies then, and one at all times
+B1  an acknowledged blob has enough durable copies at that moment, and at least one afterwards
 B3  every blob was stored by a client
 B4  an incomplete blob is never treated as complete
 B6  no blob is deleted that is still needed, or marked for deletion while a tag names it

@@ -5,7 +5,7 @@ costs O(1), or O(entries in it). `checkers/raft.py` observes the real groups; te
 events.
 
     R1  at most one leader per term                R2  log matching
-    R3  committed entries are never lost           R4  all members apply the same
+    R3  committed entries are never lost           R4  all members apply the same entries
     R5  one vote per term, terms never go back, across restarts too
     R6  the commit index never goes back           R9  no two disjoint quorums
     R10 elections end: there is a leader, and it commits

@@ -26,7 +26,7 @@ class AddEntry:
 
 @dataclass(frozen=True, slots=True)
 class Replace:
-    """Put values in place of all others, if the version is the expected one."""
+    """Replace all values, if the version is the expected one."""
 
     values: Values
     if_version: int | None = None
@@ -57,7 +57,7 @@ class Seen:
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """A write was carried out, or refused for its condition.
+    """A write was applied, or refused because its condition did not hold.
 
     Attributes:
         version: The version that it created; 0 if its client does not know.

@@ -1,4 +1,4 @@
-"""A REST client of the cluster on its own machine.
+"""A REST client of the cluster; it runs on a separate machine.
 
 It reaches each node's loopback listener as through an SSH tunnel. Checkers need to distinguish the
 outcomes: a response, a refusal (nothing changed), `Unavailable` (certainly nothing happened) and

@@ -36,11 +36,11 @@ Observer = Callable[[str, Node], None]
 
 
 def _ignore(name: str, node: Node) -> None:
-    """Does nothing."""
+    """The default observer."""
 
 
 def _nothing(name: str, reason: str) -> None:
-    """Does nothing."""
+    """The default callback for a process that exits."""
 
 
 class ReadyNodes:
@@ -92,7 +92,7 @@ async def daemon(
     sim: SimNode,
     seeds: tuple[Address, ...],
     ready: ReadyNodes,
-    knobs: Mapping[str, Value] | None = None,
+    settings: Mapping[str, Value] | None = None,
     place: Place | None = None,
 ) -> None:
     """Run a node of the cluster, whose secret every machine has.
@@ -102,7 +102,7 @@ async def daemon(
     """
     ready.nodes.pop(sim.name, None)
     try:
-        await _run_node(sim, seeds, ready, knobs or {}, place or Place())
+        await _run_node(sim, seeds, ready, settings or {}, place or Place())
     except asyncio.CancelledError:
         ready.ended(sim.name, "stopped")
     except PeerdiscoError as error:
@@ -123,11 +123,11 @@ async def _run_node(
     sim: SimNode,
     seeds: tuple[Address, ...],
     ready: ReadyNodes,
-    knobs: Mapping[str, Value],
+    settings: Mapping[str, Value],
     place: Place,
 ) -> None:
     sim.tcp_ports.forwarded = (HTTP_PORT,)
-    machine = sim_machine(sim, _SERVICE, setting=lookup_of(knobs))
+    machine = sim_machine(sim, _SERVICE, setting=lookup_of(settings))
     if await load_secret(machine.disk) is None:
         await save_secret(machine.disk, SECRET)
     config = NodeConfig(

@@ -160,7 +160,7 @@ class Injector:
     def take_down(self, names: list[str], end: Callable[[str], None], back_s: float) -> None:
         """Stop the victims' processes; they return after `back_s`, or never if it is negative.
 
-        Raises Moot when none of them runs.
+        Raises NothingToDo when none of them runs.
         """
         running = [name for name in names if self.cluster.node(name).is_running]
         if not running:
@@ -212,7 +212,7 @@ class Injector:
         self.arena.add_node(f"n{len(self.cluster.names) + 1}")
 
     def give_up(self, name: str, blob: str) -> None:
-        """Record that the schedule destroys the last copy of a blob, which is then no violation."""
+        """Record that the schedule destroys the last copy of a blob, which excuses its loss."""
         self.arena.recorder.note("given up", f"the last copy of {blob[:15]}", name, blob=blob)
 
     # -- recovery ----------------------------------------------------------------------------

@@ -6,7 +6,7 @@ blob, or is being written to. A selector that finds no node is tried again for a
 found is recorded, so that a schedule can be written down again with node names only.
 
     n3            that node              any, any:2     that many running nodes, at random
-    n1,n4         those nodes            half, minority that many of all nodes, at random
+    n1,n4         those nodes            half, minority that share of all nodes, at random
     coordinator   leads a running job    leader:new     was just elected, of any group
     follower      votes in a job's group leader:layout  leads the storage layout
     worker        runs an attempt        holder:last    hold the rarest blob

@@ -1,9 +1,9 @@
 """Membership alone, with a thousand nodes: how soon all of them notice a crash.
 
-Every node runs the real membership over simulated datagrams, and nothing else of the daemon. They
-are not encrypted, which would take a sixth of the time; other scenarios do that, and let nodes join
-one by one. Here all know each other from the start. Then a few nodes lose power: all others must
-notice in time and must not declare any other node dead.
+Every node runs the real membership over simulated datagrams, and nothing else of the daemon. The
+datagrams are not encrypted, which would take a sixth of the time; other scenarios encrypt them, and
+let nodes join one by one. Here all know each other from the start. Then a few nodes lose power: all
+others must notice in time and must not declare any other node dead.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ async def member(sim: SimNode, rows: list[Row], views: Views) -> None:
     datagrams = await Datagrams.open(me, seal, "0.0.0.0", PORT, open_asyncio_port)  # noqa: S104 - simulated
     rng = sim.stream("gossip")
     membership = Membership(me, 1, (sim.ip, PORT), datagrams, exchange, GossipConfig(), rng)
-    # After all have started, so that what they use most is close together in memory, which is
+    # Wait until all have started: their member tables are then allocated close together, which is
     # faster.
     await asyncio.sleep(BOOT_S)
     now = asyncio.get_running_loop().time()

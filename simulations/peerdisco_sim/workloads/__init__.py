@@ -11,7 +11,7 @@ paused       word counts while an operator pauses and resumes nodes
 mistake      jobs whose own code misbehaves
 small_jobs   many at once, some killed or purged
 operator     nodes are drained, removed and added again
-churn        machines join, and are stopped and restarted
+churn        machines join, and daemons are stopped and restarted
 upgrade      one node after another changes to another version
 intruder     a program without the cluster's key sends to its nodes
 """

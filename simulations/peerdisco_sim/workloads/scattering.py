@@ -25,7 +25,7 @@ FLAKY = 9
 
 
 def scatter(interface: Any, labels: int, label: int, entries: Iterable[Any]) -> None:
-    """Pass on the numbers of a text or of the previous stage. Even attempts draw equal labels."""
+    """Pass on the numbers of a text or an earlier stage. Even-numbered attempts draw alike."""
     del label
     if Task.attempt % FLAKY == 0:
         raise ConnectionResetError("the server has restarted")

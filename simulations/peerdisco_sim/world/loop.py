@@ -187,7 +187,7 @@ class NodeLoop(base_events.BaseEventLoop):
         self.world.escaped("loop.stop")
 
     def get_debug(self) -> bool:
-        """Off: debug mode reads clocks and stack traces forevery handle."""
+        """Off: debug mode reads clocks and stack traces for every handle."""
         return False
 
     def run_forever(self) -> None:

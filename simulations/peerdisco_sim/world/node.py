@@ -1,6 +1,6 @@
 """A simulated machine: an address, clocks, disks that outlive its processes, and one process.
 
-`boot` starts a process with an event loop of its own. `kill` is `kill -9`: the kernel still runs,
+`boot` starts a process with its own event loop. `kill` is `kill -9`: the kernel still runs,
 resets the connections and keeps its page cache. After `cut_power` no packet is sent, and data that
 was not synced may be lost. Either way the dead process's tasks stay referenced until the world
 ends: dropping them would run `finally` blocks, which no crash ever does.
