@@ -188,7 +188,7 @@ def first_commit(survivors: list[Child]) -> float:
         if answer is None:
             continue
         if answer["committed_at"] is None:
-            raise SystemExit("nobody took over")
+            raise SystemExit("no node took over")
         for other in survivors:
             if other is not node:
                 other.tell("stand_down")

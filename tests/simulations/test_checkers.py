@@ -213,7 +213,7 @@ def test_a_node_without_room_that_cannot_be_read_is_a_violation(
     low = [Fault(4.0, "disk_low", "n1")]
     assert violations("blobs", faults=low, duration_s=7.0) == []
     damage(monkeypatch, BlobsApi, "open", wrong)
-    assert violations("blobs", faults=low, duration_s=7.0) == ["B9 unreadable without room"]
+    assert violations("blobs", faults=low, duration_s=7.0) == ["B9 unreadable on a full disk"]
 
 
 def test_a_false_death_without_faults_is_a_violation(monkeypatch):
@@ -309,7 +309,9 @@ def test_a_healed_core_that_serves_clients_too_slowly_is_a_violation(
     damage(monkeypatch, TagsApi, "append", wrong)
     monkeypatch.setattr(progress, "ROUNDS_TIMEOUT_S", 20.0)
     schedule = Schedule(seed=7, nodes=3, duration_s=1.0)
-    assert [failure.name for failure in execute(schedule).failures] == ["N6 clients do not get on"]
+    assert [failure.name for failure in execute(schedule).failures] == [
+        "N6 clients make no progress"
+    ]
 
 
 def test_a_group_without_a_leader_is_a_violation(monkeypatch):

@@ -229,7 +229,7 @@ A, B, BOTH = Append(0, 1, ("a",)), Append(2, 3, ("b",)), Append(0, 9, ("c", "d")
             "ab",
             "is before it",
         ),
-        ([A, BOTH], [], "cad", "fell apart"),
+        ([A, BOTH], [], "cad", "was split"),
         ([BOTH], [], "d", "lost"),
         ([BOTH], [Read(1, 2, ("c",))], "cd", "a part of"),
         ([Append(0, 1, ("a",), seen=("b",)), B], [], "ba", "without being there"),

@@ -495,7 +495,7 @@ def test_jobs_attempts_that_were_not_assigned_are_noticed():
     assert verdicts.taken() == ["J2 number used twice"]
     rules.submitted("j", exact=True)
     rules.read("j", 1, "a", 4, 5)
-    assert verdicts.taken() == ["J2 records lost or doubled"]
+    assert verdicts.taken() == ["J2 records lost or duplicated"]
 
 
 def test_jobs_successes_on_two_releases_are_noticed_unless_the_job_restarted():

@@ -63,7 +63,7 @@ def test_what_was_never_used_or_reached_is_named():
     faults, knobs, marks = dict.fromkeys(FAULTS, 1), tuple(RANGES), dict.fromkeys(MARKS, 1)
     marks[next(iter(MARKS))] = 0
     result = Result(label="", replay="", faults=faults, knobs=knobs[1:], marks=marks)
-    assert [f"the knob {knobs[0]} was never turned"] == unused([result])
+    assert [f"the setting {knobs[0]} was never varied"] == unused([result])
     assert [f"never reached: {next(iter(MARKS.values()))}"] == unreached([result])
     assert len(FAULTS) + len(RANGES) == len(unused([]))
     assert len(MARKS) == len(unreached([]))

@@ -147,11 +147,11 @@ def check(schedule: Schedule, workloads: Mapping[str, Factory] = WORKLOADS) -> N
             raise BadSchedule(f"unknown checker {name!r}: {', '.join(CHECKERS)}")
     for name, value in schedule.knobs.items():
         if name not in {*RANGES, *GUARANTEES, *EXPLICIT_ONLY}:
-            raise BadSchedule(f"unknown knob {name!r}; see peerdisco_sim/run/knobs.py")
+            raise BadSchedule(f"unknown setting {name!r}; see peerdisco_sim/run/settings.py")
         if isinstance(value, str | bool):
-            raise BadSchedule(f"the knob {name} is a number, not {value!r}")
+            raise BadSchedule(f"the setting {name} must be a number, not {value!r}")
         if not 0 < value < math.inf:
-            raise BadSchedule(f"the knob {name} cannot be {value}")
+            raise BadSchedule(f"the setting {name} cannot be {value}")
     if schedule.script not in ("", *SCRIPTS):
         raise BadSchedule(f"unknown script {schedule.script!r}; known: {', '.join(SCRIPTS)}")
     if schedule.script and (schedule.faults or schedule.workloads):

@@ -133,7 +133,9 @@ def unused(results: Iterable[Result]) -> list[str]:
         kinds |= dict.fromkeys(result.faults)
         knobs |= dict.fromkeys(result.knobs)
     missing = [f"the fault {kind} never happened" for kind in FAULTS if kind not in kinds]
-    return missing + [f"the knob {name} was never turned" for name in RANGES if name not in knobs]
+    return missing + [
+        f"the setting {name} was never varied" for name in RANGES if name not in knobs
+    ]
 
 
 def unreached(results: Iterable[Result]) -> list[str]:

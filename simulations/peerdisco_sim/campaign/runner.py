@@ -164,7 +164,7 @@ def _finish(child: _Child, wall_s_max: float) -> Result:
     except msgspec.MsgspecError:
         late = time.monotonic() - child.began > wall_s_max
         detail = f"over {wall_s_max:.0f} s" if late else f"wait status {status}"
-        return broken(run.schedule, run.label, run.replay, "the run was ended", detail)
+        return broken(run.schedule, run.label, run.replay, "the run was killed", detail)
 
 
 def digest_elsewhere(schedule: Schedule) -> str:

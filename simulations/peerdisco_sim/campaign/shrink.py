@@ -219,5 +219,5 @@ def _without_a_piece(items: list[T], pieces: int) -> Iterator[list[T]]:
 def _size(schedule: Schedule, runs: int) -> str:
     return (
         f"{len(schedule.faults)} faults, {len(schedule.workloads)} workloads, "
-        f"{schedule.nodes} nodes, {len(schedule.knobs)} knobs after {runs} runs"
+        f"{schedule.nodes} nodes, {len(schedule.knobs)} settings after {runs} runs"
     )

@@ -65,7 +65,7 @@ class FullnessChecker:
                 and errors == disk_of(machine).errors
                 and has_intact(machine, blob)
             ):
-                self._arena.fail("B9 unreadable without room", f"{blob[:15]}: {error}", name)
+                self._arena.fail("B9 unreadable on a full disk", f"{blob[:15]}: {error}", name)
 
 
 def _has(machine: SimNode, node: Node, blob: str) -> bool:

@@ -104,7 +104,9 @@ class HygieneChecker:
             }
             for what, (length, limit) in queues.items():
                 if length > limit:
-                    arena.fail("N5 queue", f"{length} {what} wait, {limit} may", name)
+                    arena.fail(
+                        "N5 queue", f"{length} {what} are queued, the limit is {limit}", name
+                    )
         world.after(INTERVAL_S, self._look)
 
 

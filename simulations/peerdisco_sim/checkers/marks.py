@@ -11,14 +11,14 @@ from collections.abc import Iterable, Mapping
 
 MARKS: Mapping[str, str] = {
     "raft.leader": "a member was elected",
-    "raft.truncated": "a follower gave up entries that were never committed",
-    "raft.snapshot": "a log was folded into a snapshot",
-    "raft.restored": "a member took over a leader's snapshot",
+    "raft.truncated": "a follower discarded entries that were never committed",
+    "raft.snapshot": "a log was compacted into a snapshot",
+    "raft.restored": "a member installed a leader's snapshot",
     "raft.joint": "a group changed its members",
     "raft.reopened": "a member came back with what it had on disk",
-    "register.outdone": "an acceptor refused a ballot that another one had outdone",
+    "register.outdone": "an acceptor refused a ballot that a higher one had superseded",
     "register.joint": "an operation needed majorities of the old and the new replica set",
-    "tag.conflict": "a conditional write met another version",
+    "tag.conflict": "a conditional write found a different version",
     "tag.big": "an append was too big for the head of its tag",
     "blob.file": "a blob was big enough to be a file",
     "blob.stand_in": "a put used a node outside the replica set",
@@ -27,29 +27,29 @@ MARKS: Mapping[str, str] = {
     "blob.repaired": "a copy was sent in place of a missing one",
     "blob.marked": "a garbage collection put a copy into the trash",
     "blob.removed": "a garbage collection removed a copy from the trash",
-    "layout.drained": "an operator let a node's data move away",
+    "layout.drained": "an operator drained a node",
     "layout.removed": "an operator removed a node that had nothing left to move",
     "layout.returned": "an operator brought a node back",
-    "machine.lost": "a machine was lost for good since the cluster said that one may be",
+    "machine.lost": "a machine was destroyed because the cluster reported that as safe",
     "space.low": "a node that was low on space took no new copies",
     "space.read_only": "a node had so little space that it took no blobs at all",
     "member.dead": "a node was declared dead",
     "member.refuted": "a node refuted a suspicion",
-    "member.returned": "a node came back from the dead",
+    "member.returned": "a node returned after it was declared dead",
     "job.ran_ahead": "an attempt of a new job began before anything was committed",
     "job.result_logged": "a result was small enough for the log of its job",
     "job.fed": "an attempt got inputs that were made while it ran",
-    "job.gave_way": "an attempt that waited for inputs left its slot to others",
+    "job.gave_way": "an attempt that waited for inputs gave its slot to others",
     "job.backup": "a slow attempt got a second copy",
     "job.attempt_lost": "an attempt vanished",
     "job.node_lost": "a node died under a job",
     "job.inputs_lost": "an attempt could not read what another had made",
-    "job.changed": "a task that ran again wrote something else than before",
+    "job.changed": "a task that ran again wrote different outputs than before",
     "job.taken_over": "another node became the coordinator of a job",
     "job.restarted": "a job started again, since no node of its release was left",
-    "job.late": "an attempt that was given up succeeded after all",
+    "job.late": "an attempt that was abandoned succeeded after all",
     "job.killed": "a job was killed",
-    "job.failed": "a job died of its author's mistake",
+    "job.failed": "a job failed because of its own code",
 }
 """The description of each mark."""
 
@@ -60,5 +60,5 @@ def merged(parts: Iterable[object]) -> dict[str, int]:
     for part in parts:
         total.update(getattr(part, "marks", {}))
     unknown = [name for name in total if name not in MARKS]
-    assert not unknown, f"marks without a meaning: {unknown}"
+    assert not unknown, f"marks without a description: {unknown}"
     return dict(total)

@@ -61,7 +61,9 @@ class ProgressChecker:
 
     def _judge(self) -> None:
         if wrong := self.waiting_for():
-            self._arena.fail("N6 clients do not get on", f"after {ROUNDS_TIMEOUT_S:.0f} s: {wrong}")
+            self._arena.fail(
+                "N6 clients make no progress", f"after {ROUNDS_TIMEOUT_S:.0f} s: {wrong}"
+            )
 
     async def _ask(self) -> None:
         core = self._arena.core

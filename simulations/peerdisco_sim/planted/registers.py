@@ -32,7 +32,7 @@ def stale_read() -> None:
         except StaleEpoch as error:
             raise Unavailable("the layout is changing") from error
         if not held:
-            raise Unavailable(f"no replica of {name} answers")
+            raise Unavailable(f"no replica of {name} responds")
         return router._value(name, held[min(held)].value)
 
     put(router.Router, "read", read)

@@ -53,9 +53,9 @@ def real(
 ) -> None:
     """Real daemons on this machine; real kills, cuts and power loss.
 
-    Runs FILE, or schedules of its own until the minutes are over; the exit status is 1 when
-    anything was violated. As root each daemon gets a network namespace and a file system of its
-    own; unsupported faults are skipped and listed. Everything is removed at the end.
+    Runs FILE, or drawn schedules for the given time; the exit status is 1 when
+    anything was violated. As root each daemon gets its own network namespace and file
+    system; unsupported faults are skipped and listed. Everything is removed at the end.
     """
     signal.signal(signal.SIGTERM, _interrupt)
     log = _quiet if as_json else click.echo

@@ -212,7 +212,7 @@ class Daemon:
             response = connection.exchange("GET", path, b"", headers, REQUEST_TIMEOUT_S)
             body = response.read()
             if response.status != HTTPStatus.OK:
-                raise ConnectionError(f"{self.name} answers {response.status}")
+                raise ConnectionError(f"{self.name} responds with {response.status}")
             return msgspec.json.decode(body, type=response_type)
         except (*NETWORK_ERRORS, msgspec.MsgspecError) as error:
             raise ConnectionError(f"{self.name}: {error}") from error

@@ -106,10 +106,10 @@ def execute_real(schedule: Schedule, abilities: Abilities, log: Log, replay: str
 def left_out(schedule: Schedule) -> list[str]:
     """The parts of a schedule that only simulated clusters can run, by name."""
     parts: dict[str, tuple[Collection[str], str]] = {
-        "places": (["n1 and others"] if schedule.places else [], "all nodes are alike here"),
-        "knobs": (schedule.knobs, "real daemons have the usual ones"),
-        "network": (schedule.network, "it is as it is here"),
-        "workloads": ([spec.kind for spec in schedule.workloads], "clients of its own are used"),
+        "places": (["n1 and others"] if schedule.places else [], "all nodes are equal here"),
+        "knobs": (schedule.knobs, "real daemons use the defaults"),
+        "network": (schedule.network, "the real network is used"),
+        "workloads": ([spec.kind for spec in schedule.workloads], "built-in clients are used"),
         "checkers": (schedule.checkers, "real daemons are not instrumented"),
         "heal": ([] if schedule.heal else ["false"], "everything is healed here"),
     }
@@ -231,7 +231,7 @@ class _RealExecution:
                 injector.supervise(daemon)
             else:
                 injector.expected_down[name] = None
-                self._fail("a daemon ended by itself", f"{name}:\n{daemon.tail()}")
+                self._fail("a daemon exited by itself", f"{name}:\n{daemon.tail()}")
 
     def _judge_daemons(self) -> None:
         for name, daemon in self._cluster.daemons.items():

@@ -182,7 +182,7 @@ class RealInjector:
 
     def _join(self, _: list[Daemon], __: Params) -> None:
         if len(self._cluster.daemons) >= self._nodes_max:
-            raise Skipped("enough have joined")
+            raise Skipped("the maximum number of nodes has joined")
         self._cluster.add()
 
     # -- network -----------------------------------------------------------------------------
@@ -237,7 +237,7 @@ class RealInjector:
     def _lose(self, receivers: list[Host], source: str, params: Params) -> None:
         """Loss only: delay, duplicates and reordering would need `tc netem`."""
         if not float(params["loss"]):
-            raise Skipped("packets can only be lost here, and none shall be")
+            raise Skipped("packets can only be lost here, and the loss is 0")
         for receiver in receivers:
             receiver.lose(float(params["loss"]), source)
             self._later(float(params["for_s"]), partial(receiver.lose, 0.0, source))

@@ -95,7 +95,7 @@ class RealTargetResolver:
                 )
             except OSError:
                 continue
-        raise NotNow("no daemon answers")
+        raise NotNow("no daemon responds")
 
     def _one(self, names: list[str]) -> list[str]:
         known = [name for name in names if name]

@@ -224,7 +224,7 @@ class JobRules:
         """An attempt succeeded after reading `records` of the `written` ones (J2)."""
         if self.job(name).exact and records != written:
             detail = f"{name}: attempt {attempt} read {records} of {written} records"
-            self._fail("J2 records lost or doubled", detail, node)
+            self._fail("J2 records lost or duplicated", detail, node)
 
     def stored(self, owner: str, blob: str) -> None:
         """A put was acknowledged; the owner may be a job (J9)."""

@@ -84,7 +84,7 @@ def _torn(
             continue
         first = places.get(append.values[0], -1)
         if first < 0 or tuple(final[first : first + len(append.values)]) != append.values:
-            return [f"an append fell apart: {append.values[:3]}"]
+            return [f"an append was split: {append.values[:3]}"]
         inside.update(dict.fromkeys(range(first + 1, first + len(append.values)), append))
     for read in reads:
         if len(read.values) in inside:

@@ -105,7 +105,9 @@ class RaftRules:
         """A member was opened, after a restart or for the first time (R5)."""
         sent_term = self.group(group).sent_term.get(node, 0)
         if term < sent_term:
-            detail = f"{group}: came back in term {term} after it had spoken in term {sent_term}"
+            detail = (
+                f"{group}: came back in term {term} after it had sent a message in term {sent_term}"
+            )
             self._fail("R5 term forgotten", detail, node)
         self._seen[group, node] = (term, commit)
         self.group(group).left.pop(node, None)  # its earlier copy no longer counts
@@ -212,7 +214,7 @@ class RaftRules:
         if known[1] is None:
             entries[key] = (item, previous_term)
         elif previous_term is not None and previous_term != known[1]:
-            detail = f"{group}: before entry {index} of term {item.term} stand different ones"
+            detail = f"{group}: different entries precede entry {index} of term {item.term}"
             self._fail("R2 log matching", detail, node)
 
     def applied(self, group: str, node: str, index: int, item: LogEntry) -> bool:

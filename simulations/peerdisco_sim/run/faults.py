@@ -346,7 +346,7 @@ FAULTS: Mapping[str, FaultKind] = {
         "power cut: silence, torn writes", _cut_power, {"back_s": 3.0}, keeps=True
     ),
     "crash_at_step": FaultKind(
-        "the end at the n-th step of the disk",
+        "a crash at the n-th disk step",
         _crash_at_step,
         {"steps": 10, "power": True, "back_s": 2.0},
     ),
@@ -359,7 +359,7 @@ FAULTS: Mapping[str, FaultKind] = {
         keeps=True,
         lasting={"step_s": 0.0005},
     ),
-    "clock_jump": FaultKind("the calendar jumps", _jump_clock, {"by_s": 3600.0}),
+    "clock_jump": FaultKind("the wall clock jumps", _jump_clock, {"by_s": 3600.0}),
     "join": FaultKind("a new machine joins", _join, needs_target=False),
     "partition": FaultKind(
         "two sides, both ways", _partition, {"for_s": 5.0, "clients": False}, keeps=True
@@ -369,7 +369,9 @@ FAULTS: Mapping[str, FaultKind] = {
     ),
     "cut_link": FaultKind("one pair cannot talk", _cut_link, {"for_s": 5.0}),
     "clog": FaultKind("traffic is held back, then bursts", _clog, {"for_s": 2.0}),
-    "swizzle": FaultKind("cut off one by one, let back in another order", _swizzle, {"for_s": 9.0}),
+    "swizzle": FaultKind(
+        "cut off one by one, reconnected in another order", _swizzle, {"for_s": 9.0}
+    ),
     "degrade": FaultKind(
         "the whole network is bad",
         _degrade,
@@ -406,7 +408,7 @@ FAULTS: Mapping[str, FaultKind] = {
     ),
     "disk_full": FaultKind("ENOSPC", _fill_disk, {"for_s": 5.0, "free_share": 0.0}, keeps=True),
     "disk_low": FaultKind(
-        "little room: no new copies, below 0.02 no puts either",
+        "little free space: no new copies; below 0.02, no puts either",
         _fill_disk,
         {"for_s": 10.0, "free_share": 0.05},
         keeps=True,
@@ -426,7 +428,7 @@ FAULTS: Mapping[str, FaultKind] = {
         "workers hang", _worker_hang, {"for_s": 4.0, "chance": 0.1}, keeps=True
     ),
     "worker_leak": FaultKind(
-        "workers lose memory until the kernel kills them",
+        "workers leak memory until the kernel kills them",
         _worker_leak,
         {"for_s": 6.0, "responses": 8},
         keeps=True,

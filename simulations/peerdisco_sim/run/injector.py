@@ -204,7 +204,7 @@ class Injector:
         node.cut_power()
         node.devices.clear()
         self.hold(name, -1.0)
-        detail = "machine lost for good" if permanently else "machine lost, to be replaced"
+        detail = "machine lost permanently" if permanently else "machine lost, to be replaced"
         self.arena.recorder.note("fault", detail, name, kind="disk_loss", nodes=name)
 
     def add_node(self) -> None:
@@ -287,7 +287,7 @@ class Injector:
             kind.inflict(self, [name], {**kind.params, **kept[-1].params, **kind.lasting})
         else:
             word = draws.choice(("kill", "power_cut", "partition", "one_way"))
-            detail = f"{word} for good"
+            detail = f"{word} permanently"
             params = {**FAULTS[word].params, "back_s": -1.0, "clients": True}
             FAULTS[word].inflict(self, [name], params)
         self.arena.recorder.note("fault", detail, name, kind="permanent", nodes=name)

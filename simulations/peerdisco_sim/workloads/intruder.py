@@ -98,7 +98,7 @@ class IntruderWork(Work):
                 url, data=draws.randbytes(draws.randrange(200)), headers=headers, timeout=timeout
             ) as response:
                 if response.status < 400 or response.status >= 500:
-                    self.wrong("M7 intruder answered", f"{url}: {response.status}", name)
+                    self.wrong("M7 intruder not refused", f"{url}: {response.status}", name)
         except (OSError, aiohttp.ClientError):
             pass
 

@@ -126,7 +126,7 @@ class JobRunner:
                 self._work.wrong("J1 wrong name", f"{response.name} for {alias}")
             self.taken.append(alias)
             return alias
-        self._work.wrong("J5 job never taken", f"{name} was given up {NAMES_MAX} times")
+        self._work.wrong("J5 job never accepted", f"{name} was given up {NAMES_MAX} times")
         return ""
 
     async def wait(self, name: str) -> JobView | None:
@@ -239,7 +239,7 @@ class JobRunner:
                     self._work.wrong("J1 result not there", f"{job}: {url}: {error}")
                     return None
                 if self._work.now > end:
-                    rule = "J1 output not made again" if is_kept else "J1 result unreadable"
+                    rule = "J1 output not recomputed" if is_kept else "J1 result unreadable"
                     self._work.wrong(rule, f"{job}: {url}: {error}")
                     return None
             self._client.avoid()
@@ -308,7 +308,7 @@ class JobRunner:
             pass  # its input was another job's temporary results
         elif not is_excused(error, self._work.arena.recorder.events, began):
             detail = f"{view.name}: {error.kind}: {error.message}"
-            self._work.wrong("J3 died innocently", detail)
+            self._work.wrong("J3 failed without a fault", detail)
 
 
 def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]) -> bytes:

@@ -106,4 +106,4 @@ class Work:
 
     def timed_out(self, what: str, error: ClientError) -> None:
         """Report that the healed core did not respond in time."""
-        self.wrong("L1 no answer from a healed core", f"{what}: {error}")
+        self.wrong("L1 no response from a healed core", f"{what}: {error}")

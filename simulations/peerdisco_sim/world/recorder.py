@@ -51,7 +51,7 @@ class Recorder:
         """Record one event now, unless the run is over."""
         if self.closed:
             return
-        assert len(self.events) < EVENTS_MAX, "a recorder is full; something repeats for ever"
+        assert len(self.events) < EVENTS_MAX, "a recorder is full; something repeats forever"
         event = TimedEvent(self._now(), node, kind, detail, data)
         self.events.append(event)
         for subscriber in self._subscribers:
