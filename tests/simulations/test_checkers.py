@@ -28,7 +28,9 @@ from peerdisco.execution.runner import Runner
 from peerdisco.node import Node
 from peerdisco.worker.tasks import Task
 from peerdisco_common.codec import decode, encode
-from peerdisco_dht import StorageError
+from peerdisco_dht import Durability, StorageError
+from peerdisco_dht.blobs import blob_store
+from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.blobs.putting import BlobInfo, Putter
 from peerdisco_dht.blobs.reading import BlobReader
 from peerdisco_dht.capacity.space import SpaceState
@@ -40,15 +42,18 @@ from peerdisco_gossip.messages import Alive
 from peerdisco_sim.campaign import execute as executing
 from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.checkers import CHECKERS, membership, progress
+from peerdisco_sim.checkers.blobs import BlobChecker
 from peerdisco_sim.checkers.crash_points import sweep
 from peerdisco_sim.checkers.raft import _state as state_of
 from peerdisco_sim.run import daemon
-from peerdisco_sim.run.arena import Phase
+from peerdisco_sim.run.arena import Arena, Phase
 from peerdisco_sim.run.schedule import Fault, Schedule, Value, WorkloadSpec
+from peerdisco_sim.run.stored import has_intact, lacks_claim
 from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_sim.world.disk import DiskFaults
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.processes import SimProcess
+from peerdisco_sim.world.world import World
 from peerdisco_webui.rest.errors import StorageFull
 from peerdisco_webui.rest.jobs import JobState, JobView
 
@@ -452,3 +457,55 @@ def test_a_snapshot_by_an_older_version_has_the_same_state():
     )
     assert state_of("job/a", same) == state_of("job/a", also)
     assert state_of("job/a", same) != state_of("job/a", other)
+
+
+def drop_after_two_puts(*, n3_misses_second_put):
+    """Two owners put equal bytes, and the first deletes them. Returns the violated rules."""
+    with World(7) as world:
+        arena, checker = Arena(world, Schedule(nodes=3)), BlobChecker()
+        checker.begin(arena)
+
+        def until(holds):
+            while not holds() and not world.failures:
+                assert world.now < 120.0
+                world.run_for(0.01)
+
+        def call(name, method, *args, **kwargs):
+            coroutine = getattr(arena.node(name).storage.blobs, method)(*args, **kwargs)
+            task = arena.cluster.node(name).spawn(coroutine)
+            until(task.done)
+            return None if world.failures else task.result()
+
+        arena.core = ("n1", "n2", "n3")
+        for name in arena.core:
+            arena.add_node(name)
+        until(lambda: [len(arena.node(n).storage.layout.nodes) for n in arena.up] == [3, 3, 3])
+        blob = call("n1", "put_bytes", b"equal", owner="first", durability=Durability.ALL).id
+        if n3_misses_second_put:
+            arena.cluster.kill("n3")
+            call("n1", "put_bytes", b"equal", owner="second")
+            arena.boot("n3")
+            until(lambda: arena.node("n3"))
+            assert lacks_claim(arena.cluster.node("n3"), blob, "second")
+        else:
+            call("n1", "put_bytes", b"equal", owner="second", durability=Durability.ALL)
+        call("n3", "delete", blob, owner="first")
+        if n3_misses_second_put:
+            assert world.failures or not has_intact(arena.cluster.node("n3"), blob)
+            until(lambda: has_intact(arena.cluster.node("n3"), blob))
+        return {failure.name for failure in world.failures}
+
+
+def test_a_replica_that_missed_the_put_of_a_second_owner_may_drop_its_copy():
+    """The other replicas keep theirs, and repair restores it."""
+    assert set() == drop_after_two_puts(n3_misses_second_put=True)
+
+
+def test_a_replica_that_drops_the_copy_of_an_owner_that_it_knows_is_a_violation(monkeypatch):
+    monkeypatch.setattr(blob_store, "release", lambda pins, _: Pins((), pins.live))
+    assert {"B6 needed blob dropped"} == drop_after_two_puts(n3_misses_second_put=False)
+
+
+def test_replicas_that_all_forget_a_second_owner_are_a_violation(monkeypatch):
+    monkeypatch.setattr(blob_store, "merge", lambda ours, theirs: ours if ours.live else theirs)
+    assert {"B6 needed blob dropped"} == drop_after_two_puts(n3_misses_second_put=False)

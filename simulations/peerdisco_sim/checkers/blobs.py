@@ -31,6 +31,7 @@ from peerdisco_sim.run.stored import (
     has_intact,
     is_in_trash,
     newest_generation,
+    owners_of,
 )
 from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.recorder import TimedEvent
@@ -207,7 +208,10 @@ class BlobChecker:
         row = node.storage._blob_store.row(blob)
         is_replica = node.identity.node_id in node.storage.blobs.replica_set(blob)
         if row is not None and row.role is Role.REPLICA and is_replica:
-            self.rules.dropped(name, blob)
+            known = [owner_of(pin) for pin in row.pins.live]
+            machines = map(self._arena.cluster.node, self._holders(blob))
+            owners = (owner for machine in machines for owner in owners_of(machine, blob))
+            self.rules.dropped(name, blob, [owner for owner in owners if owner not in known])
 
     def _newest_generation(self) -> int:
         """The newest collection started on any node: only later ones must see new references."""

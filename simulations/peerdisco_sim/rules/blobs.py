@@ -73,12 +73,16 @@ class BlobRules:
         """The schedule destroys the last copy: the blob may be gone until it is put again."""
         self.acknowledged.pop(blob, None)
 
-    def must_live(self, blob: str) -> bool:
+    def must_live(self, blob: str, ignoring: Collection[str] = ()) -> bool:
         """Whether an owner with an acknowledged put has not deleted it.
 
         A blob without a job must be named before its lease expires.
         """
-        owners = [o for o in self.acknowledged.get(blob, {}) if (blob, o) not in self._released]
+        owners = [
+            owner
+            for owner in self.acknowledged.get(blob, {})
+            if (blob, owner) not in self._released and owner not in ignoring
+        ]
         if any(owner not in NO_JOBS for owner in owners):
             return True
         is_leased = self._now() < self._begun.get(blob, 0.0) + self._lease_s
@@ -88,9 +92,13 @@ class BlobRules:
         """Shorten the lease: a clock jump in either direction can end one early by that amount."""
         self._lease_s -= abs(by_s)
 
-    def dropped(self, node: str, blob: str) -> None:
-        """A blob store deletes its copy since no pin is left (B6)."""
-        if self.must_live(blob):
+    def dropped(self, node: str, blob: str, missed: Collection[str] = ()) -> None:
+        """A blob store deletes its copy since no pin is left (B6).
+
+        A put needs only a quorum, so this replica may have `missed` those of other owners of equal
+        bytes. Their pins hold copies elsewhere, from which repair must restore this one (B1).
+        """
+        if self.must_live(blob, ignoring=missed):
             self._fail("B6 needed blob dropped", f"{blob[:15]} still has an owner", node)
 
     def named(self, tag: str, blobs: Sequence[str], generation: int) -> None:

@@ -72,12 +72,18 @@ def is_cache(machine: SimNode, blob: str) -> bool:
     return row is not None and row.role is Role.CACHE
 
 
+def owners_of(machine: SimNode, blob: str) -> list[str]:
+    """The owners whose pins hold the machine's copy."""
+    row = _row(machine, blob)
+    return [] if row is None else [owner_of(pin) for pin in row.pins.live]
+
+
 def lacks_claim(machine: SimNode, blob: str, owner: str) -> bool:
     """Whether the machine is a replica of the blob that does not know of this owner."""
     row = _row(machine, blob)
     if row is None or row.role is not Role.REPLICA:
         return False
-    return owner not in map(owner_of, row.pins.live)
+    return owner not in owners_of(machine, blob)
 
 
 def _row(machine: SimNode, blob: str) -> BlobRow | None:
