@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from peerdisco_common.backoff import Backoff
 from peerdisco_election import quorum
 from peerdisco_election.messages import (
     Append,
@@ -53,12 +54,13 @@ class Candidate:
         self._own_vote = 0
         self._attempt = attempt
         self._give_up_at = now + self._vote_timeout()
-        self._pause = core.config.resend_interval
+        pause = core.config.resend_interval
         if cause in URGENT_CAUSES:
             # Voters protect the leader until they have a failure hint themselves, which is soon.
-            self._pause = min(self._pause, core.config.evidence_delay_max / 4)
-        self._pause = min(self._pause * 2.0 ** min(attempt, 10), core.config.election_timeout)
-        self._ask_again_at = now + self._pause
+            pause = min(pause, core.config.evidence_delay_max / 4)
+        pause = min(pause * 2.0 ** min(attempt, 10), core.config.election_timeout)
+        self._resends = Backoff(pause, core.config.election_timeout)
+        self._ask_again_at = now + self._resends.next()
         # Then no other member can know of a vote that is lost in a crash, and one commit is saved.
         self._first_and_alone = core.is_alone and core.log.last == 0 and core.term <= 1
         self.name = Role.PRE_CANDIDATE if pre else Role.CANDIDATE
@@ -85,8 +87,7 @@ class Candidate:
             cause = self._cause if self._cause in URGENT_CAUSES else Cause.TIMEOUT
             self._core.stand(cause, now, attempt=self._attempt + 1)
         elif now >= self._ask_again_at:
-            self._pause = min(2 * self._pause, self._core.config.election_timeout)
-            self._ask_again_at = now + self._pause
+            self._ask_again_at = now + self._resends.next()
             self._ask()
 
     def persisted(self, number: int, now: float) -> None:

@@ -12,13 +12,13 @@ with the cluster's key can do.
 from __future__ import annotations
 
 import struct
-from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import Final
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_gossip.keys import (
     SALT_BYTES,
     GossipKey,
@@ -94,7 +94,7 @@ class Seal:
         self._salt = salt
         self._counter = 0
         self._mine: tuple[GossipKey, AESGCM] | None = None
-        self._senders: OrderedDict[bytes, _SenderState] = OrderedDict()
+        self._senders: BoundedDict[bytes, _SenderState] = BoundedDict(SENDERS_MAX)
         self.stats: dict[str, int] = {"malformed": 0, "forged": 0, "replayed": 0, "opened": 0}
 
     def seal(self, payload: bytes) -> bytes:
@@ -133,14 +133,11 @@ class Seal:
 
     def _remember(self, boot: bytes, key: GossipKey, cipher: AESGCM) -> _SenderState:
         """The state of a sender that has just authenticated a packet with this key."""
-        known = self._senders.get(boot)
+        known = self._senders.use(boot)
         if known is None:
             known = self._senders[boot] = _SenderState(key, cipher)
-            if len(self._senders) > SENDERS_MAX:
-                self._senders.popitem(last=False)
         else:
             known.key, known.cipher = key, cipher
-            self._senders.move_to_end(boot)
         return known
 
     def _refuse(self, reason: str) -> tuple[str, bytes] | None:

@@ -12,9 +12,10 @@ its put, and is skipped here.
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.acknowledgement import QUORUM_COPIES
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.identity import check_id, partition_of_blob
@@ -29,7 +30,6 @@ from peerdisco_dht.ports import NodeId
 from peerdisco_dht.site import Site
 
 PIN = Method("dht/blob/pin", PinRequest, StoredItems)
-URL = "blob:"
 EPOCH_CHANGES_MAX = 4
 """Maximum number of layout changes during one pinning."""
 RECENT_MAX = 50_000
@@ -60,22 +60,19 @@ class Pinner:
         self._repair = repair
         self._blob_store = blob_store
         self._verifier = verifier
-        self._recent: OrderedDict[tuple[str, str], float] = OrderedDict()
+        self._recent: BoundedDict[tuple[str, str], float] = BoundedDict(RECENT_MAX)
         site.epochs.serve(PIN, self._serve)
 
     def note_put(self, blob: str, owner: str, began: float) -> None:
         """Record an acknowledged put that started at `began`: its blob needs no further pin."""
-        self._recent[blob, owner] = began
-        self._recent.move_to_end((blob, owner))
-        if len(self._recent) > RECENT_MAX:
-            self._recent.popitem(last=False)
+        self._recent.put((blob, owner), began)
 
     async def pin_urls(
         self, entries: Sequence[Sequence[str]], owner: str, *, missing_ok: bool = False
     ) -> None:
         """Pin every blob among the URLs of entries; raises as `pin`, and BadName."""
-        blobs = [url for entry in entries for url in entry if url.startswith(URL)]
-        await self.pin([url.removeprefix(URL) for url in blobs], owner, missing_ok=missing_ok)
+        blobs = [blob_id(url) for entry in entries for url in entry if url.startswith(BLOB)]
+        await self.pin(blobs, owner, missing_ok=missing_ok)
 
     async def pin(self, blobs: Sequence[str], owner: str, *, missing_ok: bool = False) -> None:
         """Return when enough copies of each blob are safe from the garbage collection.

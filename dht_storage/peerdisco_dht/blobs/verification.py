@@ -14,6 +14,7 @@ import asyncio
 import math
 from collections import Counter
 
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy, KeyedLocks
 from peerdisco_dht.blobs.messages import Role
 from peerdisco_dht.pacing import Throttle
@@ -42,7 +43,7 @@ class Verifier:
         self._locks = KeyedLocks()
         self._promotions = asyncio.Semaphore(PROMOTIONS_MAX)
         self._departures = asyncio.Semaphore(DEPARTURES_MAX)
-        self._read_at: dict[str, float] = {}
+        self._read_at: BoundedDict[str, float] = BoundedDict(TRUSTED_MAX)
         self._hurried: Counter[str] = Counter()
         """Blobs that a foreground caller waits for, also while they are read in the background."""
 
@@ -72,8 +73,6 @@ class Verifier:
             if not await self._read(blob, throttle):
                 return False
             self._read_at[blob] = now
-            if len(self._read_at) > TRUSTED_MAX:
-                del self._read_at[next(iter(self._read_at))]
             return True
 
     async def may_count(self, blob: str, *, within_s: float = 0.0) -> bool:

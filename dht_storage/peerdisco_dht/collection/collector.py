@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
+from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.calls import NOTHING, A, Method, Nothing, Q
 from peerdisco_dht.collection.marker import MARK
@@ -83,7 +84,7 @@ class Collector:
         """Start a collection whenever one is due and this node is the first, until cancelled."""
         interval_s = self._site.config.collection_interval_s
         usual_s = min(DUE_CHECK_MAX_S, interval_s / DUE_CHECKS_PER_INTERVAL)
-        retry_s = first_retry_s = min(RETRY_S_MIN, usual_s)
+        retries = Backoff(min(RETRY_S_MIN, usual_s), interval_s)
         pause_s = usual_s
         while True:
             await asyncio.sleep(pause_s)
@@ -93,9 +94,9 @@ class Collector:
                     if not await self._due():
                         continue
                     if (await self.collect()).failed:
-                        pause_s, retry_s = retry_s, min(2 * retry_s, interval_s)
+                        pause_s = retries.next()
                     else:
-                        retry_s = first_retry_s
+                        retries.reset()
                 except (Unavailable, Conflict) as error:
                     logger.info(f"event=collection_delayed {error=}")
 

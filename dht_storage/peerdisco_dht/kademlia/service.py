@@ -15,6 +15,8 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from peerdisco_common.backoff import Backoff
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.kademlia.crawl import Crawl, Query
@@ -85,7 +87,7 @@ class Kademlia:
         self._layouts = layouts
         self._rng = rng
         self._table = RoutingTable(self._me)
-        self._waiting: dict[int, asyncio.Queue[_Response]] = {}
+        self._waiting: BoundedDict[int, asyncio.Queue[_Response]] = BoundedDict(WAITING_MAX)
         self._pings: asyncio.Queue[Contact] = asyncio.Queue(PINGS_MAX)
         self.malformed = 0
         datagrams.subscribe(CHANNEL, self._receive)
@@ -105,7 +107,7 @@ class Kademlia:
         crawl = Crawl(self._me, key, self._seeds(key))
         responses: asyncio.Queue[_Response] = asyncio.Queue()
         request = self._number()
-        self._expect_response(request, responses)
+        self._waiting[request] = responses
         try:
             async with asyncio.timeout(LOOKUP_S_MAX):
                 await self._drive(crawl, request, responses)
@@ -154,7 +156,7 @@ class Kademlia:
     async def _ask_replicas(self, contact: Contact, key: bytes) -> Replicas | None:
         responses: asyncio.Queue[_Response] = asyncio.Queue()
         request = self._number()
-        self._expect_response(request, responses)
+        self._waiting[request] = responses
         try:
             for _ in range(2):
                 self._send((contact.host, contact.port), encode(FindReplicas(request, key)))
@@ -217,11 +219,6 @@ class Kademlia:
         if responses is not None:
             responses.put_nowait((sender, message))
 
-    def _expect_response(self, request: int, responses: asyncio.Queue[_Response]) -> None:
-        if len(self._waiting) >= WAITING_MAX:
-            del self._waiting[next(iter(self._waiting))]
-        self._waiting[request] = responses
-
     def _send(self, address: Address, data: bytes) -> None:
         if not self._datagrams.send(address, CHANNEL, data):
             logger.debug(f"event=datagram_dropped to={address}")
@@ -235,7 +232,7 @@ class Kademlia:
             contact = await self._pings.get()
             responses: asyncio.Queue[_Response] = asyncio.Queue()
             request = self._number()
-            self._expect_response(request, responses)
+            self._waiting[request] = responses
             self._send((contact.host, contact.port), encode(Ping(request)))
             try:
                 async with asyncio.timeout(PING_TIMEOUT_S):
@@ -251,7 +248,7 @@ class Kademlia:
         With fewer members than fit into a bucket no lookup is needed: the neighbours are all of
         them.
         """
-        pause = REFRESH_FIRST_S
+        backoff = Backoff(REFRESH_FIRST_S, REFRESH_S)
         while True:
             members = self._member_contacts()
             for contact in members:
@@ -259,9 +256,9 @@ class Kademlia:
                     self.introduce((contact.host, contact.port))
             if not 0 < len(members) < BUCKET_SIZE:
                 await self._refresh()
-            await asyncio.sleep(self._rng.uniform(0.5, 1.0) * pause)
+            await asyncio.sleep(self._rng.uniform(0.5, 1.0) * backoff.pause_s)
             if len(self._table):
-                pause = min(2 * pause, REFRESH_S)
+                backoff.next()
 
     async def _refresh(self) -> None:
         """Look up our own key, and one in each bucket unless the neighbours are all nodes."""

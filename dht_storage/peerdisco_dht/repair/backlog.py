@@ -8,11 +8,10 @@ repeated only after a pause.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections import OrderedDict
-from typing import TypeVar
 
 from msgspec import Struct
 
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import Message
 from peerdisco_dht.ports import NodeId
 
@@ -23,7 +22,6 @@ BACKOFF_S_MIN, BACKOFF_S_MAX = 0.5, 30.0
 REMEMBERED_MAX = 10_000
 """Deliveries, and failures, that are remembered; forgetting one costs a message, or a copy."""
 
-T = TypeVar("T")
 _Copy = tuple[str, NodeId]
 
 
@@ -92,8 +90,8 @@ class Backlog:
         self._waiting: list[Transfer] = []
         """The most urgent first."""
         self._known: dict[_Copy, Transfer] = {}
-        self._delivered: OrderedDict[_Copy, float] = OrderedDict()
-        self._failed: OrderedDict[_Copy, tuple[float, float]] = OrderedDict()
+        self._delivered: BoundedDict[_Copy, float] = BoundedDict(REMEMBERED_MAX)
+        self._failed: BoundedDict[_Copy, tuple[float, float]] = BoundedDict(REMEMBERED_MAX)
         """The pause after the last failure of each, and when it ends."""
         self._nodes: dict[str, int] = {}
         self._bytes_left = 0
@@ -154,10 +152,10 @@ class Backlog:
         if failed:
             before_s, _ = self._failed.pop(key, (0.0, 0.0))
             pause_s = min(BACKOFF_S_MAX, max(BACKOFF_S_MIN, 2 * before_s))
-            _remember(self._failed, key, (pause_s, now + pause_s))
+            self._failed.put(key, (pause_s, now + pause_s))
         if sent:
             self._failed.pop(key, None)
-            _remember(self._delivered, key, now)
+            self._delivered.put(key, now)
             self._blobs_sent += 1
             self._bytes_sent += transfer.size
 
@@ -194,10 +192,3 @@ class Backlog:
         if not self._nodes[transfer.blob]:
             del self._nodes[transfer.blob]
         self._bytes_left -= transfer.size
-
-
-def _remember(memory: OrderedDict[_Copy, T], key: _Copy, value: T) -> None:
-    memory[key] = value
-    memory.move_to_end(key)
-    if len(memory) > REMEMBERED_MAX:
-        memory.popitem(last=False)

@@ -30,6 +30,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from msgspec.structs import replace
 
 from peerdisco_common.background import set_within
+from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.blobs.acknowledgement import rank
 from peerdisco_dht.blobs.blob_store import BlobStore
@@ -174,7 +175,8 @@ class Repair:
     async def _check_reported(self) -> None:
         """Check single blobs, with backoff while their replicas do not respond."""
         retry_s = self._site.config.retry_s
-        pause_s = retry_s
+        longest_s = self._site.config.repair_interval_s
+        backoff = Backoff(min(2 * retry_s, longest_s), longest_s)
         while True:
             self._news.clear()
             urgent, self._urgent = list(self._urgent), {}
@@ -185,13 +187,11 @@ class Repair:
                 ]
                 await self._check(rows)
             if not self._urgent:
-                pause_s = retry_s
+                backoff.reset()
                 self._unsettled.clear()
                 await self._unsettled.wait()
-            else:
-                pause_s = min(2 * pause_s, self._site.config.repair_interval_s)
-                if await self._wait_for_news(pause_s):
-                    pause_s = retry_s
+            elif await self._wait_for_news(backoff.next()):
+                backoff.reset()
             await asyncio.sleep(retry_s)
 
     async def _wait_for_news(self, seconds: float) -> bool:

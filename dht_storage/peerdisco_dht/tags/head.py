@@ -21,6 +21,7 @@ from collections.abc import Sequence
 import msgspec
 
 from peerdisco_common.codec import BadMessage, Message, convert, decode, encode, load
+from peerdisco_common.urls import BLOB, DISCO, TAG
 from peerdisco_dht.blobs.replica_sets import USUAL, raised
 from peerdisco_dht.errors import BadName, Limit, Unavailable
 from peerdisco_dht.registers.messages import RegisterValue
@@ -44,7 +45,7 @@ DETAIL_CHARACTERS_MAX = 80
 GENERATIONS_APART_MAX = 8
 """Between two findings that a quarantine is over; dry runs and failed collections count too."""
 
-_DISCO_BLOB = re.compile(r"disco://[^/]+/ddfs/(?:(name=[^/]+)|[^/]+)/blob/[^/]+/([^/$]+)\$[^/$]*")
+_DISCO_BLOB = re.compile(DISCO + r"[^/]+/ddfs/(?:(name=[^/]+)|[^/]+)/blob/[^/]+/([^/$]+)\$[^/$]*")
 _NAME = re.compile(rf"[A-Za-z0-9_\-@:]{{1,{NAME_MAX}}}")
 
 Urls = tuple[str, ...]
@@ -478,7 +479,7 @@ def entry_name(entry: Urls) -> object:
         if blob is not None:
             return blob[1] or blob[2]
     first = entry[0] if entry else ""
-    return first if first.startswith(("blob:", "tag://")) else entry
+    return first if first.startswith((BLOB, TAG)) else entry
 
 
 def pack(urls: Sequence[Urls]) -> list[tuple[Urls, ...]]:

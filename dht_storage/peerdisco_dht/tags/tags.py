@@ -17,6 +17,7 @@ from typing import Protocol
 import msgspec
 
 from peerdisco_common.codec import decode, encode
+from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.identity import is_id
 from peerdisco_dht.blobs.replica_sets import USUAL, check_replicas, check_setting
 from peerdisco_dht.errors import (
@@ -81,8 +82,6 @@ from peerdisco_dht.tags.tokens import (
     reveal,
 )
 
-BLOB = "blob:"
-"""What URLs of blobs begin with."""
 TAG_OWNER = "@tags"
 """Whose pins hold what tags name; only the garbage collection releases them."""
 PREFIX = "t/"
@@ -528,7 +527,7 @@ class Tags:
 
 def ids_in(urls: Iterable[str]) -> list[str]:
     """Ids of the blobs among URLs."""
-    ids = (url[len(BLOB) :] for url in urls if url.startswith(BLOB))
+    ids = (blob_id(url) for url in urls if url.startswith(BLOB))
     return [blob for blob in ids if is_id(blob)]
 
 
