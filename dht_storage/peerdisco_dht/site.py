@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import count
 
 from peerdisco_common.codec import BadMessage
-from peerdisco_dht.background import Background
 from peerdisco_dht.calls import A, Method, Q, pack, unpack
 from peerdisco_dht.config import StorageConfig
+from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.layout.cache import LayoutCache
 from peerdisco_dht.layout.epochs import EpochRpc
 from peerdisco_dht.ports import Disk, Members, NodeId, Rpc, Store
 
 logger = logging.getLogger(__name__)
+
+TASKS_MAX = 20_000
+"""Maximum number of background tasks; further work is refused."""
 
 
 @dataclass(frozen=True)
@@ -91,3 +95,59 @@ class Site:
     def unique(self) -> str:
         """A name that was never used before, of letters, digits and a hyphen."""
         return self._names()
+
+
+class Background:
+    """Runs work that outlives the call that began it, as child tasks of `run`.
+
+    A put returns after two acknowledgements while the third copy is still being sent, and a quorum
+    round returns after a majority while the last acceptor still receives the value. The number of
+    such tasks is limited, and their expected failures are only logged.
+    """
+
+    def __init__(self) -> None:
+        self._group: asyncio.TaskGroup | None = None
+        self._running = 0
+        self.started = asyncio.Event()
+        """Set as soon as work can be started."""
+
+    async def run(self) -> None:
+        """Be the parent of all tasks until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            self._group = group
+            self.started.set()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                self._group = None
+
+    @property
+    def is_running(self) -> bool:
+        """Whether work can be started."""
+        return self._group is not None
+
+    def start(self, work: Coroutine[object, object, None]) -> asyncio.Task[None]:
+        """Run `work` in the background. Raises Unavailable when not running, or at the limit.
+
+        OSError and Unavailable end the task and are logged; any other exception is a bug, and stops
+        the storage.
+        """
+        if self._group is None or self._running >= TASKS_MAX:
+            work.close()
+            raise Unavailable(
+                "the storage is overloaded" if self.is_running else "the storage is not running"
+            )
+        self._running += 1
+        task = self._group.create_task(self._guarded(work))
+        task.add_done_callback(lambda _: self._ended(work))
+        return task
+
+    def _ended(self, work: Coroutine[object, object, None]) -> None:
+        self._running -= 1
+        work.close()  # It never started if its task was cancelled before the first step.
+
+    async def _guarded(self, work: Coroutine[object, object, None]) -> None:
+        try:
+            await work
+        except (OSError, Unavailable) as error:
+            logger.debug(f"event=background_failed error={error!r}")

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from peerdisco_dht import Unavailable
-from peerdisco_dht.background import Background
 from peerdisco_dht.registers.messages import Operation
 from peerdisco_dht.registers.plain import PlainKind
 from peerdisco_dht.registers.proposer import Proposer
+from peerdisco_dht.site import Background
 from tests.dht_storage.conftest import in_cluster
 
 

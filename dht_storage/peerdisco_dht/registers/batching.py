@@ -13,11 +13,11 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Generic, TypeVar
 
 from peerdisco_common.codec import BadMessage
-from peerdisco_dht.background import Background
 from peerdisco_dht.calls import complete
 from peerdisco_dht.errors import Unavailable
 from peerdisco_dht.layout.epochs import StaleEpoch
 from peerdisco_dht.ports import NodeId
+from peerdisco_dht.site import Background
 
 Q = TypeVar("Q")
 A = TypeVar("A")
