@@ -71,7 +71,7 @@ class Inventory:
         holding = self.holdings.get(node)
         if holding is None:
             return (
-                "does not respond, so its data is unknown. If it is gone for good, use "
+                "does not respond, so its data is unknown. If it is permanently lost, use "
                 "`--force`: its copies are then restored from other nodes"
             )
         draining = entry is not None and entry.state is not NodeState.UP

@@ -165,7 +165,7 @@ def _judge(opened: DecodedValue, operation: Operation, kind: Kind) -> Decision:
         return Refuse(str(error))
     if operation.session and not isinstance(decision, Refuse) and decision.output:
         # Outputs may be long, and are not kept for a retry.
-        return Refuse("an operation with an answer must not have a session", permanent=True)
+        return Refuse("an operation with an output must not have a session", permanent=True)
     return decision
 
 
