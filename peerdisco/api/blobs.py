@@ -19,10 +19,10 @@ from aiohttp import hdrs, web
 
 from peerdisco.api.failures import translated
 from peerdisco.api.uploads import Uploads
-from peerdisco.dataflow.texts.compression import HEAD_BYTES, is_compressed
+from peerdisco.dataflow.texts.compression import is_compressed
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
-from peerdisco.dataflow.texts.streams import blocks_of_lines
+from peerdisco.dataflow.texts.streams import HEAD_BYTES, blocks_of_lines
 from peerdisco_dht import TAG_OWNER, Durability, Storage
 from peerdisco_webui.http.conditions import byte_range, check_match, not_modified, range_holds
 from peerdisco_webui.http.routes import Route

@@ -233,16 +233,12 @@ def cat(
 
 def _text(file: BinaryIO, *, is_file: bool) -> tuple[BinaryIO, bool]:
     """What `cat` shows of a blob, and whether that is the text in a chunk."""
-    from peerdisco.dataflow.texts.lines import is_lines
-    from peerdisco.dataflow.texts.streams import rewound
-    from peerdisco.dataflow.texts.texts import HEAD_BYTES, is_records, text_in
+    from peerdisco.dataflow.formats import ReadOptions, identify
 
     if is_file:
         return file, False
-    head = file.read(HEAD_BYTES)
-    whole = rewound(head, file)
-    is_chunk = is_lines(head) or is_records(head)
-    return (text_in(whole), True) if is_chunk else (whole, False)
+    form, file = identify(file)
+    return (form.text(file, ReadOptions()), True) if form.is_chunk else (file, False)
 
 
 @click.command()

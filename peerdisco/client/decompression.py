@@ -14,22 +14,15 @@ from typing import BinaryIO
 
 from peerdisco.client.errors import BadInput
 from peerdisco.dataflow.errors import UnreadableKind
+from peerdisco.dataflow.formats import FileFormat, detect
 from peerdisco.dataflow.texts import compression
-from peerdisco.dataflow.texts.streams import rewound
-from peerdisco.dataflow.texts.texts import HEAD_BYTES, is_records
+from peerdisco.dataflow.texts.streams import HEAD_BYTES, peek
 
 
-def is_compressed(path: Path) -> bool:
-    """Whether a file begins like a compressed one."""
+def format_of(path: Path) -> FileFormat:
+    """The format of a local file."""
     with path.open("rb") as file:
-        return compression.is_compressed(file.read(compression.HEAD_BYTES), path.name)
-
-
-def is_plain_text(path: Path) -> bool:
-    """Whether what is in a file stands there as it is: neither compressed nor as records."""
-    with path.open("rb") as file:
-        head = file.read(HEAD_BYTES)
-    return not compression.is_compressed(head, path.name) and not is_records(head)
+        return detect(file.read(HEAD_BYTES), path.name)
 
 
 @contextmanager
@@ -39,9 +32,8 @@ def decompressed(file: BinaryIO, name: str, *, archives: bool = False) -> Iterat
     Damage found inside the block raises BadInput, as does a file of a kind that is not read; with
     `archives` that one is handed over as it is.
     """
-    head = file.read(compression.HEAD_BYTES)
+    head, whole = peek(file)
     with ExitStack() as spool:
-        whole = rewound(head, file)
         if compression.is_zip(head) and not whole.seekable():
             copy = spool.enter_context(tempfile.TemporaryFile(prefix="peerdisco-"))
             shutil.copyfileobj(whole, copy)

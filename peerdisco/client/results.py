@@ -91,20 +91,16 @@ def records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
     Placeholders stand for objects of classes that this program has not loaded.
     """
     from peerdisco.client.decompression import decompressed
-    from peerdisco.dataflow import read_records
-    from peerdisco.dataflow.texts.decoding import lines
-    from peerdisco.dataflow.texts.lines import is_lines
-    from peerdisco.dataflow.texts.streams import rewound
-    from peerdisco.dataflow.texts.texts import HEAD_BYTES, is_records
+    from peerdisco.dataflow.formats import PLAIN, ReadOptions, identify
 
     del size
-    head = file.read(HEAD_BYTES)
-    whole = rewound(head, cast("BinaryIO", file))
-    if is_lines(head) or is_records(head):
-        yield from read_records(whole, placeholders=True)
+    form, whole = identify(cast("BinaryIO", file))
+    options = ReadOptions(placeholders=True)
+    if form.is_chunk:
+        yield from form.records(whole, options)
         return
     with decompressed(whole, url) as text:
-        yield from lines(text)
+        yield from PLAIN.records(text, options)
 
 
 def _record_reader(*, trusted: bool) -> Reader:

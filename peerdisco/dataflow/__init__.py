@@ -8,7 +8,7 @@ from peerdisco.dataflow.batches import read_batches
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.keys import default_partition
-from peerdisco.dataflow.record_stream import MAGIC, Batch, RecordWriter, is_record_stream
+from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.records import chain_reader, read_records
 from peerdisco.dataflow.segments import Segment
 
@@ -18,8 +18,6 @@ __all__ = [
     "RecordWriter",
     "Batch",
     "read_batches",
-    "is_record_stream",
-    "MAGIC",
     "default_partition",
     "Segment",
     "Files",

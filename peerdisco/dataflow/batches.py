@@ -15,16 +15,14 @@ if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
 
 
-def read_batches(
-    file: BinaryIO, *, trusted: bool, placeholders: bool = False, head: bytes = b""
-) -> Iterator[Batch]:
+def read_batches(file: BinaryIO, *, trusted: bool, placeholders: bool = False) -> Iterator[Batch]:
     """The batches of a record stream; the rows of tables become pairs.
 
     With `trusted`, objects of any class are unpickled, as suits a worker that runs the user's code
     anyway; without it, only plain data is. Raises CorruptRecords and UnsafeRecord.
     """
     decode = batch_decoder(trusted=trusted, placeholders=placeholders)
-    for frame in read_frames(file, head):
+    for frame in read_frames(file):
         if frame.kind == TABLE:
             with arrow_needed():
                 from peerdisco.dataflow.columns.stored import decoded
@@ -35,14 +33,14 @@ def read_batches(
             yield decode(frame)
 
 
-def read_tables(file: BinaryIO, *, trusted: bool, head: bytes = b"") -> Iterator[Columns]:
+def read_tables(file: BinaryIO, *, trusted: bool) -> Iterator[Columns]:
     """The tables of a record stream; pairs become tables with the columns `key` and `value`."""
     with arrow_needed():
         from peerdisco.dataflow.columns.stored import decoded
     decode = batch_decoder(trusted=trusted)
     return (
         decoded(frame, trusted=trusted) if frame.kind == TABLE else table_of(decode(frame))
-        for frame in read_frames(file, head)
+        for frame in read_frames(file)
     )
 
 

@@ -95,15 +95,14 @@ def read_disco(
     *,
     trusted: bool,
     placeholders: bool = False,
-    head: bytes = b"",
     line: DecodeLine | None = None,
 ) -> Iterator[Any]:
-    """The records of all streams in a file, of which `head` (a few bytes) was read already.
+    """The records of all streams in a file.
 
     `line` makes the record of a line; the default is text. Raises CorruptRecords and UnsafeRecord.
     """
     line = line or line_decoder()
-    hunks = read_hunks(file, trusted=trusted, placeholders=placeholders, head=head, line=line)
+    hunks = read_hunks(file, trusted=trusted, placeholders=placeholders, line=line)
     return chain.from_iterable(hunks)
 
 
@@ -113,15 +112,13 @@ def read_hunks(
     trusted: bool,
     line: DecodeLine,
     placeholders: bool = False,
-    head: bytes = b"",
 ) -> Iterator[Iterator[Any]]:
     """As `read_disco`, but the records of each hunk apart."""
     position = 0
-    while head := head + file.read(_HEAD.size - len(head)):
+    while head := file.read(_HEAD.size):
         data, size = _read_hunk(file, head, position)
         position += size
         yield _records(data, line, trusted=trusted, placeholders=placeholders)
-        head = b""
 
 
 def _read_hunk(file: BinaryIO, head: bytes, position: int) -> tuple[bytes, int]:

@@ -160,9 +160,9 @@ class RecordWriter:
         self._file.close()
 
 
-def read_frames(file: BinaryIO, head: bytes = b"") -> Iterator[Frame]:
+def read_frames(file: BinaryIO) -> Iterator[Frame]:
     """What a record stream consists of, without its end mark. Raises CorruptRecords."""
-    if (magic := head or file.read(len(MAGIC))) not in (MAGIC, TABLES_MAGIC):
+    if (magic := file.read(len(MAGIC))) not in (MAGIC, TABLES_MAGIC):
         raise CorruptRecords(_explain_magic(magic))
     total = 0
     while (frame := _read_frame(file)).kind != _END:
@@ -177,11 +177,6 @@ def batch_decoder(*, trusted: bool, placeholders: bool = False) -> Callable[[Fra
     loads = loads_trusted if trusted else partial(loads_untrusted, placeholders=placeholders)
     decompressor = zstandard.ZstdDecompressor()
     return lambda frame: _columns(loads(_decompress(decompressor, frame.stored)), frame.records)
-
-
-def is_record_stream(head: bytes) -> bool:
-    """Whether a file that begins with these bytes (8 or more) is a record stream."""
-    return head.startswith((MAGIC, TABLES_MAGIC))
 
 
 def dumps_columns(batch: Batch) -> bytes:

@@ -1,55 +1,46 @@
-"""Reading records: what clients, map readers and reduce functions iterate over.
+"""Readers for results and chunks, as clients and map functions use them.
 
-Order between inputs means nothing. See `ordering.py` for sorted input.
+`formats.py` knows the formats; `ordering.py` sorts and groups records for a reduce.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain
 from typing import TYPE_CHECKING, Any, BinaryIO
 
-from peerdisco.dataflow.batches import read_batches, read_tables
-from peerdisco.dataflow.disco_stream import VERSION, read_disco
+from peerdisco.dataflow.batches import read_tables
+from peerdisco.dataflow.formats import TABLE_STREAM, ReadOptions, detect_chunk, identify
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
-from peerdisco.dataflow.record_stream import MAGIC, TABLES_MAGIC
-from peerdisco.dataflow.runs import expand
-from peerdisco.dataflow.texts import decoding, lines
-from peerdisco.dataflow.texts.streams import buffered
+from peerdisco.dataflow.texts.streams import HEAD_BYTES, prefixed
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
-
-DISCO = bytes((VERSION,))
 
 
 def read_records(
     file: BinaryIO, *, trusted: bool = False, placeholders: bool = False
 ) -> Iterator[Any]:
-    """The records of a file, in its order; what kind of file it is shows at its beginning.
+    """The records of a result or a chunk, in order; the format is detected from the first bytes.
 
-    A record stream, as jobs write it, has (key, value) pairs; a compressed text has its lines, as
-    text with their ends; a stream of Disco's whatever was put into it.
+    A job's result has (key, value) pairs, a text chunk has lines as `str` with their newlines, and
+    a stream in Disco's format has whatever was written to it.
 
-    Without `trusted` only what holds data is rebuilt, so that reading a result never runs code that
-    came with it. Raises CorruptRecords, also at the end of a file that was cut short, and
-    UnsafeRecord, unless portraits are to stand for other objects.
+    Without `trusted` only plain data is unpickled, so reading a result never runs code that came
+    with it. Other objects raise UnsafeRecord, or with `placeholders` are replaced by descriptions.
+    Raises CorruptRecords, also at the end of a truncated file.
     """
-    head = file.read(len(MAGIC))
-    if head.startswith(DISCO):  # as no other file of records
-        return read_disco(file, trusted=trusted, placeholders=placeholders, head=head)
-    if lines.MAGIC.startswith(head) and head:
-        return decoding.lines(buffered(lines.LinesStream(file, head)), stored=True)
-    batches = read_batches(file, trusted=trusted, placeholders=placeholders, head=head)
-    return chain.from_iterable(map(expand, batches))
+    head = file.read(HEAD_BYTES)
+    options = ReadOptions(trusted=trusted, placeholders=placeholders)
+    # The caller's file may claim to be seekable and not be, as a GzipFile over a socket does.
+    return detect_chunk(head).records(prefixed(head, file), options)
 
 
 @reads(ReaderKind.STORED)
 def chain_reader(
     fd: BinaryIO,
-    size: int = 0,  # noqa: ARG001 - a map_reader has these arguments
-    url: str = "",  # noqa: ARG001 - likewise
-    params: Any = None,  # noqa: ARG001 - likewise
+    size: int = 0,  # noqa: ARG001 - the signature of a reader
+    url: str = "",  # noqa: ARG001 - the signature of a reader
+    params: Any = None,  # noqa: ARG001 - the signature of a reader
 ) -> Iterator[Any]:
     """A `map_reader` for results of other jobs and for chunks: each entry is a record."""
     return read_records(fd, trusted=True)
@@ -58,5 +49,5 @@ def chain_reader(
 def result_tables(file: BinaryIO, size: int, url: str) -> Iterator[Columns | None]:
     """A reader for results: yields their tables, or a single None if they consist of pairs."""
     del size, url
-    head = file.read(len(TABLES_MAGIC))
-    return read_tables(file, trusted=False, head=head) if head == TABLES_MAGIC else iter([None])
+    form, file = identify(file)
+    return read_tables(file, trusted=False) if form is TABLE_STREAM else iter([None])

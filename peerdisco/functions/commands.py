@@ -14,14 +14,10 @@ from functools import partial
 from itertools import islice
 from typing import Any, BinaryIO
 
-from peerdisco.dataflow.disco_stream import is_disco_stream
 from peerdisco.dataflow.errors import BadRecord
-from peerdisco.dataflow.record_stream import is_record_stream
-from peerdisco.dataflow.records import read_records
+from peerdisco.dataflow.formats import ReadOptions, identify
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
-from peerdisco.dataflow.texts.streams import rewound
-from peerdisco.dataflow.texts.texts import HEAD_BYTES
 from peerdisco.functions.ready import nop_map
 from peerdisco.functions.task import Task
 from peerdisco.job_options import BYTES
@@ -108,10 +104,9 @@ def _text(file: BinaryIO, *, raw: bool) -> Iterator[bytes]:
     """The lines of an input in blocks: of a text as UTF-8 unless `raw`, or one for each record."""
     if isinstance(file, io.StringIO):  # a `raw://` input of a job that reads bytes
         file = io.BytesIO(file.getvalue().encode())
-    head = file.read(HEAD_BYTES)
-    file = rewound(head, file)
-    if is_record_stream(head) or is_disco_stream(head):
-        found = read_records(file, trusted=True)
+    form, file = identify(file)
+    if form.has_records:
+        found = form.records(file, ReadOptions(trusted=True))
         return _blocks(_line(one if _is_pair(one) else (one, None)) for one in found)
     blocks = iter(partial((file if raw else utf8(file)).read, BLOCK_BYTES), b"")
     return blocks if raw else _with_plain_ends(blocks)

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from peerdisco.dataflow.batches import read_tables
 from peerdisco.dataflow.errors import BadRow
+from peerdisco.dataflow.formats import RECORD_STREAM, TABLE_STREAM, detect
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
-from peerdisco.dataflow.record_stream import is_record_stream
+from peerdisco.dataflow.texts.streams import peek
 from peerdisco.functions.streams import utf8_lines
 
 if TYPE_CHECKING:
@@ -22,8 +23,6 @@ if TYPE_CHECKING:
 BATCH_ROWS = 1 << 16
 ARROW_FILE = b"ARROW1"
 """How an Arrow file begins, which can be read from any place; a stream cannot."""
-HEAD_BYTES = 8
-"""So much of a file tells what it is."""
 
 
 @reads(ReaderKind.LINES)
@@ -86,9 +85,8 @@ def arrow_reader(
     """
     from pyarrow import ipc
 
-    head = fd.read(HEAD_BYTES)
-    fd.seek(0)
-    if is_record_stream(head):
+    head, fd = peek(fd)
+    if detect(head) in (RECORD_STREAM, TABLE_STREAM):
         for columns in read_tables(fd, trusted=True):
             yield from columns.table.to_batches()
     elif head.startswith(ARROW_FILE):

@@ -8,7 +8,6 @@ are a chain.
 
 from __future__ import annotations
 
-import gzip
 import io
 import re
 from codecs import getincrementaldecoder
@@ -18,10 +17,10 @@ from typing import Any, BinaryIO
 
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.records import chain_reader
+from peerdisco.dataflow.texts.compression import gunzipped
 from peerdisco.dataflow.texts.decoding import MARKS, line_decoder, utf8
-from peerdisco.dataflow.texts.streams import joined, rewound
+from peerdisco.dataflow.texts.streams import joined
 
-GZIP = b"\x1f\x8b"
 BATCH_RECORDS = 2048
 
 
@@ -45,9 +44,7 @@ disco_input_stream = chain_reader
 def gzip_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Any:
     """The content of a gzip file. What is read as compressed already stays as it is."""
     del params
-    head = stream.read(len(GZIP))
-    file = rewound(head, stream)
-    return gzip.GzipFile(fileobj=file) if head == GZIP else file, size, url
+    return gunzipped(stream), size, url
 
 
 def gzip_line_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Iterator[str]:

@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing
 from functools import partial
 from itertools import chain, compress, islice, repeat
 from operator import length_hint
@@ -32,18 +32,21 @@ from typing import IO, TYPE_CHECKING, Any, BinaryIO
 
 from peerdisco.dataflow.batches import read_batches, read_tables, table_of
 from peerdisco.dataflow.collect import CHUNK_RECORDS, columns
-from peerdisco.dataflow.disco_stream import is_disco_stream, read_disco
-from peerdisco.dataflow.errors import BadRecord, CorruptRecords, UnreadableKind
+from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.formats import (
+    RECORD_STREAM,
+    TABLE_STREAM,
+    FileFormat,
+    ReadOptions,
+    identify,
+)
 from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
-from peerdisco.dataflow.record_stream import MAGIC, TABLES_MAGIC, Batch, is_record_stream
-from peerdisco.dataflow.runs import expand
-from peerdisco.dataflow.texts.compression import is_compressed, is_damage, opened, wants_compressed
+from peerdisco.dataflow.record_stream import Batch
+from peerdisco.dataflow.texts.compression import wants_compressed
 from peerdisco.dataflow.texts.csv_rows import header_of
-from peerdisco.dataflow.texts.decoding import line_decoder, lines, utf8
-from peerdisco.dataflow.texts.lines import decoded
-from peerdisco.dataflow.texts.streams import READ_BYTES, joined
-from peerdisco.dataflow.texts.texts import HEAD_BYTES
+from peerdisco.dataflow.texts.decoding import utf8
+from peerdisco.dataflow.texts.streams import READ_BYTES
 from peerdisco.disk_space import NO_SPACE
 from peerdisco.job_options import BYTES
 from peerdisco.util import call_reader
@@ -58,7 +61,7 @@ if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
 
 Reader = Callable[..., Any]
-Read = Callable[[LocalInput, BinaryIO], Iterator[Any]]
+Read = Callable[[LocalInput, FileFormat, BinaryIO], Iterator[Any]]
 Schemes = Mapping[str, Callable[[str], BinaryIO]]
 """For each scheme a function that gets a URL and returns an open binary file."""
 
@@ -118,7 +121,7 @@ class Entries:
         self.url = ""
         self.bytes_in = 0
         self.warnings: dict[str, None] = {}
-        self._heads: dict[bytes, None] = {}
+        self._shuffled: dict[FileFormat, None] = {}
         self._opening = self._opened(self._entries)
         self.stream = self._ticks.through(chain.from_iterable(self._opening))
 
@@ -170,82 +173,80 @@ class Entries:
             self.url = local.url
             with open_input(self._files, local, self._remote) as file:
                 self.bytes_in += _size(local, file)
-                yield read(local, file)
+                yield read(local, *identify(file, _name(local)))
         self.url = ""
 
-    def _batches(self, local: LocalInput, file: BinaryIO) -> Iterator[Batch]:
-        if self._has_records(local, file):
-            return read_batches(file, trusted=True, head=self._head_of(local, file))
-        chunks = iter(partial(_take, self._entries(local, file)), [])
+    def _batches(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Batch]:
+        if self._is_record_stream(local, form):
+            return read_batches(file, trusted=True)
+        chunks = iter(partial(_take, self._entries(local, form, file)), [])
         return (Batch(*columns(chunk), None) for chunk in chunks)
 
-    def _tables(self, local: LocalInput, file: BinaryIO) -> Iterator[Columns]:
-        if self._has_records(local, file):
-            return read_tables(file, trusted=True, head=self._head_of(local, file))
-        return map(table_of, self._batches(local, file))
+    def _tables(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Columns]:
+        if self._is_record_stream(local, form):
+            return read_tables(file, trusted=True)
+        return map(table_of, self._batches(local, form, file))
 
-    def _head_of(self, local: LocalInput, file: BinaryIO) -> bytes:
-        """How a record stream begins. Raises BadRecord where a stage made tables and pairs.
+    def _is_record_stream(self, local: LocalInput, form: FileFormat) -> bool:
+        """Whether the batches of an input can be used as they are stored.
 
-        Each have partitions of their own, so equal keys have not met.
+        Raises BadRecord if the previous stage wrote both tables and pairs. These are partitioned by
+        different hashes, so equal keys may be in different partitions.
         """
-        head = file.read(len(MAGIC))
-        if local.kind is InputKind.RECORDS:
-            self._heads[head] = None
-            if MAGIC in self._heads and TABLES_MAGIC in self._heads:
-                raise BadRecord(
-                    "some tasks of the stage before have yielded Columns and others pairs, which "
-                    "are partitioned differently: yield Columns everywhere, or nowhere"
-                )
-        return head
+        if local.kind is not InputKind.RECORDS:
+            is_stream = form in (RECORD_STREAM, TABLE_STREAM) and local.kind is InputKind.LINES
+            return is_stream and self._reader is None
+        self._shuffled[form] = None
+        if RECORD_STREAM in self._shuffled and TABLE_STREAM in self._shuffled:
+            raise BadRecord(
+                "some tasks of the stage before have yielded Columns and others pairs, which "
+                "are partitioned differently: yield Columns everywhere, or nowhere"
+            )
+        return True
 
-    def _has_records(self, local: LocalInput, file: BinaryIO) -> bool:
-        return local.kind is InputKind.RECORDS or (
-            self._reader is None and _is_records(local, file)
-        )
-
-    def _entries(self, local: LocalInput, file: BinaryIO) -> Iterator[Any]:
-        reads_results = kind_of(self._reader) is ReaderKind.TABLES
-        if self._reader is not None and (local.kind is not InputKind.RECORDS or reads_results):
-            return self._read_by_user(self._reader, local, file)
-        if _is_records(local, file):
-            return chain.from_iterable(map(expand, read_batches(file, trusted=True)))
+    def _entries(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Any]:
+        is_shuffled = local.kind is InputKind.RECORDS
+        reader = self._reader
+        if reader is not None and (not is_shuffled or kind_of(reader) is ReaderKind.TABLES):
+            return self._read_by_user(reader, local, form, file)
         if local.kind is InputKind.TEXT:
             return iter((local.text,))
-        name, warn = _name(local), self._warn
-        head = _head(file)
-        if is_disco_stream(head):
-            line = bytes if self._is_raw else line_decoder(self._encoding, name=name, warn=warn)
-            return read_disco(file, trusted=True, line=line)
-        text, _ = decoded(file)
-        stored = text is not file
-        if not stored and is_compressed(head, name):
-            text = joined(_decompressed(head, file, name))
-        if self._is_raw:
-            return iter(text)
-        return lines(text, self._encoding, name=name, warn=warn, stored=stored)
+        options = ReadOptions(
+            name=_name(local),
+            trusted=True,
+            raw=self._is_raw,
+            encoding=self._encoding,
+            warn=self._warn,
+            random_access=True,
+        )
+        # A segment with a damaged header must fail, not be read as a text.
+        return (RECORD_STREAM if is_shuffled else form).records(file, options)
 
-    def _read_by_user(self, reader: Reader, local: LocalInput, file: BinaryIO) -> Iterator[Any]:
-        name, encoding = _name(local), self._encoding
+    def _read_by_user(
+        self, reader: Reader, local: LocalInput, form: FileFormat, file: BinaryIO
+    ) -> Iterator[Any]:
+        name, encoding, kind = _name(local), self._encoding, kind_of(reader)
 
         def read(file: IO[Any], size: int) -> Iterator[Any]:
             return iter(call_reader(reader, file, size, name, self._params))
 
         if self._is_raw and local.kind is InputKind.TEXT:
             return read(io.StringIO(local.text), len(local.text))
-        if kind_of(reader) is ReaderKind.STORED:
+        if kind is ReaderKind.STORED:
             return read(file, local.size)
-        knows_beginnings = kind_of(reader) is ReaderKind.ROWS
-        text, size = decoded(file, None if knows_beginnings else partial(self._header_of, name))
-        stored = text is not file
-        if not stored and is_compressed(head := _head(file), name):
-            with _blaming(name):
-                text = opened(head, file, name, archives=True)
-        is_packed = not stored and text is not file
+        text, size = file, _length(file)
+        if form.is_compressed:
+            header = None if kind is ReaderKind.ROWS else partial(self._header_of, name)
+            options = ReadOptions(name=name, archives=True, random_access=True, header_of=header)
+            text = form.text(file, options)
+        is_decompressed = text is not file
+        stored = is_decompressed and form.is_chunk
+        if stored:
+            size = _length(text)
         if encoding is not None:
             text = utf8(text, encoding, name=name, warn=self._warn, stored=stored)
-        if is_packed:
-            return _read_packed(read, text, file, size)
+        if is_decompressed and not stored:
+            return _read_decompressed(read, text, file, size)
         return read(text, size if encoding is None else 0)
 
     def _header_of(self, name: str, beginning: bytes) -> bytes:
@@ -288,30 +289,21 @@ def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = No
     raise InputError(f"cannot open {_name(local)}: {first.strerror or first}") from first
 
 
-def _is_records(local: LocalInput, file: BinaryIO) -> bool:
-    """Results of other jobs are recognised by their head: no text begins like that."""
-    if local.kind is InputKind.LINES:
-        return is_record_stream(_head(file))
-    return local.kind is InputKind.RECORDS
-
-
 def _size(local: LocalInput, file: BinaryIO) -> int:
     """How many bytes an input has, as stored; 0 when only reading it would tell."""
     if local.size or not (local.path or local.text or local.data):
         return local.size
     try:
-        size = file.seek(0, io.SEEK_END)
-        file.seek(0)
+        return _length(file)
     except OSError:
         return 0
-    return size
 
 
-def _head(file: BinaryIO) -> bytes:
-    """How a file begins."""
-    head = file.read(HEAD_BYTES)
+def _length(file: BinaryIO) -> int:
+    """The size of a seekable file, which is left at its start."""
+    size = file.seek(0, io.SEEK_END)
     file.seek(0)
-    return head
+    return size
 
 
 def _name(local: LocalInput) -> str:
@@ -319,28 +311,7 @@ def _name(local: LocalInput) -> str:
     return local.origin or local.url
 
 
-def _decompressed(head: bytes, file: BinaryIO, name: str) -> Iterator[bytes]:
-    """The text in a compressed file."""
-    with _blaming(name):
-        text = opened(head, file, name)
-        while block := text.read(READ_BYTES):
-            yield block
-
-
-@contextmanager
-def _blaming(name: str) -> Iterator[None]:
-    """Name the file in what is raised for one that is damaged, or of a kind that is not read."""
-    try:
-        yield
-    except UnreadableKind as error:
-        raise UnreadableKind(f"{name}: {error}") from error
-    except Exception as error:
-        if not is_damage(error):
-            raise
-        raise CorruptRecords(f"{name} is damaged or truncated: {error}") from error
-
-
-def _read_packed(
+def _read_decompressed(
     read: Callable[[BinaryIO, int], Iterator[Any]], text: BinaryIO, file: BinaryIO, size: int
 ) -> Iterator[Any]:
     """What a reader yields for a compressed file, whose text it gets.

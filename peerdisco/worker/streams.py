@@ -7,22 +7,16 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import chain
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 import msgspec
 
-from peerdisco.dataflow.batches import read_batches
-from peerdisco.dataflow.disco_stream import is_disco_stream, read_disco
 from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.formats import PLAIN, ReadOptions, identify
 from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
-from peerdisco.dataflow.record_stream import Batch, Framed, is_record_stream
+from peerdisco.dataflow.record_stream import Batch, Framed
 from peerdisco.dataflow.records import read_records
-from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.segments import Segment, SegmentWriter
-from peerdisco.dataflow.texts.decoding import line_decoder, lines
-from peerdisco.dataflow.texts.streams import rewound
-from peerdisco.dataflow.texts.texts import HEAD_BYTES
 from peerdisco.functions.streams import task_input_stream, task_output_stream
 from peerdisco.job_options import BYTES
 from peerdisco.util import argument_count, call_reader
@@ -66,13 +60,8 @@ def chained(streams: Iterable[Reader | None], file: Any, size: int, url: str, pa
 
 def _entries(file: BinaryIO, url: str) -> Iterator[Any]:
     """The entries of a file that no stream has converted: records, or the lines of a text."""
-    head = file.read(HEAD_BYTES)
-    whole = rewound(head, file)
-    if is_record_stream(head):
-        return chain.from_iterable(map(expand, read_batches(whole, trusted=True)))
-    if is_disco_stream(head):
-        return read_disco(whole, trusted=True, line=line_decoder(name=url))
-    return lines(whole, name=url)
+    form, file = identify(file)
+    return (form if form.has_records else PLAIN).records(file, ReadOptions(name=url, trusted=True))
 
 
 def has_own_format(options: WorkerOptions) -> bool:

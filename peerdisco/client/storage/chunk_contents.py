@@ -16,7 +16,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from peerdisco.client.decompression import is_compressed
+from peerdisco.client.decompression import format_of
 from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.client.storage.chunk_writers import (
     DiscoChunk,
@@ -226,7 +226,8 @@ def _records(
     reader: Reader, file: BinaryIO, source: Source, limit: int
 ) -> Iterator[tuple[Any, int]]:
     """The records that a reader yields, and their sizes."""
-    size = 0 if source.path is None or is_compressed(source.path) else source.path.stat().st_size
+    path = source.path
+    size = 0 if path is None or format_of(path).is_compressed else path.stat().st_size
     number = 0
     try:
         for record in call_reader(reader, file, size, source.name, None):

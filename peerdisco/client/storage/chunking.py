@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, cast
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.decompression import decompressed, is_compressed, is_plain_text
+from peerdisco.client.decompression import decompressed, format_of
 from peerdisco.client.errors import BadInput
 from peerdisco.client.storage.chunk_contents import Chunking, Flaws, MakeWriter, contents, lines
 from peerdisco.client.storage.chunk_writers import Format
@@ -28,10 +28,8 @@ from peerdisco.client.storage.chunks import Piece, Stopped, cut, whole
 from peerdisco.client.storage.sources import COPY_BYTES, Source
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, NoText
+from peerdisco.dataflow.formats import PLAIN, TEXT_CHUNK, ReadOptions, identify, text_in
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
-from peerdisco.dataflow.texts.lines import LinesStream, is_lines
-from peerdisco.dataflow.texts.streams import buffered, rewound
-from peerdisco.dataflow.texts.texts import HEAD_BYTES, text_in
 from peerdisco_webui.rest.file_names import Part
 from peerdisco_webui.rest.messages import BlobView
 
@@ -185,7 +183,7 @@ class _Maker:
         """
         start = _start_of_text(source, self._chunking)
         if source.path is None or start is None:
-            if source.path is not None and is_compressed(source.path):
+            if source.path is not None and format_of(source.path).is_compressed:
                 with self._opened(source):
                     pass
             yield partial(self._stream, source)
@@ -220,11 +218,10 @@ class _Maker:
         """The text in an input; or what a reader reads, be it a whole archive."""
         is_read = self._chunking.reader is not None
         with source.open(self._cluster) as raw:
-            head = raw.read(HEAD_BYTES)
-            whole = rewound(head, raw)
-            if is_lines(head):
+            form, whole = identify(raw)
+            if form is TEXT_CHUNK:
                 try:
-                    yield buffered(LinesStream(whole))
+                    yield form.text(whole, ReadOptions())
                 except CorruptRecords as error:
                     raise BadInput(f"{source.name} is damaged or truncated: {error}") from error
                 return
@@ -276,7 +273,7 @@ def _start_of_text(source: Source, chunking: Chunking) -> int | None:
         or chunking.reader is not None
         or chunking.format is Format.DISCO
         or chunking.has_rows(source)
-        or not is_plain_text(source.path)
+        or format_of(source.path) is not PLAIN
     ):
         return None
     with source.path.open("rb") as file:

@@ -12,13 +12,12 @@ from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from functools import cached_property, partial
 from itertools import accumulate
-from typing import BinaryIO, cast
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.dataflow.errors import CorruptRecords, NoText
-from peerdisco.dataflow.texts.lines import Frames, is_lines
-from peerdisco.dataflow.texts.texts import HEAD_BYTES, RecordsText, is_records
+from peerdisco.dataflow.formats import TextIndex, detect
+from peerdisco.dataflow.texts.streams import HEAD_BYTES
 from peerdisco_common.urls import BLOB, blob_id, blob_url
 from peerdisco_webui.rest.file_names import file_name, is_file
 
@@ -41,13 +40,10 @@ class Part:
         self._read_blob = partial(_read, cluster, blob)
         stored = cluster.blob_size(blob)
         head = b"" if is_file else self._read_blob(0, min(HEAD_BYTES, stored))
-        self._frames: Frames | RecordsText | None = None
-        if is_lines(head):
-            self._frames = Frames(self._read_blob, stored)
-        elif is_records(head):
+        self._frames: TextIndex | None = None
+        if (index := detect(head).index) is not None:
             try:
-                with cluster.open_blob(blob) as file:
-                    self._frames = RecordsText(cast("BinaryIO", file), self._read_blob)
+                self._frames = index(partial(cluster.open_blob, blob), self._read_blob, stored)
             except (CorruptRecords, NoText) as error:
                 raise BadInput(f"{blob_url(blob)}: {error}") from error
         self.size = stored if self._frames is None else self._frames.size

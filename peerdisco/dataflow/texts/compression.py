@@ -16,42 +16,24 @@ import zlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import BinaryIO, Protocol
+from typing import BinaryIO, NamedTuple, NoReturn, Protocol, cast
 
 import zstandard
 
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
-from peerdisco.dataflow.texts.streams import READ_BYTES, Joined, buffered, rewound
+from peerdisco.dataflow.texts.streams import HEAD_BYTES, READ_BYTES, Joined, buffered, peek
 from peerdisco.dataflow.texts.zstd_frames import WINDOW_BYTES_MAX, is_zstd, read_frames
 
 DAMAGES = (EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, CorruptRecords)
 """What decompressing raises, beside OSErrors that have no number."""
 
-HEAD_BYTES = 512
-"""This many bytes at the start of a file identify its format."""
-
 LAYERS_MAX = 4
 """A file may be compressed so many times over, as downloads sometimes are twice."""
 
-GZIP, XZ, LZ4, ZIP = (
-    b"\x1f\x8b",
-    b"\xfd7zXZ\x00",
-    b"\x04\x22\x4d\x18",
-    (b"PK\x03\x04", b"PK\x05\x06"),
-)
-BZIP2_BLOCKS = (b"1AY&SY", b"\x17rE8P\x90")
-"""What follows `BZh9`, with which a text may begin too: a block, or the end of an empty file."""
-
-UNREAD = {
-    b"\x1f\x9d": ("compressed by `compress`", "gzip -d"),
-    b"7z\xbc\xaf\x27\x1c": ("a 7-Zip archive", "7z x"),
-    b"Rar!\x1a\x07": ("a RAR archive", "unrar x"),
-    b"LZIP\x01": ("compressed by `lzip`", "lzip -d"),
-    b"\x89LZO\x00\r\n\x1a\n": ("compressed by `lzop`", "lzop -d"),
-    b"\xff\x06\x00\x00sNaPpY": ("compressed by Snappy", "snzip -d"),
-    b"\x02\x21\x4c\x18": ("in an old format of LZ4", "lz4 -d"),
-}
-"""How files begin that are refused, what they are, and what unpacks them."""
+_GZIP = b"\x1f\x8b"
+_ZIP = (b"PK\x03\x04", b"PK\x05\x06")
+_BZIP2_BLOCKS = (b"1AY&SY", b"\x17rE8P\x90")
+"""What follows `BZh9`, which a text may start with too: a block, or the end of an empty file."""
 
 _INPUT_BYTES = 1 << 15
 """Taken at a time; what a stream leaves of it is copied for the next."""
@@ -67,14 +49,7 @@ def is_compressed(head: bytes, name: str = "") -> bool:
 
     The name matters only for Brotli's files, which have no mark.
     """
-    return (
-        head.startswith((GZIP, XZ, LZ4, *ZIP, *UNREAD))
-        or _is_bzip2(head)
-        or is_zstd(head)
-        or _is_lzma(head)
-        or _is_tar(head)
-        or _is_brotli(head, name)
-    )
+    return _method_of(head, name) is not None
 
 
 def opened(head: bytes, file: BinaryIO, name: str = "", *, archives: bool = False) -> BinaryIO:
@@ -90,23 +65,28 @@ def opened(head: bytes, file: BinaryIO, name: str = "", *, archives: bool = Fals
         archives: Whether what would be refused is returned as it is, for a reader that knows it.
     """
     for _ in range(LAYERS_MAX):
-        if not is_compressed(head, name):
+        if (method := _method_of(head, name)) is None:
             return file
         try:
-            blocks = _blocks_in(head, file)
+            blocks = method.reader(file)
         except UnreadableKind:
             if archives:
                 return file
             raise
-        file = buffered(_Text(file, blocks))
-        head, name = file.read(HEAD_BYTES), ""
-        file = rewound(head, file)
+        head, file = peek(buffered(_Text(file, blocks)))
+        name = ""
     raise UnreadableKind(f"it is compressed more than {LAYERS_MAX} times; decompress it first")
+
+
+def gunzipped(file: BinaryIO) -> BinaryIO:
+    """The content of a gzip file, read by Python's own GzipFile; any other file unchanged."""
+    head, file = peek(file, len(_GZIP))
+    return cast("BinaryIO", gzip.GzipFile(fileobj=file)) if head == _GZIP else file
 
 
 def is_zip(head: bytes) -> bool:
     """Whether a file that begins like this can be opened only if it is seekable."""
-    return head.startswith(ZIP)
+    return head.startswith(_ZIP)
 
 
 def is_damage(error: BaseException) -> bool:
@@ -196,27 +176,12 @@ class _Gunzip:
         return text
 
 
-def _blocks_in(head: bytes, file: BinaryIO) -> _Blocks:
-    """How to read a compressed file. Raises UnreadableKind."""
-    if head.startswith(GZIP):
-        return partial(_streams, _Gunzip)
-    if _is_bzip2(head):
-        return partial(_streams, bz2.BZ2Decompressor)
-    if head.startswith(XZ) or _is_lzma(head):
-        return partial(_streams, partial(lzma.LZMADecompressor, memlimit=WINDOW_BYTES_MAX))
-    if is_zstd(head):
-        return lambda file: (text for number, text in read_frames(file) if text and not number)
-    if head.startswith(LZ4):
-        return partial(_streams, _lz4())
-    if head.startswith(ZIP):
-        return partial(_member, _only_text(file))
-    if _is_tar(head):
-        raise UnreadableKind(
-            "it is a tar archive; `peerdisco ddfs push -x` stores the files that are in it"
-        )
-    kinds = (kind for start, kind in UNREAD.items() if head.startswith(start))
-    kind, program = next(kinds, ("compressed by Brotli", "brotli -d"))
-    raise UnreadableKind(f"it is {kind}, which is not supported; unpack it first (`{program}`)")
+def _lzma_blocks(file: BinaryIO) -> Iterator[bytes]:
+    return _streams(partial(lzma.LZMADecompressor, memlimit=WINDOW_BYTES_MAX), file)
+
+
+def _zstd_blocks(file: BinaryIO) -> Iterator[bytes]:
+    return (text for number, text in read_frames(file) if text and not number)
 
 
 def _streams(start: Callable[[], _Decompressor], file: BinaryIO) -> Iterator[bytes]:
@@ -309,7 +274,7 @@ def _is_text(head: bytes) -> bool:
 
 
 def _is_bzip2(head: bytes) -> bool:
-    return head.startswith(b"BZh") and head[4:10] in BZIP2_BLOCKS
+    return head.startswith(b"BZh") and head[4:10] in _BZIP2_BLOCKS
 
 
 def _is_lzma(head: bytes) -> bool:
@@ -331,3 +296,53 @@ def _is_tar(head: bytes) -> bool:
 
 def _is_brotli(head: bytes, name: str) -> bool:
     return name.endswith(".br") and not _is_text(head)
+
+
+class _Method(NamedTuple):
+    """A compression method or archive format.
+
+    Attributes:
+        matches: Tests the first bytes and the name of a file.
+        reader: Chooses how to read a file. Raises UnreadableKind.
+    """
+
+    matches: Callable[[bytes, str], bool]
+    reader: Callable[[BinaryIO], _Blocks]
+
+
+def _method_of(head: bytes, name: str) -> _Method | None:
+    return next((method for method in _METHODS if method.matches(head, name)), None)
+
+
+def _magic(*prefixes: bytes) -> Callable[[bytes, str], bool]:
+    return lambda head, _: head.startswith(prefixes)
+
+
+def _refuse(reason: str, _file: BinaryIO) -> NoReturn:
+    raise UnreadableKind(reason)
+
+
+def _unsupported(what: str, command: str) -> Callable[[BinaryIO], _Blocks]:
+    return partial(_refuse, f"it is {what}, which is not supported; unpack it first (`{command}`)")
+
+
+_TAR = "it is a tar archive; `peerdisco ddfs push -x` stores the files that are in it"
+
+_METHODS = (
+    _Method(_magic(_GZIP), lambda _: partial(_streams, _Gunzip)),
+    _Method(lambda head, _: _is_bzip2(head), lambda _: partial(_streams, bz2.BZ2Decompressor)),
+    _Method(_magic(b"\xfd7zXZ\x00"), lambda _: _lzma_blocks),
+    _Method(lambda head, _: _is_lzma(head), lambda _: _lzma_blocks),
+    _Method(lambda head, _: is_zstd(head), lambda _: _zstd_blocks),
+    _Method(_magic(b"\x04\x22\x4d\x18"), lambda _: partial(_streams, _lz4())),
+    _Method(_magic(*_ZIP), lambda file: partial(_member, _only_text(file))),
+    _Method(lambda head, _: _is_tar(head), partial(_refuse, _TAR)),
+    _Method(_magic(b"\x1f\x9d"), _unsupported("compressed by `compress`", "gzip -d")),
+    _Method(_magic(b"7z\xbc\xaf\x27\x1c"), _unsupported("a 7-Zip archive", "7z x")),
+    _Method(_magic(b"Rar!\x1a\x07"), _unsupported("a RAR archive", "unrar x")),
+    _Method(_magic(b"LZIP\x01"), _unsupported("compressed by `lzip`", "lzip -d")),
+    _Method(_magic(b"\x89LZO\x00\r\n\x1a\n"), _unsupported("compressed by `lzop`", "lzop -d")),
+    _Method(_magic(b"\xff\x06\x00\x00sNaPpY"), _unsupported("compressed by Snappy", "snzip -d")),
+    _Method(_magic(b"\x02\x21\x4c\x18"), _unsupported("in an old format of LZ4", "lz4 -d")),
+    _Method(_is_brotli, _unsupported("compressed by Brotli", "brotli -d")),
+)

@@ -15,12 +15,12 @@ from contextlib import suppress
 from itertools import chain, islice
 from typing import Any, BinaryIO
 
-from peerdisco.dataflow.errors import BadRow, UnreadableKind
+from peerdisco.dataflow.errors import BadRow
+from peerdisco.dataflow.formats import ReadOptions, identify
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.texts import streams
-from peerdisco.dataflow.texts.compression import HEAD_BYTES, is_compressed, opened
 from peerdisco.dataflow.texts.decoding import lines
-from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, START_BYTES_MAX, LinesStream, is_lines
+from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, START_BYTES_MAX
 from peerdisco.dataflow.texts.streams import LongLine, blocks_of_lines
 
 DELIMITERS = ",;\t|"
@@ -78,7 +78,9 @@ def csv_reader(
     Raises BadRow, UnreadableKind and CorruptRecords.
     """
     name = url or str(getattr(fd, "name", "a table"))
-    fd = _text(fd, name)
+    form, fd = identify(fd, name)
+    if form.is_compressed:
+        fd = form.text(fd, ReadOptions(name=name))
     text = _split(fd, encoding, name)
     first = list(islice(text, 1))
     table = _Table(name, chain(first, text))
@@ -252,18 +254,6 @@ def _split(file: BinaryIO, encoding: str | None, name: str = "") -> Iterator[str
     text = lines(file, encoding, name=name, warn=warnings.warn)
     text.reconfigure(newline="")
     return text
-
-
-def _text(file: BinaryIO, name: str) -> BinaryIO:
-    """The text in a file of any kind."""
-    head = file.read(HEAD_BYTES)
-    if is_lines(head):
-        return streams.buffered(LinesStream(file, head))
-    whole = streams.rewound(head, file)
-    try:
-        return opened(head, whole, name) if is_compressed(head, name) else whole
-    except UnreadableKind as error:
-        raise UnreadableKind(f"{name}: {error}") from error
 
 
 def _end_of_rows(block: bytes) -> int:

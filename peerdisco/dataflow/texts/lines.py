@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, BinaryIO
 import zstandard
 
 from peerdisco.dataflow.errors import CorruptRecords
-from peerdisco.dataflow.texts.streams import Joined, rewound
+from peerdisco.dataflow.texts.streams import Joined
 from peerdisco.dataflow.texts.zstd_frames import NOTE_BYTES_MAX, read_frames
 
 if TYPE_CHECKING:
@@ -83,11 +83,6 @@ class LinesWriter:
         footer = _FOOTER.pack(len(self._table), 0, SEEKABLE)
         head = struct.pack("<II", SKIPPABLE_TABLE, len(entries) + len(footer))
         self._file.write(head + entries + footer)
-
-
-def is_lines(head: bytes) -> bool:
-    """Whether a file that begins with these bytes (16 or more) is a compressed text."""
-    return head.startswith(MAGIC)
 
 
 class Frames:
@@ -218,24 +213,15 @@ class LinesFile(io.RawIOBase):
         super().close()
 
 
-def decoded(
-    file: BinaryIO, header_of: Callable[[bytes], bytes] | None = None
-) -> tuple[BinaryIO, int]:
-    """A seekable file, or the text in it when it is a chunk of lines; and the size of either.
+def seekable_text(file: BinaryIO, header_of: Callable[[bytes], bytes] | None = None) -> BinaryIO:
+    """The text of a seekable chunk, buffered. Raises CorruptRecords.
 
-    Both stand at their beginning. `header_of` is that of `csv_rows`, if the later parts of a table
-    shall have its header. Raises CorruptRecords.
+    With `header_of`, a later chunk of a CSV file starts with that file's header.
     """
-    size = file.seek(0, io.SEEK_END)
-    file.seek(0)
-    head = file.read(len(MAGIC))
-    file.seek(0)
-    if not is_lines(head):
-        return file, size
-    lines = LinesFile(file)
+    text = LinesFile(file)
     if header_of is not None:
-        lines.repeat_header(header_of)
-    return io.BufferedReader(lines, FRAME_BYTES), lines.size
+        text.repeat_header(header_of)
+    return io.BufferedReader(text, FRAME_BYTES)
 
 
 class LinesStream(Joined):
@@ -243,14 +229,13 @@ class LinesStream(Joined):
 
     Args:
         file: The chunk; it is closed together with this one.
-        head: What was read of it already.
 
     `beginning` is known once something was read. Raises CorruptRecords, also at the end when the
     chunk was cut short.
     """
 
-    def __init__(self, file: BinaryIO, head: bytes = b"") -> None:
-        super().__init__(self._read(rewound(head, file)))
+    def __init__(self, file: BinaryIO) -> None:
+        super().__init__(self._read(file))
         self._file = file
 
     def close(self) -> None:

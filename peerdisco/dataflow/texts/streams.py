@@ -10,6 +10,8 @@ if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 READ_BYTES = 1 << 18
+HEAD_BYTES = 512
+"""This many bytes at the start of a file identify its format."""
 
 
 class Joined(io.RawIOBase):
@@ -62,15 +64,26 @@ def buffered(file: io.RawIOBase) -> BinaryIO:
     return cast("BinaryIO", io.BufferedReader(file, READ_BYTES))
 
 
+def peek(file: BinaryIO, size: int = HEAD_BYTES) -> tuple[bytes, BinaryIO]:
+    """The next bytes of a file, and a file to use in its place that still starts with them."""
+    head = file.read(size)
+    return head, rewound(head, file)
+
+
 def rewound(head: bytes, file: BinaryIO) -> BinaryIO:
-    """A file of which the head was read already, as if it was not."""
+    """Undo the reading of `head`: by seeking if possible, else with a wrapper."""
     if getattr(file, "seekable", bool)() and file.tell() == len(head):
         file.seek(0)
         return file
-    return buffered(_Rewound(head, file))
+    return prefixed(head, file)
 
 
-class _Rewound(io.RawIOBase):
+def prefixed(head: bytes, file: BinaryIO) -> BinaryIO:
+    """A stream of `head` and then the rest of a file. Closing it leaves the file open."""
+    return buffered(_Prefixed(head, file))
+
+
+class _Prefixed(io.RawIOBase):
     def __init__(self, head: bytes, file: BinaryIO) -> None:
         self._head = head
         self._file = file

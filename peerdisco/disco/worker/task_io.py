@@ -6,12 +6,9 @@ import io
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, BinaryIO
 
-from peerdisco.dataflow.disco_stream import is_disco_stream, read_disco
 from peerdisco.dataflow.errors import CorruptRecords
-from peerdisco.dataflow.record_stream import is_record_stream
-from peerdisco.dataflow.records import read_records
+from peerdisco.dataflow.formats import PLAIN, ReadOptions, identify
 from peerdisco.dataflow.texts.streams import rewound
-from peerdisco.dataflow.texts.texts import HEAD_BYTES, text_in
 from peerdisco.disco.opening import open_input
 from peerdisco.errors import DataError
 from peerdisco.functions import (
@@ -54,13 +51,9 @@ def entries(stream: BinaryIO, *, trusted: bool) -> Iterator[Any]:
     """What `chain_reader` yields; `trusted` as for `peerdisco.result_iterator`."""
     if isinstance(stream, io.TextIOBase):  # that of a `raw://` URL
         return iter(stream)
-    head = stream.read(HEAD_BYTES)
-    file = rewound(head, stream)
-    if is_record_stream(head):
-        return read_records(file, trusted=trusted)
-    if is_disco_stream(head):
-        return read_disco(file, trusted=trusted, line=bytes)
-    return iter(text_in(file))
+    form, file = identify(stream)
+    options = ReadOptions(trusted=trusted, raw=True)
+    return (form if form.is_chunk else PLAIN).records(file, options)
 
 
 def gzip_line_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Iterator[bytes]:

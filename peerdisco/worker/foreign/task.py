@@ -22,10 +22,8 @@ from io import BytesIO
 from pathlib import Path
 
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.record_stream import is_record_stream
+from peerdisco.dataflow.formats import DISCO_STREAM, ReadOptions, identify
 from peerdisco.dataflow.segments import Segment
-from peerdisco.dataflow.texts.lines import is_lines
-from peerdisco.dataflow.texts.texts import HEAD_BYTES, text_in
 from peerdisco.disk_space import check_space
 from peerdisco.foreign.packs import parse_disco
 from peerdisco.foreign.protocol import (
@@ -159,10 +157,10 @@ class ForeignTask(Task):
     def _copy(self, local: LocalInput, target: Path) -> None:
         """Copy an input: as it is, or the text in what only peerdisco can read."""
         with open_input(self._files, local) as file, self._files.open_write(str(target)) as copy:
-            head = file.read(HEAD_BYTES)
-            file.seek(0)
-            is_ours = is_lines(head) or is_record_stream(head)
-            shutil.copyfileobj(text_in(file) if is_ours else file, copy)
+            form, source = identify(file)
+            if form.is_chunk and form is not DISCO_STREAM:
+                source = form.text(source, ReadOptions())
+            shutil.copyfileobj(source, copy)
 
     def _facts(self) -> dict[str, object]:
         """The reply to TASK."""

@@ -13,9 +13,7 @@ from hypothesis import strategies as st
 
 from peerdisco.client import BadInput, result_iterator
 from peerdisco.client.storage.chunk_contents import line_blocks
-from peerdisco.dataflow.disco_stream import is_disco_stream
-from peerdisco.dataflow.record_stream import is_record_stream
-from peerdisco.dataflow.texts.lines import is_lines
+from peerdisco.dataflow.formats import DISCO_STREAM, RECORD_STREAM, TEXT_CHUNK, detect
 
 LINES = [f"line {number} {'x' * (number % 50)}\n" for number in range(20_000)]
 TEXT = "".join(LINES).encode()
@@ -65,12 +63,12 @@ def test_inputs_and_chunks_keep_their_order(ddfs, tmp_path):
     tag, urls = ddfs.chunk("t", paths, chunk_size=20_000)
     assert [list(entry) for entry in tag.urls] == urls
     assert [line for chunk in stored(ddfs, urls) for line in chunk] == LINES[:6000]
-    assert all(is_lines(content(ddfs, url)) for url, _ in urls)
+    assert all(detect(content(ddfs, url)) is TEXT_CHUNK for url, _ in urls)
 
 
 @pytest.mark.parametrize("form", ["zstd", "disco"])
 def test_records_of_any_reader_are_chunked_without_splitting(ddfs, form):
-    recognise = {"zstd": is_record_stream, "disco": is_disco_stream}[form]
+    written = {"zstd": RECORD_STREAM, "disco": DISCO_STREAM}[form]
     random_words = random.Random(3).randbytes(200_000).hex()
     text = "\n".join(random_words[at : at + 40] for at in range(0, len(random_words), 40)).encode()
     _, urls = ddfs.chunk("w", io.BytesIO(text), reader=words, chunk_size=30_000, format=form)
@@ -78,7 +76,7 @@ def test_records_of_any_reader_are_chunked_without_splitting(ddfs, form):
     expected = text.decode().split()
     assert len(urls) > 3
     assert expected == records
-    assert all(recognise(content(ddfs, url)) for [url] in urls)
+    assert all(detect(content(ddfs, url)) is written for [url] in urls)
     _, urls = ddfs.chunk("p", io.BytesIO(b"a\nb\n"), reader=pairs, format=form)
     assert stored(ddfs, urls) == [[(0, "a\n"), (1, "b\n")]]
 

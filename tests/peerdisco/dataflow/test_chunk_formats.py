@@ -14,13 +14,12 @@ from hypothesis import strategies as st
 
 from peerdisco.dataflow import CorruptRecords, UnsafeRecord, read_records
 from peerdisco.dataflow.disco_stream import DiscoWriter, is_disco_stream, read_disco
+from peerdisco.dataflow.formats import TEXT_CHUNK, detect, text_in
 from peerdisco.dataflow.texts.lines import (
     Frames,
     LinesFile,
     LinesStream,
     LinesWriter,
-    decoded,
-    is_lines,
 )
 
 
@@ -58,7 +57,7 @@ def stream(data):
 )
 def test_a_compressed_text_is_read_from_beginning_to_end_and_from_anywhere(frames, step, cuts):
     text, data = b"".join(frames), compressed(*frames)
-    assert is_lines(data[:16])
+    assert detect(data[:16]) is TEXT_CHUNK
     assert io.BufferedReader(LinesStream(Trickle(data, step))).read() == text
     with io.BufferedReader(LinesFile(io.BytesIO(data)), 64) as file:
         for cut in cuts:
@@ -77,10 +76,8 @@ def test_every_zstd_tool_decompresses_a_compressed_text():
 def test_only_our_own_chunks_are_decoded():
     stored = zstandard.compress(b"somebody's own archive")
     for data in (stored, b"", b"text\n"):
-        file, size = decoded(io.BytesIO(data))
-        assert (file.read(), size) == (data, len(data))
-    file, size = decoded(io.BytesIO(compressed(b"a\n", b"bc\n")))
-    assert (file.read(), size) == (b"a\nbc\n", 5)
+        assert text_in(io.BytesIO(data)).read() == data
+    assert text_in(io.BytesIO(compressed(b"a\n", b"bc\n"))).read() == b"a\nbc\n"
 
 
 @pytest.mark.parametrize("place", [20, 40, 60, -1, -6, -12])

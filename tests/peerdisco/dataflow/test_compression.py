@@ -14,8 +14,8 @@ import pytest
 import zstandard
 
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
-from peerdisco.dataflow.texts.compression import HEAD_BYTES, is_compressed, is_damage, opened
-from peerdisco.dataflow.texts.streams import rewound
+from peerdisco.dataflow.texts.compression import is_compressed, is_damage, opened
+from peerdisco.dataflow.texts.streams import HEAD_BYTES, rewound
 
 Compress = Callable[[bytes], bytes]
 

@@ -15,10 +15,10 @@ from peerdisco.client.storage.chunking import store
 from peerdisco.client.storage.sources import Source
 from peerdisco.dataflow import Batch, RecordWriter, chain_reader, read_records
 from peerdisco.dataflow.disco_stream import DiscoWriter
+from peerdisco.dataflow.formats import text_in
 from peerdisco.dataflow.runs import bare
 from peerdisco.dataflow.texts.csv_rows import csv_reader
 from peerdisco.dataflow.texts.lines import LinesWriter
-from peerdisco.dataflow.texts.texts import text_in
 from peerdisco.disco.worker import task_io
 from peerdisco.functions.commands import text_reader
 from peerdisco.worker.entries import Entries

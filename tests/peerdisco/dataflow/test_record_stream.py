@@ -7,8 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.dataflow import BadRecord, Batch, CorruptRecords, RecordWriter, is_record_stream
+from peerdisco.dataflow import BadRecord, Batch, CorruptRecords, RecordWriter
 from peerdisco.dataflow.batches import read_batches
+from peerdisco.dataflow.formats import RECORD_STREAM, detect
 from peerdisco.dataflow.record_stream import MAGIC
 from peerdisco.dataflow.records import chain_reader, read_records
 
@@ -58,7 +59,7 @@ def test_counted_records_are_expanded():
 
 def test_an_empty_stream_has_a_head_and_an_end():
     data = stream_of()
-    assert is_record_stream(data)
+    assert detect(data) is RECORD_STREAM
     assert [] == records_of(data)
 
 

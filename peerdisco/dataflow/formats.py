@@ -1,0 +1,235 @@
+"""The table of file formats: how each is recognised, and how its records and its text are read.
+
+Every path from bytes to entries starts with `identify` or `detect`, and then uses the columns of
+the row that it got. To add a format, write its module and add a row to `FORMATS`.
+
+All compression methods are one row here; `texts/compression.py` has their own table, which a daemon
+may use too. Text encodings are not formats (`texts/decoding.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import chain
+from typing import Any, BinaryIO, Protocol
+
+from peerdisco.dataflow import disco_stream, record_stream
+from peerdisco.dataflow.batches import read_batches
+from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
+from peerdisco.dataflow.record_text import ReadBatches, RecordTextIndex, record_text
+from peerdisco.dataflow.runs import expand
+from peerdisco.dataflow.texts import compression, decoding, lines
+from peerdisco.dataflow.texts.streams import READ_BYTES, buffered, joined, peek
+
+
+@dataclass(frozen=True, slots=True)
+class ReadOptions:
+    """How to read a file. A format ignores the options that do not apply to it.
+
+    Attributes:
+        name: For errors and warnings.
+        trusted: Whether unpickling a record may run code.
+        placeholders: Whether an untrusted object becomes a placeholder instead of an error.
+        raw: Whether lines are bytes, exactly as stored.
+        encoding: None for UTF-8, or whatever a byte order mark says.
+        warn: Receives a warning about the first byte that does not decode.
+        archives: Whether an unsupported archive is returned unchanged instead of refused.
+        random_access: Whether the text of a text chunk must be seekable. The file must be, too.
+        header_of: With `random_access`: extracts the CSV header that a later chunk repeats.
+    """
+
+    name: str = ""
+    trusted: bool = False
+    placeholders: bool = False
+    raw: bool = False
+    encoding: str | None = None
+    warn: decoding.Warn | None = None
+    archives: bool = False
+    random_access: bool = False
+    header_of: Callable[[bytes], bytes] | None = None
+
+
+class TextIndex(Protocol):
+    """Random access to the text of a chunk, which has `size` bytes."""
+
+    size: int
+
+    def text(self, start: int, stop: int) -> tuple[int, bytes]:
+        """The offset and the bytes of a part of the text that contains a range."""
+
+
+OpenFile = Callable[[], AbstractContextManager[Any]]
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class FileFormat:
+    """One row of the table. Its functions get a file that is positioned at its start.
+
+    Attributes:
+        magic: The bytes with which every such file starts.
+        check: A further test of the first bytes and the name, if `magic` is not enough.
+        records: Reads what a map function gets: records, or the lines of a text.
+        text: Opens the text. Reading it raises NoText if the records are not lines.
+        index: Gives random access to the text of a chunk, from two ways to read it and its size.
+        has_records: Whether it stores records rather than a text.
+        is_compressed: Whether it stores a compressed text, which readers get decompressed.
+    """
+
+    records: Callable[[BinaryIO, ReadOptions], Iterator[Any]]
+    text: Callable[[BinaryIO, ReadOptions], BinaryIO]
+    magic: bytes = b""
+    check: Callable[[bytes, str], bool] | None = None
+    index: Callable[[OpenFile, lines.ReadAt, int], TextIndex] | None = None
+    has_records: bool = False
+    is_compressed: bool = False
+
+    @property
+    def is_chunk(self) -> bool:
+        """Whether jobs and `ddfs chunk` write it, so that users expect its content, not bytes."""
+        return self.index is not None
+
+
+def detect(head: bytes, name: str = "") -> FileFormat:
+    """The format of a file, from its first HEAD_BYTES bytes; PLAIN if no other matches."""
+    for form in FORMATS:
+        if head.startswith(form.magic) and (form.check is None or form.check(head, name)):
+            return form
+    return PLAIN
+
+
+def identify(file: BinaryIO, name: str = "") -> tuple[FileFormat, BinaryIO]:
+    """The format of a file, and a file to use in its place, at the same position."""
+    head, file = peek(file)
+    return detect(head, name), file
+
+
+def detect_chunk(head: bytes) -> FileFormat:
+    """The format of a file that must be a chunk or a result, even if it is truncated or damaged.
+
+    Its reader then reports what is wrong.
+    """
+    for form in FORMATS:
+        if form.is_chunk and form.magic.startswith(head[: len(form.magic)]):
+            return form
+    return RECORD_STREAM
+
+
+def text_in(file: BinaryIO) -> BinaryIO:
+    """The text of a chunk as a stream, or any other file unchanged.
+
+    Reading it raises NoText and CorruptRecords.
+    """
+    form, file = identify(file)
+    return form.text(file, ReadOptions()) if form.is_chunk else file
+
+
+# Streams of records
+
+
+def _stream_records(file: BinaryIO, options: ReadOptions) -> Iterator[Any]:
+    batches = read_batches(file, trusted=options.trusted, placeholders=options.placeholders)
+    return chain.from_iterable(map(expand, batches))
+
+
+def _stream_batches(file: BinaryIO) -> Iterator[Iterator[Any]]:
+    return map(expand, read_batches(file, trusted=False))
+
+
+def _disco_records(file: BinaryIO, options: ReadOptions) -> Iterator[Any]:
+    decode = decoding.line_decoder(options.encoding, name=options.name, warn=options.warn)
+    line: disco_stream.DecodeLine = bytes if options.raw else decode
+    return disco_stream.read_disco(
+        file, trusted=options.trusted, placeholders=options.placeholders, line=line
+    )
+
+
+def _disco_batches(file: BinaryIO) -> Iterator[Iterator[Any]]:
+    return disco_stream.read_hunks(file, trusted=False, line=bytes)
+
+
+def _record_index(
+    batches: ReadBatches, header_bytes: int, open_file: OpenFile, read_at: lines.ReadAt, _size: int
+) -> TextIndex:
+    with open_file() as file:
+        return RecordTextIndex(batches, header_bytes, file, read_at)
+
+
+# Texts
+
+
+def _lines(text: BinaryIO, options: ReadOptions, *, stored: bool = False) -> Iterator[Any]:
+    if options.raw:
+        return iter(text)
+    return decoding.lines(
+        text, options.encoding, name=options.name, warn=options.warn, stored=stored
+    )
+
+
+def _chunk_text(file: BinaryIO, options: ReadOptions) -> BinaryIO:
+    if options.random_access:
+        return lines.seekable_text(file, options.header_of)
+    return buffered(lines.LinesStream(file))
+
+
+def _decompressed(file: BinaryIO, options: ReadOptions) -> BinaryIO:
+    with _errors_naming(options.name):
+        return compression.opened(*peek(file), options.name, archives=options.archives)
+
+
+def _decompressed_blocks(file: BinaryIO, options: ReadOptions) -> Iterator[bytes]:
+    text = _decompressed(file, options)
+    with _errors_naming(options.name):
+        yield from iter(partial(text.read, READ_BYTES), b"")
+
+
+@contextmanager
+def _errors_naming(name: str) -> Iterator[None]:
+    """Add the file's name to the error for a damaged or unsupported file."""
+    try:
+        yield
+    except UnreadableKind as error:
+        raise UnreadableKind(f"{name}: {error}") from error
+    except Exception as error:
+        if not compression.is_damage(error):
+            raise
+        raise CorruptRecords(f"{name} is damaged or truncated: {error}") from error
+
+
+# The table
+
+RECORD_STREAM = FileFormat(
+    magic=record_stream.MAGIC,
+    records=_stream_records,
+    text=lambda file, _: record_text(_stream_batches, file),
+    index=partial(_record_index, _stream_batches, len(record_stream.MAGIC)),
+    has_records=True,
+)
+TABLE_STREAM = replace(RECORD_STREAM, magic=record_stream.TABLES_MAGIC)
+DISCO_STREAM = FileFormat(
+    magic=bytes([disco_stream.VERSION]),
+    check=lambda head, _: disco_stream.is_disco_stream(head),
+    records=_disco_records,
+    text=lambda file, _: record_text(_disco_batches, file),
+    index=partial(_record_index, _disco_batches, 0),
+    has_records=True,
+)
+TEXT_CHUNK = FileFormat(
+    magic=lines.MAGIC,
+    records=lambda file, options: _lines(_chunk_text(file, options), options, stored=True),
+    text=_chunk_text,
+    index=lambda _, read_at, size: lines.Frames(read_at, size),
+    is_compressed=True,
+)
+COMPRESSED = FileFormat(
+    check=compression.is_compressed,
+    records=lambda file, options: _lines(joined(_decompressed_blocks(file, options)), options),
+    text=_decompressed,
+    is_compressed=True,
+)
+PLAIN = FileFormat(records=_lines, text=lambda file, _: file)
+
+FORMATS = (RECORD_STREAM, TABLE_STREAM, DISCO_STREAM, TEXT_CHUNK, COMPRESSED)
+"""The first match wins: a text chunk is also a valid zstd file."""
