@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import TypeVar
+from typing import TypeVar, cast
 
 A = TypeVar("A")
 B = TypeVar("B")
 AT_ONCE_MAX = 16
 """Items that `each` works on at a time."""
+Work = Callable[[], Coroutine[None, None, A]]
+"""An async function, not its coroutine: a task that is cancelled before it starts would leave a
+coroutine unawaited."""
 Spawn = Callable[[Coroutine[None, None, None]], "asyncio.Future[None]"]
 """Starts a child task; one that comes when the block is ending counts as cancelled at once."""
 
@@ -44,51 +47,58 @@ async def background() -> AsyncIterator[Spawn]:
                 task.cancel()
 
 
-async def both(first: Coroutine[None, None, A], second: Coroutine[None, None, B]) -> tuple[A, B]:
-    """The results of two coroutines that run at the same time.
+async def both(first: Work[A], second: Work[B]) -> tuple[A, B]:
+    """The results of two functions that run at the same time.
 
-    The first error is raised as it is, and ends the other coroutine.
+    The first error is raised as it is, and cancels the other function.
     """
-    try:
-        async with asyncio.TaskGroup() as group:
-            one, two = group.create_task(first), group.create_task(second)
-    except ExceptionGroup as failed:
-        raise failed.exceptions[0] from None
-    return one.result(), two.result()
+    one, two = await _together([first, second])
+    return cast("A", one), cast("B", two)
 
 
 async def each(items: Sequence[A], work: Callable[[A], Coroutine[None, None, None]]) -> None:
     """Do some work for each item, a few at a time: a slow one does not delay the others.
 
-    The first error is raised as it is, and ends the rest.
+    The first error is raised as it is, and cancels the rest.
     """
     waiting = iter(items)
-    errors: list[Exception] = []
 
     async def some() -> None:
-        # A TaskGroup that is cancelled while a child fails raises the failure alone, and a caller
-        # that retries would never end.
+        for item in waiting:
+            await work(item)
+
+    await _together([some] * min(AT_ONCE_MAX, len(items)))
+
+
+async def _together(works: Sequence[Work[object]]) -> list[object]:
+    """The results of functions that run at the same time, or the first error."""
+    errors: list[Exception] = []
+
+    async def run(work: Work[object]) -> object:
+        # The error must not reach the TaskGroup: one that is cancelled while a child fails raises
+        # the failure alone, and a caller that retries would never end.
         try:
-            for item in waiting:
-                await work(item)
+            return await work()
         except Exception as error:
             errors.append(error)
-            for task in tasks:
-                task.cancel()
+            for task in tasks:  # as in a TaskGroup, each still takes the step that is due
+                asyncio.get_running_loop().call_soon(task.cancel)
+            return None
 
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(some()) for _ in range(min(AT_ONCE_MAX, len(items)))]
+        tasks = [group.create_task(run(work)) for work in works]
     if errors:
         raise errors[0]
+    return [task.result() for task in tasks]
 
 
-async def outliving(spawn: Spawn, work: Coroutine[None, None, A]) -> A:
-    """The result of a coroutine that goes on when the caller is cancelled."""
+async def outliving(spawn: Spawn, work: Work[A]) -> A:
+    """The result of a function that continues when the caller is cancelled."""
     result: asyncio.Future[A] = asyncio.get_running_loop().create_future()
 
     async def settle() -> None:
         try:
-            value = await work
+            value = await work()
         except Exception as error:
             if not result.done():
                 result.set_exception(error)

@@ -16,6 +16,7 @@ import logging
 from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 
@@ -118,10 +119,11 @@ class Jobs:
             async with asyncio.timeout(self._config.submit_timeout_s), self._submissions:
                 # A job record without a group could never be removed, so the group is formed in any
                 # case.
-                formed = self._formed(spec, hashlib.sha256(pack).digest())
+                form = partial(self._formed, spec, hashlib.sha256(pack).digest())
                 may_log = common_wire(self._ports.members.wires()) >= SMALL_JOBS_WIRE
                 start, record = await both(
-                    self._with_pack(spec, pack, may_log=may_log), outliving(self._spawn, formed)
+                    partial(self._with_pack, spec, pack, may_log=may_log),
+                    partial(outliving, self._spawn, form),
                 )
                 if start.logged_pack and record.wire < SMALL_JOBS_WIRE:
                     start = await self._with_pack(spec, pack, may_log=False)
@@ -222,7 +224,8 @@ class Jobs:
             if wire > 1:  # the first release only votes on request
                 first = msgspec.structs.replace(first, candidate=voters[0])
             is_led, formed = await both(
-                self._form_on(voters[0], first), self._form_followers(followers, enough)
+                partial(self._form_on, voters[0], first),
+                partial(self._form_followers, followers, enough),
             )
         else:
             formed = await self._form_followers(form, enough)
