@@ -29,7 +29,7 @@ from peerdisco.api.submissions import Submissions
 from peerdisco.api.tasks import TasksApi
 from peerdisco.client_access import ClientAccess, is_left_open
 from peerdisco.config import DiscoClients, NodeConfig, UdpLibrary
-from peerdisco.coordination import Coordination, CoordinationConfig, Failures, Policy, Ports
+from peerdisco.coordination import Coordination, CoordinationConfig, Policy, Ports
 from peerdisco.coordination.job_records import owner_of
 from peerdisco.errors import PeerdiscoError, StoreFailed
 from peerdisco.execution import ExecutionConfig, Runner
@@ -53,7 +53,6 @@ from peerdisco.status.slots import Slots
 from peerdisco_common.codec import encode
 from peerdisco_dht import PlannerConfig, Site, Storage, StorageConfig, StorageError, StorageNode
 from peerdisco_election import (
-    CorruptLog,
     Groups,
     Inspector,
     Network,
@@ -263,7 +262,6 @@ class Node:
             tags=self.storage.tags,
             execution=self.runner,
             pauses=self.pauses,
-            failures=Failures((RaftError, OSError), (StorageError, OSError), CorruptLog),
             wall_time=self._machine.wall_time,
             rng=self._machine.rng("coordination"),
             read_spec=read_spec,

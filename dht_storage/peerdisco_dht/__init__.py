@@ -6,6 +6,7 @@ elections and no jobs; what it needs of them is declared in `ports.py`. Start wi
 """
 
 from peerdisco_dht.blobs.acknowledgement import Durability
+from peerdisco_dht.blobs.blobs import Blobs
 from peerdisco_dht.blobs.identity import key_of_blob
 from peerdisco_dht.blobs.replica_sets import check_replicas, durability_of
 from peerdisco_dht.capacity.inventory import Inventory, NodeInventory
@@ -47,21 +48,23 @@ from peerdisco_dht.layout.layout import (
     StorageNode,
 )
 from peerdisco_dht.layout.planner import LostNodes, MemberView, PlannerConfig, choose_voters, plan
+from peerdisco_dht.registers.registers import Registers
 from peerdisco_dht.repair.backlog import RepairProgress
 from peerdisco_dht.repair.scrub import ScrubPass
 from peerdisco_dht.site import Site
 from peerdisco_dht.storage import Storage
-from peerdisco_dht.tags.tags import TAG_OWNER, Tag, TagHistory, TagInfo, TagPage
+from peerdisco_dht.tags.tags import TAG_OWNER, Tag, TagHistory, TagInfo, TagPage, Tags
 from peerdisco_dht.tags.tokens import Caller, TokenKind
 
 __all__ = [
-    "AddNodes", "BadName", "Caller", "CollectionProgress", "Command", "Condition", "Conflict",
-    "Denied", "Durability", "FinishHandover", "Forgotten", "GiveUp", "Inventory", "Kademlia",
-    "Layout", "LayoutChange", "LayoutMachine", "Limit", "LookupResult", "LostNodes", "MemberView",
-    "NoSuchBlob", "NoSuchTag", "NodeInventory", "NodeState", "OverQuota", "PARTITIONS",
-    "PlannerConfig", "Quota", "QuotaKind", "RemoveNodes", "RepairProgress", "Resume", "ScrubPass",
-    "SetReplicas", "SetState", "SetVoters", "Site", "SpaceState", "Storage", "StorageConfig",
-    "StorageError", "StorageFull", "StorageNode", "TAG_OWNER", "Tag", "TagHistory", "TagInfo",
-    "TagPage", "TokenKind", "Unavailable", "UsageQuery", "Used", "check_replicas", "choose_voters",
-    "durability_of", "key_of_blob", "key_of_name", "partition_of_key", "plan",
+    "AddNodes", "BadName", "Blobs", "Caller", "CollectionProgress", "Command", "Condition",
+    "Conflict", "Denied", "Durability", "FinishHandover", "Forgotten", "GiveUp", "Inventory",
+    "Kademlia", "Layout", "LayoutChange", "LayoutMachine", "Limit", "LookupResult", "LostNodes",
+    "MemberView", "NoSuchBlob", "NoSuchTag", "NodeInventory", "NodeState", "OverQuota",
+    "PARTITIONS", "PlannerConfig", "Quota", "QuotaKind", "Registers", "RemoveNodes",
+    "RepairProgress", "Resume", "ScrubPass", "SetReplicas", "SetState", "SetVoters", "Site",
+    "SpaceState", "Storage", "StorageConfig", "StorageError", "StorageFull", "StorageNode",
+    "TAG_OWNER", "Tag", "TagHistory", "TagInfo", "TagPage", "Tags", "TokenKind", "Unavailable",
+    "UsageQuery", "Used", "check_replicas", "choose_voters", "durability_of", "key_of_blob",
+    "key_of_name", "partition_of_key", "plan",
 ]  # fmt: skip

@@ -132,7 +132,7 @@ class RerunApi:
         """Raise NotFound if a tag or a job that is read is gone; blobs are checked by tagging."""
         tagged = [one for one in named_inputs(spec) if names_tag(one.urls)]
         try:
-            await resolve(tagged, self._files.tags.get, (StorageError,))
+            await resolve(tagged, self._files.tags.get)
         except Unresolvable as error:
             raise _gone(name, str(error)) from error
         except StorageError as error:

@@ -19,7 +19,7 @@ from peerdisco.job_options import Destination, sent_to
 from peerdisco.messages import INPUTS_MAX, Input, JobSpec, RunOptions
 from peerdisco_common.urls import TAG, split_token
 from peerdisco_dht import Caller as TagCaller
-from peerdisco_dht import Storage, StorageError
+from peerdisco_dht import Storage
 from peerdisco_webui.http.wire import Caller, checked_json
 from peerdisco_webui.rest.errors import BadRequest
 from peerdisco_webui.rest.file_names import readable
@@ -172,7 +172,7 @@ class Submissions:
             if not (await get_tag(url.removeprefix(TAG), brief=True)).read_protected:
                 return None
             try:
-                return await resolve([Input((url,))], get_tag, (StorageError,))
+                return await resolve([Input((url,))], get_tag)
             except Unresolvable as error:
                 raise BadRequest(f"invalid job: {error}") from None
 

@@ -2,7 +2,7 @@
 
 from peerdisco.coordination.errors import JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.job_records import owner_of
-from peerdisco.coordination.ports import Failures, Ports
+from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.service import Coordination
 from peerdisco.coordination.state.config import CoordinationConfig, Policy
 from peerdisco.coordination.state.log_events import JobPhase
@@ -23,7 +23,6 @@ __all__ = [
     "SchedulerConfig",
     "Policy",
     "Ports",
-    "Failures",
     "JobHandle",
     "JobStatus",
     "JobSummary",

@@ -24,7 +24,7 @@ from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, N
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.leader_client import LeaderClient, Route
 from peerdisco.coordination.outputs import OutputReader
-from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.shares import Claim, Shares
 from peerdisco.coordination.slot_queue import SlotQueue
 from peerdisco.coordination.state.config import CoordinationConfig
@@ -257,7 +257,7 @@ class Agent:
                     continue
                 try:
                     record = await self._job_records.read(name)
-                except self._ports.failures.storage as error:
+                except STORAGE_ERRORS as error:
                     logger.debug("event=job_record_unreadable job=%s error=%s", name, error)
                     continue
                 if record is None or record.state is not RecordState.ACTIVE:

@@ -22,10 +22,10 @@ from contextlib import suppress
 import msgspec
 
 from peerdisco.coordination.inputs.resolving import BLOB
-from peerdisco.coordination.ports import Blobs, Tags
 from peerdisco.coordination.state.messages import ArchivedJob
 from peerdisco_common.background import each
 from peerdisco_common.codec import decode, encode
+from peerdisco_dht import Blobs, Tags
 
 JOB_TAG = "disco:job:"
 RESULTS_TAG = "disco:results:"

@@ -22,7 +22,7 @@ from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.inputs.resolving import locator, named_inputs, names_tag
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.notices import Notices
-from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.ports import RAFT_ERRORS, Ports
 from peerdisco.coordination.replica import JobGroup, command
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.core import Answer, CoordinatorCore, Turn
@@ -162,7 +162,7 @@ class Coordinator:
         await self._committed()
         try:
             await self._ending.kill()
-        except self._ports.failures.election:
+        except RAFT_ERRORS:
             raise Deposed from None
         deadline = asyncio.get_running_loop().time() + self._config.settle_s
         await self._until(self._has_visibly_ended, deadline)
@@ -238,7 +238,7 @@ class Coordinator:
         """Make sure that no newer leader has committed more. Raises Deposed."""
         try:
             await self._group.read_index(timeout=self._config.settle_s)
-        except self._ports.failures.election:
+        except RAFT_ERRORS:
             raise Deposed from None
 
     def _has_visibly_ended(self) -> bool:
@@ -355,7 +355,7 @@ class Coordinator:
         entry = command([self._elected()])
         try:
             await self._group.propose(entry, timeout=self._config.commit_timeout_s)
-        except self._ports.failures.election as error:
+        except RAFT_ERRORS as error:
             logger.info("event=not_coordinating job=%s error=%s", self._job, error)
             return False
         return True
@@ -410,7 +410,7 @@ class Coordinator:
         try:
             for entry in self._replica.entries(turn.events) if turn.events else ():
                 await self._group.propose(entry, timeout=self._config.commit_timeout_s)
-        except self._ports.failures.election as error:
+        except RAFT_ERRORS as error:
             logger.info("event=commit_failed job=%s error=%s", self._job, error)
             return False
         return True

@@ -22,7 +22,7 @@ from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.details.live import archived_tasks
 from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.job_records import JobRecords
-from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.ports import RAFT_ERRORS, RAFT_OR_STORAGE_ERRORS, STORAGE_ERRORS, Ports
 from peerdisco.coordination.replica import JobGroup
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.log_events import JobEnded, JobPhase, LogEvent, ResultsWithheld
@@ -147,7 +147,7 @@ class Ending:
                     await self._save(record())
                     await self._leave(record(), pins)
                 return True
-            except self._ports.failures.any as error:
+            except RAFT_OR_STORAGE_ERRORS as error:
                 logger.warning("event=archive_failed job=%s error=%s", self._job, error)
                 self.hindrance = f"the results cannot be stored yet, retrying: {error}"
             is_new = False
@@ -183,7 +183,7 @@ class Ending:
         if is_unseen and not state.is_withheld and state.wire >= EXACT_WIRE:
             try:
                 await self._commit(ResultsWithheld(self.hindrance, self._ports.wall_time()))
-            except self._ports.failures.election as error:
+            except RAFT_ERRORS as error:
                 logger.info("event=commit_failed job=%s error=%s", self._job, error)
                 return False
         return True
@@ -196,7 +196,7 @@ class Ending:
         while True:
             try:
                 await self._store(data)
-            except self._ports.failures.storage as error:
+            except STORAGE_ERRORS as error:
                 logger.info("event=storing_result_failed job=%s error=%s", self._job, error)
             if data in self._stored or self._replica.state.ended:
                 return

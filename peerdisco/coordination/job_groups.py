@@ -19,7 +19,7 @@ from peerdisco.coordination.coordinator import Coordinator, Deposed
 from peerdisco.coordination.details.live import LiveDetails
 from peerdisco.coordination.details.messages import TasksRequest
 from peerdisco.coordination.job_records import PREFIX, JobRecords
-from peerdisco.coordination.ports import Group, Ports
+from peerdisco.coordination.ports import RAFT_ERRORS, STORAGE_ERRORS, Ports
 from peerdisco.coordination.replica import JobGroup, JobReplica, command
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.kept_outputs import OutputsRequest
@@ -45,6 +45,7 @@ from peerdisco.coordination.voterless import VoterlessJobs
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco_common.background import Bell, Spawn, background, each
 from peerdisco_common.codec import decode, encode
+from peerdisco_election import CorruptLog, Group
 
 logger = logging.getLogger(__name__)
 
@@ -121,12 +122,12 @@ class JobGroups:
                 ReplyCode.DAMAGED, reason=f"this node does not support wire version {request.wire}"
             )
         is_late = not (request.campaign or request.candidate or job in self._hosted)
-        if is_late and await self.job_records.may_be_over(job, self._ports.failures.storage):
+        if is_late and await self.job_records.may_be_over(job):
             return Reply(ReplyCode.UNKNOWN)  # this node may have deleted the group, and its votes
         try:
             async with self._forming.setdefault(job, asyncio.Lock()):
                 await self._join(request)
-        except self._ports.failures.damaged as error:
+        except CorruptLog as error:
             # A voter with a new log would have forgotten its votes.
             return Reply(ReplyCode.DAMAGED, reason=str(error))
         finally:
@@ -204,7 +205,7 @@ class JobGroups:
             return True
         try:
             record = await self.job_records.read(job)
-        except self._ports.failures.storage:
+        except STORAGE_ERRORS:
             return False
         if job in self._forming:
             return False
@@ -214,7 +215,7 @@ class JobGroups:
             replica = JobReplica()
             try:
                 group = self._ports.groups.open(name, replica)
-            except self._ports.failures.election as error:
+            except RAFT_ERRORS as error:
                 # The other voters have the log too. The damaged one stays for an operator.
                 logger.warning("event=group_unreadable job=%s error=%s", job, error)
                 return True
@@ -258,7 +259,7 @@ class JobGroups:
             role = self._role(await self.job_records.read(hosted.job))
             if role is _Role.VOTER and hosted.group.leader is None:
                 await self._complete(hosted)
-        except self._ports.failures.storage as error:
+        except STORAGE_ERRORS as error:
             logger.debug("event=job_record_unreadable job=%s error=%s", hosted.job, error)
             return
         if role is _Role.OVER:
@@ -331,7 +332,7 @@ class JobGroups:
         end = JobEnded(JobPhase.DEAD, (), reason, self._ports.wall_time())
         try:
             await hosted.group.propose(command([end]), timeout=self._config.commit_timeout_s)
-        except self._ports.failures.election as failure:
+        except RAFT_ERRORS as failure:
             logger.info("event=ending_failed job=%s error=%s", hosted.job, failure)
 
     async def _announce_over(self, hosted: _Hosted, nodes: Sequence[str]) -> None:

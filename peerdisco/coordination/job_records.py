@@ -17,10 +17,11 @@ from contextlib import suppress
 
 import msgspec
 
-from peerdisco.coordination.ports import Registers
+from peerdisco.coordination.ports import STORAGE_ERRORS
 from peerdisco.coordination.state.messages import JobRecord, RecordState
 from peerdisco.messages import WIRE
 from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_dht import Registers
 
 PREFIX = "job/"
 """Of register keys and of group names."""
@@ -61,11 +62,11 @@ class JobRecords:
         register = await self._registers.read(PREFIX + job)
         return None if register is None else self._decoded(register.value)
 
-    async def may_be_over(self, job: str, failures: tuple[type[Exception], ...]) -> bool:
+    async def may_be_over(self, job: str) -> bool:
         """Whether the record says that a job is over, or cannot be read."""
         try:
             record = await self.read(job)
-        except failures:
+        except STORAGE_ERRORS:
             return True
         return record is not None and record.state is not RecordState.ACTIVE
 

@@ -25,7 +25,7 @@ from peerdisco.coordination.errors import JobLost, JobOver, JobRefused, JobUnrea
 from peerdisco.coordination.inputs.resolving import Unresolvable, check_limits, named_inputs
 from peerdisco.coordination.job_groups import JobGroups
 from peerdisco.coordination.leader_client import LeaderClient, Route
-from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.giving_up import abandoned
 from peerdisco.coordination.state.log_events import JobPhase
@@ -133,7 +133,7 @@ class Jobs:
                 await self._ask(spec.name, "job/start", encode(start), route)
         except JobOver:
             return await self._taken_before(spec.name)
-        except self._ports.failures.storage as error:
+        except STORAGE_ERRORS as error:
             # The timeout above has no message.
             why = str(error) or f"timed out after {self._config.submit_timeout_s:.0f} s"
             raise JobUnreachable(f"job {spec.name!r} may not have been accepted: {why}") from None
@@ -348,7 +348,7 @@ class Jobs:
             return await self._archive.read(name)
         except LookupError:
             raise NoSuchJob(name) from None
-        except self._ports.failures.storage as error:
+        except STORAGE_ERRORS as error:
             raise JobUnreachable(f"cannot read the job archive: {error}") from None
 
     async def _live(self) -> tuple[Sequence[JobSummary], bool]:
@@ -382,7 +382,7 @@ class Jobs:
         """Names of archived jobs, and whether those are all."""
         try:
             names, whole = await self._archive.names(prefix)
-        except self._ports.failures.storage as error:
+        except STORAGE_ERRORS as error:
             logger.info("event=archive_unreadable error=%s", error)
             return frozenset(), False
         return frozenset(names), whole
@@ -407,7 +407,7 @@ class Jobs:
         except (LookupError, BadMessage) as error:
             logger.warning("event=archived_job_missing job=%s error=%s", name, error)
             return None
-        except self._ports.failures.storage as error:
+        except STORAGE_ERRORS as error:
             logger.debug("event=archived_job_unavailable job=%s error=%s", name, error)
             return None
         summary = self._summaries[name] = job_summary(job.status)
@@ -439,7 +439,7 @@ class Jobs:
             if not self._leader_client.is_lost(record.voters):  # it has others by now
                 raise self._leader_client.unreachable(name, Route("", record.voters))
             await self._host.voterless.kill(name, record)
-        except self._ports.failures.storage as error:
+        except STORAGE_ERRORS as error:
             raise JobUnreachable(
                 f"job {name!r} is lost, and cannot be ended yet: {error}; see `peerdisco status`"
             ) from None
@@ -457,7 +457,7 @@ class Jobs:
         try:
             await self._archive.delete(name)
             await self._job_records.finish(name, RecordState.PURGED)
-        except self._ports.failures.storage as error:
+        except STORAGE_ERRORS as error:
             raise JobUnreachable(f"job {name!r} is only partly purged: {error}") from None
         self._summaries.pop(name, None)
 
@@ -483,7 +483,7 @@ class Jobs:
         try:
             record = await self._job_records.read(name)
             founders = await self._job_records.founders(name)
-        except self._ports.failures.storage:
+        except STORAGE_ERRORS:
             return None
         if record is None or not founders or not await self._form(name, founders, record.wire):
             return None

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from peerdisco.coordination.errors import JobLost, JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.job_records import PREFIX, JobRecords
-from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import RecordState, Reply, ReplyCode
 from peerdisco_common.codec import BadMessage, decode
@@ -201,7 +201,7 @@ class LeaderClient:
         """Update the voters from the job record, if it can be read."""
         try:
             record = await self._job_records.read(job)
-        except self._ports.failures.storage as error:
+        except STORAGE_ERRORS as error:
             logger.debug("event=job_record_unreadable job=%s error=%s", job, error)
             return
         if record is None or record.state is RecordState.PURGED:

@@ -17,7 +17,7 @@ import msgspec
 from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.leader_client import LeaderClient
-from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.kept_outputs import (
     SCHEME,
@@ -54,7 +54,6 @@ class OutputReader:
         self._execution = ports.execution
         self._blobs = ports.blobs
         self._archive = Archive(ports.blobs, ports.tags, 0)
-        self._storage_failures = ports.failures.storage
         self._config = config
         self._leader_client = LeaderClient(ports, config)
 
@@ -198,7 +197,7 @@ class OutputReader:
         raise LookupError(changed(job))
 
     async def _why_deleted(self, job: str) -> str:
-        with suppress(LookupError, *self._storage_failures):
+        with suppress(LookupError, *STORAGE_ERRORS):
             archived = await self._archive.read(job)
             if archived.status.error is None and archived.spec and archived.spec.temporary:
                 return "it was killed"

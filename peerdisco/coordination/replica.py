@@ -14,7 +14,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from peerdisco.coordination.ports import Group
 from peerdisco.coordination.state.giving_up import on_newer_release
 from peerdisco.coordination.state.log_events import (
     Batch,
@@ -29,6 +28,7 @@ from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Snapshot
 from peerdisco.messages import WIRE
 from peerdisco_common.codec import decode, encode
+from peerdisco_election import Group
 
 ENTRY_BYTES_MAX = 4 << 20
 """Events that take more than this are split into several log entries, each valid by itself."""

@@ -19,11 +19,12 @@ from collections.abc import Mapping, Sequence
 from itertools import count
 
 from peerdisco.coordination.job_records import JobRecords
-from peerdisco.coordination.ports import Group, Ports
+from peerdisco.coordination.ports import RAFT_OR_STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import Form, Reply, ReplyCode
 from peerdisco.coordination.state.wire_versions import form_method, supporting_nodes
 from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco_election import Group
 
 logger = logging.getLogger(__name__)
 
@@ -172,7 +173,7 @@ class VoterUpkeep:
                 continue
             try:
                 await self._form(node, await self._job_records.founders(self._job))
-            except self._ports.failures.any as error:
+            except RAFT_OR_STORAGE_ERRORS as error:
                 logger.info("event=form_failed job=%s node=%s error=%s", self._job, node, error)
 
     def _missing(self, alive: Sequence[str], now: float) -> list[str]:
@@ -188,7 +189,7 @@ class VoterUpkeep:
         """Whether the job record lists other voters than the group, after an interrupted change."""
         try:
             record = await self._job_records.read(self._job)
-        except self._ports.failures.any as error:
+        except RAFT_OR_STORAGE_ERRORS as error:
             logger.debug("event=job_record_unreadable job=%s error=%s", self._job, error)
             return False
         self._settled = record is None or {*record.voters} == {*self._group.voters}
@@ -214,7 +215,7 @@ class VoterUpkeep:
             await self._group.change_voters(voters, timeout=self._config.commit_timeout_s)
             left = [node for node in named if node not in voters]
             return await self._job_records.release(self._job, left)
-        except self._ports.failures.any as error:
+        except RAFT_OR_STORAGE_ERRORS as error:
             logger.info("event=change_voters_failed job=%s error=%s", self._job, error)
             return False
 

@@ -11,9 +11,9 @@ import errno
 from msgspec.structs import replace
 
 from peerdisco.execution.paths import segment_url
-from peerdisco.execution.ports import Blobs, NodeId
 from peerdisco.machine import Disk
 from peerdisco.messages import Assignment, Finished, Output
+from peerdisco_dht import Blobs
 
 LOGGED_OUTPUTS_MAX = 16
 """Of one attempt: each becomes a blob of its own."""
@@ -26,7 +26,7 @@ class Unpublished(Exception):
 class Publisher:
     """Publishes the outputs of this node's attempts."""
 
-    def __init__(self, me: NodeId, disk: Disk, blobs: Blobs) -> None:
+    def __init__(self, me: str, disk: Disk, blobs: Blobs) -> None:
         self._me = me
         self._disk = disk
         self._blobs = blobs

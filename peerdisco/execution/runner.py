@@ -26,7 +26,6 @@ from peerdisco.execution.paths import (
     work_directory,
 )
 from peerdisco.execution.pool import NoSlot, Pool, WorkerLost
-from peerdisco.execution.ports import Blobs, NodeId, Rpc
 from peerdisco.execution.printed import Printed
 from peerdisco.execution.publishing import Publisher, Unpublished
 from peerdisco.execution.spool import Spool, SpoolFull
@@ -45,6 +44,7 @@ from peerdisco.messages import (
     Outcome,
     TaskError,
 )
+from peerdisco.peers import Peers
 from peerdisco.worker.messages import (
     Found,
     InputKind,
@@ -56,6 +56,7 @@ from peerdisco.worker.messages import (
     RunTask,
     encode,
 )
+from peerdisco_dht import Blobs
 
 logger = logging.getLogger(__name__)
 
@@ -148,12 +149,12 @@ class Runner:
 
     def __init__(
         self,
-        me: NodeId,
+        me: str,
         name: str,
         disk: Disk,
         processes: Processes,
         blobs: Blobs,
-        rpc: Rpc,
+        rpc: Peers,
         config: ExecutionConfig,
     ) -> None:
         self._name = name

@@ -31,10 +31,10 @@ from peerdisco.execution.messages import (
     SmallSegments,
 )
 from peerdisco.execution.paths import is_segment_path
-from peerdisco.execution.ports import NodeId, Rpc
 from peerdisco.execution.spool import PIECE_BYTES, Spool, read_file
 from peerdisco.machine import Disk
 from peerdisco.output_index import CHECKSUM_BYTES, INDEX, Checksum, Contents, digest_of, find_in
+from peerdisco.peers import Peers
 from peerdisco_common.codec import BadMessage, decode, encode
 
 GONE = "its node no longer has it"
@@ -63,7 +63,7 @@ class LocalSegments:
         self._checked: dict[str, int] = {}
         """The sizes of segments that were intact, by their paths."""
 
-    def serve(self, rpc: Rpc) -> None:
+    def serve(self, rpc: Peers) -> None:
         """Let peers read segments, and nothing else."""
         rpc.serve_fetch(METHOD, self._answer)
         rpc.serve_fetch(CHECK_METHOD, self._answer_check)
@@ -124,7 +124,7 @@ class LocalSegments:
             raise SegmentMissing(GONE)
         return size
 
-    async def _answer_small(self, _peer: NodeId, body: bytes) -> bytes:
+    async def _answer_small(self, _peer: str, body: bytes) -> bytes:
         """The SmallSegments for a SmallRead, up to the size limit."""
         request, room = decode(body, SmallRead), SMALL_BYTES_MAX
         found: list[bytes | None] = []
@@ -145,7 +145,7 @@ class LocalSegments:
                     return data, checksum
         return None, b""
 
-    async def _answer(self, _peer: NodeId, body: bytes) -> AsyncIterator[bytes]:
+    async def _answer(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
         """The stream for a SegmentRead."""
         try:
             request = _request(body)
@@ -162,7 +162,7 @@ class LocalSegments:
             async for piece in pieces:
                 yield piece
 
-    async def _answer_check(self, _peer: NodeId, body: bytes) -> AsyncIterator[bytes]:
+    async def _answer_check(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
         yield CHECKING
         with suppress(SegmentMissing):
             request = _request(body)
@@ -188,11 +188,11 @@ def _request(body: bytes) -> SegmentRead:
 class SegmentFetcher:
     """Copies segments of other nodes to this one's spool, and checks them."""
 
-    def __init__(self, rpc: Rpc, config: ExecutionConfig) -> None:
+    def __init__(self, rpc: Peers, config: ExecutionConfig) -> None:
         self._rpc = rpc
         self._config = config
 
-    async def read_small(self, node: NodeId, request: SmallRead) -> Sequence[bytes | None]:
+    async def read_small(self, node: str, request: SmallRead) -> Sequence[bytes | None]:
         """Small segments of one node; None for those that need `fetch`. Raises OSError."""
         timeout = self._config.fetch_timeout_s
         answer = await self._rpc.call(node, SMALL_METHOD, encode(request), timeout=timeout)
@@ -208,7 +208,7 @@ class SegmentFetcher:
             for data, digest, checksum in zip(found.segments, digests, checksums, strict=False)
         ]
 
-    async def check(self, node: NodeId, request: SegmentRead) -> None:
+    async def check(self, node: str, request: SegmentRead) -> None:
         """Let a node check its segment. Raises OSError: SegmentMissing unless it is intact."""
         if not request.digest:
             async with aclosing(self.stream(node, request)) as pieces:
@@ -221,7 +221,7 @@ class SegmentFetcher:
         if not last.endswith(INTACT):
             raise SegmentMissing(DAMAGED)
 
-    async def fetch(self, node: NodeId, request: SegmentRead, spool: Spool, name: str) -> str:
+    async def fetch(self, node: str, request: SegmentRead, spool: Spool, name: str) -> str:
         """The path of the copy. Raises OSError: SegmentMissing when it has to be made again."""
         file, checksum = await spool.create(name), Checksum()
 
@@ -250,7 +250,7 @@ class SegmentFetcher:
                 pause *= 2
         return await fetch()
 
-    async def stream(self, node: NodeId, request: SegmentRead) -> AsyncGenerator[bytes, None]:
+    async def stream(self, node: str, request: SegmentRead) -> AsyncGenerator[bytes, None]:
         """The head of the response to a request, and then the bytes of the segment, unchecked.
 
         Raises OSError, also when it breaks off.

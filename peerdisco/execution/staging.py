@@ -27,12 +27,13 @@ from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.http import NoDocument, fetch_http
 from peerdisco.execution.messages import SMALL_BYTES_MAX, SegmentRead, SmallRead
 from peerdisco.execution.paths import split_segment_url
-from peerdisco.execution.ports import Blobs, NodeId, Rpc
 from peerdisco.execution.segments import LocalSegments, SegmentFetcher, SegmentMissing
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.machine import Disk
 from peerdisco.messages import Input
+from peerdisco.peers import Peers
 from peerdisco.worker.messages import InputKind, LocalInput
+from peerdisco_dht import Blobs
 
 STAGED = ("blob", "segment", "http", "https", "raw")
 """Schemes of URLs that this node reads itself."""
@@ -63,7 +64,7 @@ class Stager:
     """Brings inputs and job packs to this node."""
 
     def __init__(
-        self, me: NodeId, disk: Disk, rpc: Rpc, blobs: Blobs, config: ExecutionConfig
+        self, me: str, disk: Disk, rpc: Peers, blobs: Blobs, config: ExecutionConfig
     ) -> None:
         self._me = me
         self._blobs = blobs
@@ -127,14 +128,14 @@ class Stager:
             raise refused
         return [staged[number] for number in range(len(given))]
 
-    def _parted(self, inputs: Sequence[Input]) -> list[tuple[NodeId, list[int]]]:
+    def _parted(self, inputs: Sequence[Input]) -> list[tuple[str, list[int]]]:
         """Numbers of the inputs to stage together: small segments by node, and local inputs.
 
         All others are staged alone.
         """
-        alone: list[tuple[NodeId, list[int]]] = []
+        alone: list[tuple[str, list[int]]] = []
         here: list[int] = []
-        together: dict[NodeId, list[int]] = {}
+        together: dict[str, list[int]] = {}
         room = SMALL_BYTES_MAX
         for number, one in enumerate(inputs):
             node = self._other_holder(one) if 0 < one.size <= room else ""
@@ -150,7 +151,7 @@ class Stager:
     def _is_here(self, url: str) -> bool:
         return url.startswith((f"segment://{self._me}/", "raw:", "file:"))
 
-    def _other_holder(self, one: Input) -> NodeId:
+    def _other_holder(self, one: Input) -> str:
         """The other node that holds an input as a segment; empty for any other input."""
         if len(one.urls) != 1 or _scheme(one.urls[0]) != "segment":
             return ""
@@ -158,7 +159,7 @@ class Stager:
         return "" if node == self._me else node
 
     async def _stage_small(
-        self, node: NodeId, inputs: Sequence[Input]
+        self, node: str, inputs: Sequence[Input]
     ) -> Sequence[LocalInput | Unreadable | None]:
         """Small segments of one node, in memory; None for those that must be staged alone."""
         urls = [one.urls[0] for one in inputs]

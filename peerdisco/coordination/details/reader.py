@@ -16,7 +16,7 @@ from peerdisco.coordination.details.tasks import task_page
 from peerdisco.coordination.errors import JobOver, JobUnreachable
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.leader_client import LeaderClient
-from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import JobRequest
 from peerdisco.coordination.state.task_blocks import BLOCK_TASKS
@@ -78,7 +78,7 @@ class DetailReader:
                 limit = RECORD_BYTES_MAX
                 data = await self._ports.blobs.read(record.tasks_blob, limit_bytes=limit)
             archive = decode(data, TaskArchive) if data else TaskArchive(Survey(0.0), ())
-        except self._ports.failures.storage as error:
+        except STORAGE_ERRORS as error:
             raise JobUnreachable(f"cannot read the tasks of job {job!r}: {error}") from None
         self._cache[job] = archive
         if len(self._cache) > CACHED_MAX:

@@ -17,7 +17,7 @@ from peerdisco.coordination.inputs.resolving import (
     places,
     resolve,
 )
-from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.core import CoordinatorCore
 from peerdisco.coordination.state.input_list import PIECE_INPUTS
@@ -56,15 +56,13 @@ class InputLister:
         pause = self._config.pause_min_s
         while True:
             try:
-                inputs = await resolve(
-                    named_inputs(spec), self._ports.tags.get, self._ports.failures.storage
-                )
+                inputs = await resolve(named_inputs(spec), self._ports.tags.get)
                 if self._wire < LISTING_WIRE:
                     inputs = iter(in_one_entry(list(inputs)))
                 break
             except Unresolvable as unresolvable:
                 return unresolvable.error
-            except self._ports.failures.storage as error:
+            except STORAGE_ERRORS as error:
                 if loop.time() >= deadline:
                     return TaskError(ErrorKind.INPUT, f"reading tags failed: {error}")
                 logger.info("event=tags_unavailable job=%s error=%s", self._job, error)

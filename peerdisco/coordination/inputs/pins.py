@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from peerdisco.coordination.inputs.resolving import BLOB
-from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.replica import JobReplica
 from peerdisco.messages import Input
 
@@ -32,7 +32,6 @@ class InputPins:
         self._job = job
         self._name = INPUTS_TAG + job
         self._tags = ports.tags
-        self._failures = ports.failures
         self._may_exist = not is_new
         self._is_over = False
         self._turn = asyncio.Lock()
@@ -49,7 +48,7 @@ class InputPins:
             except LookupError as error:  # an attempt that reads it reports the error
                 logger.warning("event=input_missing job=%s error=%s", self._job, error)
                 return
-            except self._failures.storage as error:
+            except STORAGE_ERRORS as error:
                 logger.info("event=pinning_inputs_failed job=%s error=%s", self._job, error)
             await asyncio.sleep(after_s)
 

@@ -11,11 +11,12 @@ from contextlib import suppress
 from itertools import chain, repeat
 from urllib.parse import urlsplit
 
-from peerdisco.coordination.ports import Tag
+from peerdisco.coordination.ports import STORAGE_ERRORS
 from peerdisco.coordination.state.kept_outputs import SCHEME, node_of
 from peerdisco.coordination.state.tasks import SEGMENT
 from peerdisco.messages import INPUTS_MAX, ErrorKind, Input, JobSpec, TaskError
 from peerdisco_common.urls import TAG, split_token
+from peerdisco_dht import Tag
 from peerdisco_webui.rest.file_names import file_name, readable
 
 BLOB = "blob:"
@@ -55,14 +56,12 @@ def named_inputs(spec: JobSpec) -> list[Input]:
     )
 
 
-async def resolve(
-    inputs: Sequence[Input], get_tag: GetTag, failures: tuple[type[Exception], ...]
-) -> Iterator[Input]:
+async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
     """The inputs with all tags expanded, in the order of the inputs and of each tag.
 
     The tags are read before this returns, level by level. The origin of what a tag lists is the
     file, or else the tag, so that users recognise it. Raises Unresolvable when a tag is missing or
-    there are too many, and one of `failures` when the tags cannot be read now.
+    there are too many, and a storage error when the tags cannot be read now.
     """
     contents: list[_Contents] = []
     seen: dict[str, None] = {}
@@ -73,7 +72,7 @@ async def resolve(
         seen.update(names)
         if len(seen) > TAGS_MAX:
             raise _unresolvable(f"too many tags in the inputs: at most {TAGS_MAX} are allowed", "")
-        contents.append(await _read(list(names), get_tag, failures))
+        contents.append(await _read(list(names), get_tag))
         tagged = []
         for listed in contents[-1].values():
             count += len(listed)
@@ -141,9 +140,7 @@ def _size(inputs: Sequence[Input]) -> int:
     return sum(len(name.encode()) for name in names)
 
 
-async def _read(
-    urls: Sequence[str], get_tag: GetTag, failures: tuple[type[Exception], ...]
-) -> _Contents:
+async def _read(urls: Sequence[str], get_tag: GetTag) -> _Contents:
     semaphore = asyncio.Semaphore(TAG_READS_MAX)
     contents: dict[str, Sequence[Sequence[str]]] = {}
     failed: dict[str, Exception] = {}
@@ -164,7 +161,7 @@ async def _read(
                     f"the job, or write tag://token:TOKEN@localhost/{name}",
                     shown,
                 )
-            except failures as error:
+            except STORAGE_ERRORS as error:
                 failed[url] = error
             else:
                 contents[url] = tag.urls

@@ -1,6 +1,6 @@
 """An in-memory cluster: real coordination rooms over pretended groups, storage, calls and workers.
 
-Everything goes through the Protocols of `peerdisco.coordination.ports`. A node can be crashed at
+The fakes stand in for the parts of `Ports`, and raise the real errors. A node can be crashed at
 any time: its tasks are cancelled, calls to it break, its segments are gone, and the groups that it
 led get a new leader when the test says so.
 """
@@ -23,7 +23,6 @@ import pytest
 from peerdisco.coordination import (
     Coordination,
     CoordinationConfig,
-    Failures,
     Ports,
 )
 from peerdisco.coordination.state.scheduler import SchedulerConfig
@@ -44,6 +43,8 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco_common.codec import decode, encode
+from peerdisco_dht import NoSuchBlob, NoSuchTag, Unavailable
+from peerdisco_election import CorruptLog, NotLeader
 from tests.virtual_time import VirtualLoop
 
 CONFIG = CoordinationConfig(
@@ -86,18 +87,6 @@ class MakeFailure(Protocol):
     """Makes the outcome of an attempt that failed."""
 
     def __call__(self, kind=..., message=...): ...
-
-
-class NotLeader(Exception):
-    pass
-
-
-class Unavailable(Exception):
-    pass
-
-
-class Damaged(Exception):
-    pass
 
 
 class SharedGroup:
@@ -341,6 +330,8 @@ class FakeBlobs:
 
     async def read(self, blob_id, *, limit_bytes):
         await asyncio.sleep(0)
+        if blob_id not in self.data:
+            raise NoSuchBlob(blob_id)
         return self.data[blob_id]
 
     def replica_set(self, blob_id):
@@ -359,6 +350,8 @@ class FakeTags:
         if self.fail:
             self.fail -= 1
             raise Unavailable(name)
+        if name not in self.urls:
+            raise NoSuchTag(name)
         return SimpleNamespace(urls=self.urls[name], owner=self.owners.get(name, "me@here"))
 
     async def record(self, name, urls, *, owner):
@@ -375,7 +368,8 @@ class FakeTags:
     async def delete(self, name, *, now=False):
         assert now, "what a purged job had is freed at once"
         await asyncio.sleep(0)
-        del self.urls[name]
+        if self.urls.pop(name, None) is None:
+            raise NoSuchTag(name)
 
     async def list(self, prefix, *, after="", limit=1000):
         await asyncio.sleep(0)
@@ -580,9 +574,6 @@ class Node:
             tags=world.tags,
             execution=self.execution,
             pauses=self.pauses,
-            failures=Failures(
-                (NotLeader, Damaged, OSError), (Unavailable, LookupError, OSError), Damaged
-            ),
             wall_time=lambda: 1000.0 + asyncio.get_running_loop().time(),
             rng=random.Random(name),
             read_spec=_read_spec,
@@ -739,7 +730,7 @@ async def world():
 @pytest.fixture
 def damaged():
     """What opening a group raises when its log cannot be read."""
-    return Damaged
+    return lambda reason: CorruptLog("job/job@1", reason)
 
 
 @pytest.fixture

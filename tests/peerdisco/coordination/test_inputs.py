@@ -16,11 +16,8 @@ from peerdisco.coordination.inputs.resolving import (
     resolve,
 )
 from peerdisco.messages import Input
+from peerdisco_dht import Unavailable
 from peerdisco_webui.rest.file_names import Part, chunk_url, file_url
-
-
-class Unavailable(Exception):
-    pass
 
 
 class Tags:
@@ -52,7 +49,7 @@ class Tags:
 
 
 async def expand(tags, *urls):
-    found = list(await resolve([Input((url,)) for url in urls], tags.get, (Unavailable,)))
+    found = list(await resolve([Input((url,)) for url in urls], tags.get))
     return [item.urls[0] for item in found]
 
 
@@ -65,7 +62,7 @@ async def test_tags_expand_in_place_and_in_order():
 async def test_what_a_tag_lists_is_known_by_the_name_that_was_asked_for():
     tags = Tags(a=[["tag://b"]], b=[["blob:1"]])
     asked = [Input(("tag://a",)), Input(("blob:2",), origin="two.txt"), Input(("blob:3",))]
-    found = list(await resolve(asked, tags.get, (Unavailable,)))
+    found = list(await resolve(asked, tags.get))
     assert [item.origin for item in found] == ["tag://a", "two.txt", ""]
 
 
@@ -76,7 +73,7 @@ async def test_what_was_a_file_is_known_by_its_name():
         [f"blob:{blob}", chunk_url(blob, "big.log", Part("lines", 7, 9))],
         ["raw://x"],
     ]
-    found = list(await resolve([Input(("tag://a",))], Tags(a=entries).get, (Unavailable,)))
+    found = list(await resolve([Input(("tag://a",))], Tags(a=entries).get))
     assert [item.origin for item in found] == ["июнь.csv", "lines 7 to 9 of big.log", "tag://a"]
     assert [item.urls for item in found] == [(f"blob:{blob}",)] * 2 + [("raw://x",)]
 
@@ -85,7 +82,7 @@ async def test_a_job_does_without_names_that_are_too_long(monkeypatch):
     blob = "b3-" + "a" * 64
     entries = [[f"blob:{blob}", file_url(blob, "x" * 200, 1.0)]] * 3
     monkeypatch.setattr(subject, "INPUTS_BYTES_MAX", 3 * len(f"blob:{blob}"))
-    found = list(await resolve([Input(("tag://a",))], Tags(a=entries).get, (Unavailable,)))
+    found = list(await resolve([Input(("tag://a",))], Tags(a=entries).get))
     assert in_one_entry(found) == [Input((f"blob:{blob}",))] * 3
 
 

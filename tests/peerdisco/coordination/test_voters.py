@@ -172,7 +172,6 @@ def upkeep(register, group, alive, peers=None, *, is_new=False):
         members=SimpleNamespace(alive=lambda: alive, wires=dict, zones=dict),
         rpc=peers or Willing(),
         rng=random.Random(1),
-        failures=SimpleNamespace(any=(OSError,)),
     )
     config = CoordinationConfig(upkeep_interval_s=0.001, voter_missing_s=0.0)
     return VoterUpkeep("j", ports, group, config, is_new=is_new)

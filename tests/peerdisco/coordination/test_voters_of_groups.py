@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from typing import Any, cast
 
 from peerdisco.coordination.job_records import PREFIX, JobRecords
-from peerdisco.coordination.ports import Failures, Ports
+from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, Reply, ReplyCode
 from peerdisco.coordination.voters import VoterUpkeep
 from peerdisco_common.codec import decode, encode
-from peerdisco_election import CorruptLog, Group, RaftError
+from peerdisco_election import Group
 from tests.election.nodes import BRISK, Net
 
 JOB = "count"
@@ -102,7 +102,6 @@ class Site:
             tags=cast("Any", None),
             execution=cast("Any", None),
             pauses=cast("Any", None),
-            failures=Failures((RaftError, OSError), (OSError,), CorruptLog),
             wall_time=lambda: 0.0,
             rng=random.Random(node),
             read_spec=cast("Any", None),
