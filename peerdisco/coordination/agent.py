@@ -20,6 +20,7 @@ from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from peerdisco.coordination import calls
 from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.leader_client import LeaderClient, Route
@@ -49,7 +50,8 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco_common.background import Spawn, background
-from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage
+from peerdisco_dht.calls import NOTHING, Nothing
 
 logger = logging.getLogger(__name__)
 
@@ -131,7 +133,7 @@ class Agent:
         """Take offers and run attempts until cancelled."""
         async with background() as spawn:
             self._spawn = spawn
-            self._ports.rpc.serve("job/offer", self._serve_offer)
+            calls.serve(self._ports.rpc, calls.OFFER, self._serve_offer)
             await self._sweep()
 
     def running(self) -> int:
@@ -145,19 +147,13 @@ class Agent:
         """
         name, missing = assignment.job, assignment.missing
         key = assignment.stage, assignment.task
-        request = encode(InputsRequest(name, *key, missing, assignment.attempt))
+        request = InputsRequest(name, *key, missing, assignment.attempt)
         call_timeout_s = self._config.inputs_wait_s + self._config.commit_timeout_s
         while (job := self._jobs.get(name)) is not None:
             try:
-                body = await self._leader_client.call(
-                    name,
-                    "job/inputs",
-                    lambda: request,
-                    job.route,
-                    timeout_s=self._config.ask_timeout_s,
-                    call_timeout_s=call_timeout_s,
+                found = await self._leader_client.call(
+                    calls.INPUTS, request, job.route, call_timeout_s=call_timeout_s
                 )
-                found = decode(body, MoreInputs)
                 if found.missing != missing or found.gives_way:
                     return found
             except (JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
@@ -198,9 +194,9 @@ class Agent:
 
     # Offers.
 
-    async def _serve_offer(self, _peer: str, body: bytes) -> bytes:
-        self._offered(decode(body, Offer))
-        return b""
+    async def _serve_offer(self, _node: str, offer: Offer) -> Nothing:
+        self._offered(offer)
+        return NOTHING
 
     def _offered(self, offer: Offer) -> None:
         assert self._spawn is not None
@@ -358,7 +354,7 @@ class Agent:
     async def _heartbeat(self, job: _Job, slots: int) -> None:
         sent: dict[int, _Ended] = {}
 
-        def request() -> bytes:
+        def request() -> Heartbeat:
             self._number += 1
             sent.clear()
             sent.update(job.reports)
@@ -370,30 +366,20 @@ class Agent:
             running = tuple(job.running)
             printed = tuple(one for one in job.printed.values() if one.lines)
             wire = self._config.wire
-            return encode(
-                Heartbeat(
-                    job.name,
-                    self._session,
-                    self._number,
-                    slots,
-                    running,
-                    reports,
-                    wire,
-                    printed,
-                    job.width,
-                )
+            return Heartbeat(
+                job.name,
+                self._session,
+                self._number,
+                slots,
+                running,
+                reports,
+                wire,
+                printed,
+                job.width,
             )
 
         try:
-            body = await self._leader_client.call(
-                job.name,
-                "job/exchange",
-                request,
-                job.route,
-                timeout_s=self._config.ask_timeout_s,
-                call_timeout_s=2 * self._config.commit_timeout_s,
-            )
-            answer = decode(body, HeartbeatResponse)
+            answer = await self._leader_client.heartbeat(job.name, request, job.route)
         except (JobOver, NoSuchJob):
             self.over(job.name)
             return

@@ -16,12 +16,12 @@ from dataclasses import dataclass
 
 import msgspec
 
+from peerdisco.coordination import calls
 from peerdisco.coordination.finalizer import Ending
 from peerdisco.coordination.inputs.lister import InputLister
 from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.inputs.resolving import locator, named_inputs, names_tag
 from peerdisco.coordination.job_records import JobRecords
-from peerdisco.coordination.notices import Notices
 from peerdisco.coordination.ports import RAFT_ERRORS, Ports
 from peerdisco.coordination.replica import JobGroup, command
 from peerdisco.coordination.state.config import CoordinationConfig
@@ -41,12 +41,16 @@ from peerdisco.coordination.state.messages import (
     HeartbeatResponse,
     InputsRequest,
     JobStatus,
+    Offer,
     Start,
+    StatusRequest,
 )
 from peerdisco.coordination.state.view import job_status
 from peerdisco.coordination.voters import VoterUpkeep
 from peerdisco.messages import Finished, MoreInputs, TaskError
+from peerdisco.status.pauses import Fault
 from peerdisco_common.background import Bell, Spawn, background
+from peerdisco_dht.calls import NOTHING, Nothing
 
 logger = logging.getLogger(__name__)
 
@@ -100,7 +104,6 @@ class Coordinator:
         self._wire = group.wire
         self._locate = locator(ports.blobs.replica_set)
         self._lister = InputLister(group.job, ports, config, group.wire, self._locate)
-        self._notices = Notices(group.job, ports, config.call_timeout_s)
         self._core: CoordinatorCore | None = None
         self._work = asyncio.Event()
         self._changed = Bell()
@@ -117,7 +120,7 @@ class Coordinator:
 
     # Calls.
 
-    async def start(self, request: Start) -> None:
+    async def start(self, request: Start) -> Nothing:
         """Accept the job; returns when that is committed.
 
         Raises Deposed, also when the job was abandoned before: the job record will say so.
@@ -134,6 +137,7 @@ class Coordinator:
             await self._offer_own(core)
             await self._ready()  # it may have been deposed meanwhile
         await self._committed()
+        return NOTHING
 
     async def _offer_own(self, core: CoordinatorCore) -> None:
         """Offer a new job to this node first: its assignments are committed together with the job.
@@ -141,7 +145,7 @@ class Coordinator:
         So a small job needs no other node, and can run ahead of its log (`state/batching.py`).
         """
         me = self._ports.me
-        await self._notices.offer(me, self._group.voters, core)
+        await self._offer(me, self._group.voters, core)
         for _ in range(OWN_STEPS_MAX):
             if me in self._pending:
                 return
@@ -151,7 +155,7 @@ class Coordinator:
         """The job pack; empty unless it is in the log. Raises Deposed."""
         return (await self._ready()).logged_pack
 
-    async def kill(self) -> None:
+    async def kill(self) -> Nothing:
         """End the job as killed; returns when it is no longer active. Raises Deposed.
 
         A job that has ended stays as it is, but its kept outputs are released.
@@ -168,6 +172,7 @@ class Coordinator:
         await self._until(self._has_visibly_ended, deadline)
         if not self._has_visibly_ended():  # it was ready before, and still looks active
             raise Deposed(self._ending.hindrance)
+        return NOTHING
 
     async def heartbeat(self, node: str, request: Heartbeat) -> HeartbeatResponse:
         """Process a node's reports and assign work to it. Raises Deposed."""
@@ -210,12 +215,12 @@ class Coordinator:
         is_needed = core.needs_slot(node, request.stage, asyncio.get_running_loop().time())
         return msgspec.structs.replace(found, gives_way=found.gives_way or is_needed)
 
-    async def status(self, since: int, timeout_s: float) -> JobStatus:
-        """The committed status, once it is newer than `since` or after so many seconds.
+    async def status(self, request: StatusRequest) -> JobStatus:
+        """The committed status, once it is newer than the request's, or after its timeout.
 
         Raises Deposed.
         """
-        timeout_s = min(timeout_s, self._config.status_wait_max_s)
+        since, timeout_s = request.since, min(request.timeout_s, self._config.status_wait_max_s)
         now = asyncio.get_running_loop().time()
         deadline = now + timeout_s
         # A leader that has committed nothing yet may lack its predecessor's last commit.
@@ -389,9 +394,9 @@ class Coordinator:
         turn = core.turn(alive, now, wall, self._fitness)
         for node in turn.offers:
             # Before the commit: a response to an offer is processed by the next turn anyway.
-            spawn(self._notices.offer(node, self._group.voters, core))
+            spawn(self._offer(node, self._group.voters, core))
         for node in turn.faulty:
-            spawn(self._notices.report_fault(node))
+            spawn(self._report_fault(node))
         self._ending.begin_to_store(_logged_results(turn.events), spawn)
         if not await self._commit(turn):
             self._commits.extend(commits)
@@ -405,6 +410,17 @@ class Coordinator:
         for answer in turn.answers:
             self._answer(answer)
         return turn.again_at
+
+    async def _offer(self, node: str, voters: tuple[str, ...], core: CoordinatorCore) -> None:
+        """Offer work to a node, or request a missing heartbeat. Lost offers are repeated."""
+        me = self._ports.me
+        offer = Offer(self._job, me, voters, core.submitted_at, core.priority, core.wire)
+        await calls.notify(self._ports.rpc, node, calls.OFFER, offer, self._config.call_timeout_s)
+
+    async def _report_fault(self, node: str) -> None:
+        """A report may be lost: a node pauses itself only after many of them."""
+        fault = Fault(self._job)
+        await calls.notify(self._ports.rpc, node, calls.FAULT, fault, self._config.call_timeout_s)
 
     async def _commit(self, turn: Turn) -> bool:
         try:

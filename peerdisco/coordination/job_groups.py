@@ -1,7 +1,7 @@
 """`JobGroups`: the Raft groups of jobs on this node, and the coordinators of those that it leads.
 
-It joins a group on request (`job/form`), and runs a coordinator while this node leads. It deletes a
-group when the job is over: on a notice (`job/over`), or when a sweep finds that the job record says
+It joins a group on request (`calls.FORM`), and runs a coordinator while this node leads. It deletes a
+group when the job is over: on a notice (`calls.OVER`), or when a sweep finds that the job record says
 so. After a restart it reads each job record before it reopens the group. It also receives the calls
 that only a coordinator can serve, and responds with the leader if that is another node.
 """
@@ -15,19 +15,18 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
+from peerdisco.coordination import calls
+from peerdisco.coordination.calls import J
 from peerdisco.coordination.coordinator import Coordinator, Deposed
 from peerdisco.coordination.details.live import LiveDetails
-from peerdisco.coordination.details.messages import TasksRequest
+from peerdisco.coordination.details.messages import Survey, TaskPage, TasksRequest
 from peerdisco.coordination.job_records import PREFIX, JobRecords
 from peerdisco.coordination.ports import RAFT_ERRORS, STORAGE_ERRORS, Ports
 from peerdisco.coordination.replica import JobGroup, JobReplica, command
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.kept_outputs import OutputsRequest
 from peerdisco.coordination.state.log_events import JobEnded, JobPhase
 from peerdisco.coordination.state.messages import (
     Form,
-    Heartbeat,
-    InputsRequest,
     JobRecord,
     JobRequest,
     JobStatus,
@@ -36,15 +35,12 @@ from peerdisco.coordination.state.messages import (
     RecordState,
     Reply,
     ReplyCode,
-    Start,
-    StatusRequest,
 )
 from peerdisco.coordination.state.view import before_ready, job_status, job_summary
-from peerdisco.coordination.state.wire_versions import form_method
 from peerdisco.coordination.voterless import VoterlessJobs
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco_common.background import Bell, Spawn, background, each
-from peerdisco_common.codec import decode, encode
+from peerdisco_dht.calls import A, Method, Nothing, Q
 from peerdisco_election import CorruptLog, Group
 
 logger = logging.getLogger(__name__)
@@ -292,7 +288,7 @@ class JobGroups:
         )
         for node in group.electorate:
             if node != self._ports.me and group.leader is None:
-                await self._notify(node, form_method(hosted.wire), encode(form))
+                await self._notify(node, calls.form_method(hosted.wire), form)
 
     # Leading.
 
@@ -337,21 +333,17 @@ class JobGroups:
 
     async def _announce_over(self, hosted: _Hosted, nodes: Sequence[str]) -> None:
         """Notify nodes that the job is archived. Those that miss it find out by their sweep."""
-        request = encode(JobRequest(hosted.job))
+        request = JobRequest(hosted.job)
         others = dict.fromkeys(nodes)
         others.pop(self._ports.me, None)
         async with asyncio.TaskGroup() as group:
             for node in others:
-                group.create_task(self._notify(node, "job/over", request))
+                group.create_task(self._notify(node, calls.OVER, request))
             # Not before, or the other voters would elect a new leader meanwhile.
             await self.over(hosted.job)
 
-    async def _notify(self, node: str, method: str, request: bytes) -> None:
-        timeout = self._config.call_timeout_s
-        try:
-            await self._ports.rpc.call(node, method, request, timeout=timeout)
-        except OSError as error:
-            logger.debug("event=notify_failed method=%s node=%s error=%s", method, node, error)
+    async def _notify(self, node: str, method: Method[Q, A], request: Q) -> None:
+        await calls.notify(self._ports.rpc, node, method, request, self._config.call_timeout_s)
 
     def _leader_changed(self, hosted: _Hosted) -> None:
         if hosted.coordinator is not None and not hosted.group.is_leader:
@@ -370,35 +362,32 @@ class JobGroups:
     # Calls.
 
     def _serve_calls(self) -> None:
-        rpc = self._ports.rpc
-        for wire in (1, 2):
-            rpc.serve(form_method(wire), self._serve_form)
-        rpc.serve("job/over", self._serve_over)
-        rpc.serve("job/list", self._serve_list)
-        rpc.serve("job/start", self._serve_start)
-        rpc.serve("job/pack", self._serve_pack)
-        rpc.serve("job/kill", self._serve_kill)
-        rpc.serve("job/status", self._serve_status)
-        rpc.serve("job/outputs", self._serve_outputs)
-        rpc.serve("job/inputs", self._serve_inputs)
-        rpc.serve("job/tasks", self._serve_tasks)
-        rpc.serve("job/survey", self._serve_survey)
-        rpc.serve("job/exchange", self._serve_heartbeat)
+        rpc, serve = self._ports.rpc, self._serve_as_coordinator
+        calls.serve(rpc, calls.FORM, lambda _, form: self.form(form))
+        calls.serve(rpc, calls.JOIN, lambda _, form: self.form(form))
+        calls.serve(rpc, calls.OVER, self._serve_over)
+        calls.serve(rpc, calls.LIST, self._serve_list)
+        serve(calls.START, lambda leader, _, request: leader.start(request))
+        serve(calls.PACK, lambda leader, *_: leader.logged_pack())
+        serve(calls.KILL, lambda leader, *_: leader.kill())
+        serve(calls.STATUS, lambda leader, _, request: leader.status(request))
+        serve(calls.OUTPUTS, lambda leader, _, request: leader.outputs(request))
+        serve(calls.INPUTS, lambda leader, node, request: leader.more_inputs(node, request))
+        serve(calls.HEARTBEAT, lambda leader, node, request: leader.heartbeat(node, request))
+        serve(calls.TASKS, lambda _leader, _, request: self._tasks(request))
+        serve(calls.SURVEY, lambda _leader, _, request: self._survey(request))
 
-    async def _serve_form(self, _peer: str, body: bytes) -> bytes:
-        return encode(await self.form(decode(body, Form)))
+    async def _serve_over(self, _node: str, request: JobRequest) -> Reply:
+        await self.over(request.job)
+        return Reply(ReplyCode.OK)
 
-    async def _serve_over(self, _peer: str, body: bytes) -> bytes:
-        await self.over(decode(body, JobRequest).job)
-        return encode(Reply(ReplyCode.OK))
-
-    async def _serve_list(self, _peer: str, _body: bytes) -> bytes:
+    async def _serve_list(self, _node: str, _request: Nothing) -> JobSummaries:
         shown = [self._shown(hosted) for hosted in self._hosted.values()]
         jobs = [job_summary(status) for status in shown if status]
         unopened = (name.removeprefix(PREFIX) for name in self._waiting)
         jobs += [JobSummary(job, "", JobPhase.ACTIVE, 0.0) for job in unopened]
         voterless = self.voterless.summaries()
-        return encode(JobSummaries((*jobs, *voterless.jobs), voterless.whole))
+        return JobSummaries((*jobs, *voterless.jobs), voterless.whole)
 
     def _shown(self, hosted: _Hosted) -> JobStatus | None:
         """The status of a job, if this node or no node coordinates it; others report the rest."""
@@ -412,92 +401,35 @@ class JobGroups:
         # Only a coordinator can know whether the results are stored.
         return before_ready(status) if state.logged_results or status.saved else status
 
-    async def _serve_start(self, _peer: str, body: bytes) -> bytes:
-        request = decode(body, Start)
+    async def _tasks(self, request: TasksRequest) -> TaskPage:
+        hosted = self._hosted[request.job]
+        return await hosted.details.page(hosted.replica.state, self._ports.wall_time(), request)
 
-        async def start(coordinator: Coordinator) -> bytes:
-            await coordinator.start(request)
-            return b""
+    async def _survey(self, request: JobRequest) -> Survey:
+        hosted = self._hosted[request.job]
+        return await hosted.details.survey(hosted.replica.state, self._ports.wall_time())
 
-        return await self._coordinated(request.job, start)
+    def _serve_as_coordinator(
+        self, method: Method[J, A], handler: Callable[[Coordinator, str, J], Awaitable[A]]
+    ) -> None:
+        """Serve a method if the job's coordinator is here; otherwise respond with the leader."""
 
-    async def _serve_pack(self, _peer: str, body: bytes) -> bytes:
-        return await self._coordinated(decode(body, JobRequest).job, Coordinator.logged_pack)
+        async def respond(node: str, request: J) -> Reply:
+            hosted = self._hosted.get(request.job)
+            if hosted is None:
+                return Reply(ReplyCode.UNKNOWN)
+            await self._settled(hosted)
+            reason = ""
+            if hosted.coordinator is not None:
+                try:
+                    body = calls.pack_body(await handler(hosted.coordinator, node, request))
+                    return Reply(ReplyCode.OK, body, self._ports.me, hosted.group.voters)
+                except Deposed as deposed:
+                    reason = str(deposed)
+            leader = hosted.group.leader or ""
+            return Reply(ReplyCode.NOT_LEADER, b"", leader, hosted.group.voters, reason)
 
-    async def _serve_kill(self, _peer: str, body: bytes) -> bytes:
-        async def kill(coordinator: Coordinator) -> bytes:
-            await coordinator.kill()
-            return b""
-
-        return await self._coordinated(decode(body, JobRequest).job, kill)
-
-    async def _serve_status(self, _peer: str, body: bytes) -> bytes:
-        request = decode(body, StatusRequest)
-
-        async def status(coordinator: Coordinator) -> bytes:
-            return encode(await coordinator.status(request.since, request.timeout_s))
-
-        return await self._coordinated(request.job, status)
-
-    async def _serve_outputs(self, _peer: str, body: bytes) -> bytes:
-        request = decode(body, OutputsRequest)
-
-        async def outputs(coordinator: Coordinator) -> bytes:
-            return encode(await coordinator.outputs(request))
-
-        return await self._coordinated(request.job, outputs)
-
-    async def _serve_inputs(self, peer: str, body: bytes) -> bytes:
-        request = decode(body, InputsRequest)
-
-        async def inputs(coordinator: Coordinator) -> bytes:
-            return encode(await coordinator.more_inputs(peer, request))
-
-        return await self._coordinated(request.job, inputs)
-
-    async def _serve_tasks(self, _peer: str, body: bytes) -> bytes:
-        request = decode(body, TasksRequest)
-
-        async def tasks(_: Coordinator) -> bytes:
-            hosted, now = self._hosted[request.job], self._ports.wall_time()
-            return encode(await hosted.details.page(hosted.replica.state, now, request))
-
-        return await self._coordinated(request.job, tasks)
-
-    async def _serve_survey(self, _peer: str, body: bytes) -> bytes:
-        job = decode(body, JobRequest).job
-
-        async def survey(_: Coordinator) -> bytes:
-            hosted, now = self._hosted[job], self._ports.wall_time()
-            return encode(await hosted.details.survey(hosted.replica.state, now))
-
-        return await self._coordinated(job, survey)
-
-    async def _serve_heartbeat(self, peer: str, body: bytes) -> bytes:
-        request = decode(body, Heartbeat)
-
-        async def heartbeat(coordinator: Coordinator) -> bytes:
-            return encode(await coordinator.heartbeat(peer, request))
-
-        return await self._coordinated(request.job, heartbeat)
-
-    async def _coordinated(
-        self, job: str, serve: Callable[[Coordinator], Awaitable[bytes]]
-    ) -> bytes:
-        """Let the job's coordinator serve a call if it is here; else respond with the leader."""
-        hosted = self._hosted.get(job)
-        if hosted is None:
-            return encode(Reply(ReplyCode.UNKNOWN))
-        await self._settled(hosted)
-        reason = ""
-        if hosted.coordinator is not None:
-            try:
-                body = await serve(hosted.coordinator)
-                return encode(Reply(ReplyCode.OK, body, self._ports.me, hosted.group.voters))
-            except Deposed as deposed:
-                reason = str(deposed)
-        leader = hosted.group.leader or ""
-        return encode(Reply(ReplyCode.NOT_LEADER, b"", leader, hosted.group.voters, reason))
+        calls.serve(self._ports.rpc, Method(method.name, method.request, Reply), respond)
 
     async def _settled(self, hosted: _Hosted) -> None:
         """Wait a little for an election to end."""

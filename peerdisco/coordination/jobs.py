@@ -20,6 +20,7 @@ from functools import partial
 
 import msgspec
 
+from peerdisco.coordination import calls
 from peerdisco.coordination.archive import Archive, newest_first
 from peerdisco.coordination.errors import JobLost, JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.inputs.resolving import Unresolvable, check_limits, named_inputs
@@ -39,7 +40,6 @@ from peerdisco.coordination.state.messages import (
     JobSummaries,
     JobSummary,
     RecordState,
-    Reply,
     ReplyCode,
     Start,
     StatusRequest,
@@ -48,7 +48,6 @@ from peerdisco.coordination.state.view import job_summary
 from peerdisco.coordination.state.wire_versions import (
     SMALL_JOBS_WIRE,
     common_wire,
-    form_method,
     supporting_nodes,
     wire_of_new_job,
 )
@@ -56,7 +55,8 @@ from peerdisco.coordination.voters import choose_voters
 from peerdisco.jobpack import PACK_BYTES_MAX
 from peerdisco.messages import LOGGED, LOGGED_BYTES_MAX, JobSpec
 from peerdisco_common.background import Spawn, background, both, each, outliving
-from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage
+from peerdisco_dht.calls import NOTHING
 
 logger = logging.getLogger(__name__)
 
@@ -130,7 +130,7 @@ class Jobs:
                 if record.state is RecordState.DONE:
                     return await self._taken_before(spec.name)
                 route = Route(record.voters[0], record.voters)
-                await self._ask(spec.name, "job/start", encode(start), route)
+                await self._leader_client.call(calls.START, start, route)
         except JobOver:
             return await self._taken_before(spec.name)
         except STORAGE_ERRORS as error:
@@ -254,11 +254,10 @@ class Jobs:
         return sum(answers)
 
     async def _form_on(self, node: str, form: Form) -> bool:
-        timeout = self._config.call_timeout_s
+        method, timeout_s = calls.form_method(form.wire), self._config.call_timeout_s
         try:
-            method = form_method(form.wire)
-            answer = await self._ports.rpc.call(node, method, encode(form), timeout=timeout)
-            return decode(answer, Reply).code is ReplyCode.OK
+            reply = await calls.call(self._ports.rpc, node, method, form, timeout_s)
+            return reply.code is ReplyCode.OK
         except (OSError, BadMessage) as error:
             logger.info("event=form_failed job=%s node=%s error=%s", form.job, node, error)
             return False
@@ -274,15 +273,14 @@ class Jobs:
 
         A change of coordinator in the meantime takes longer, by `status_timeout_s` at most.
         """
-        request, route = encode(StatusRequest(name, since, timeout_s)), self._route(name)
+        request, route = StatusRequest(name, since, timeout_s), self._route(name)
         config = self._config
         total_s = timeout_s + config.status_timeout_s
         try:
             async with asyncio.timeout(total_s):
-                answer = await self._leader_client.call(
-                    name,
-                    "job/status",
-                    lambda: request,
+                return await self._leader_client.call(
+                    calls.STATUS,
+                    request,
                     route,
                     timeout_s=total_s,
                     # If the leader has just died, its successor needs some of the time.
@@ -292,7 +290,6 @@ class Jobs:
             return (await self.archived(name)).status
         except TimeoutError:
             raise self._leader_client.unreachable(name, route) from None
-        return decode(answer, JobStatus)
 
     async def results(self, name: str) -> tuple[tuple[str, ...], ...]:
         """A job's results, as lists of replica URLs; empty until it is ready."""
@@ -308,7 +305,7 @@ class Jobs:
     async def logged_pack(self, name: str) -> bytes:
         """A job's pack, if its id begins with `LOGGED`."""
         try:
-            pack = await self._ask(name, "job/pack", encode(JobRequest(name)), self._route(name))
+            pack = await self._leader_client.call(calls.PACK, JobRequest(name), self._route(name))
         except JobOver:
             pack = (await self.archived(name)).logged_pack
         if not pack:  # an attempt ran ahead of a submission that was never committed
@@ -357,13 +354,12 @@ class Jobs:
         Voters report jobs that have no coordinator; after a restart they may lack the start time.
         Jobs whose voters are down are reported by the nodes that have their records.
         """
-        timeout = self._config.call_timeout_s
+        rpc, timeout_s = self._ports.rpc, self._config.call_timeout_s
         summaries: dict[str, JobSummaries] = {}
 
         async def ask(node: str) -> None:
             try:
-                answer = await self._ports.rpc.call(node, "job/list", b"", timeout=timeout)
-                summaries[node] = decode(answer, JobSummaries)
+                summaries[node] = await calls.call(rpc, node, calls.LIST, NOTHING, timeout_s)
             except (OSError, BadMessage) as error:
                 logger.debug("event=list_failed node=%s error=%s", node, error)
 
@@ -419,17 +415,17 @@ class Jobs:
 
     async def kill(self, name: str) -> None:
         """Stop a job; one that has ended stays as it is."""
-        request = encode(JobRequest(name))
+        request = JobRequest(name)
         with contextlib.suppress(JobOver):
             try:
-                await self._ask(name, "job/kill", request, self._route(name))
+                await self._leader_client.call(calls.KILL, request, self._route(name))
             except JobLost:
                 await self._kill_lost(name)
             except JobUnreachable:
                 # The submission may have been interrupted before the job had a group.
                 if (route := await self._formed_late(name)) is None:
                     raise
-                await self._ask(name, "job/kill", request, route)
+                await self._leader_client.call(calls.KILL, request, route)
 
     async def _kill_lost(self, name: str) -> None:
         try:
@@ -466,10 +462,10 @@ class Jobs:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._config.submit_timeout_s
         pause = self._config.pause_min_s
-        request = encode(StatusRequest(name))
+        request = StatusRequest(name)
         while loop.time() < deadline:
             try:
-                await self._ask(name, "job/status", request, self._route(name))
+                await self._leader_client.call(calls.STATUS, request, self._route(name))
             except JobOver:
                 return
             await asyncio.sleep(pause)
@@ -492,9 +488,6 @@ class Jobs:
     def _route(self, name: str) -> Route:
         known = self._host.route(name)
         return Route() if known is None else Route(*known)
-
-    async def _ask(self, name: str, method: str, request: bytes, route: Route) -> bytes:
-        return await self._leader_client.ask(name, method, request, route)
 
 
 def _detail(job: JobSummary) -> tuple[bool, bool, bool]:

@@ -1,9 +1,9 @@
 """`LeaderClient`: finds the leader of a job's group and calls it.
 
-It tries the last known leader, then the voters, in rounds with growing pauses until a deadline. The
-request is encoded anew for every attempt, so that it is never outdated. When a whole round failed,
-the job record is read: it may list new voters, or say that the job is over. A job is
-*lost* when most of its voters were removed, or have been down for `voters_lost_s`.
+It tries the last known leader, then the voters, in rounds with growing pauses until a deadline.
+When a whole round has failed, the job record is read: it may list new voters, or say that the job
+is over. A job is *lost* when most of its voters were removed, or have been down for
+`voters_lost_s`.
 """
 
 from __future__ import annotations
@@ -13,12 +13,20 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from peerdisco.coordination.calls import HEARTBEAT, J, unpack_body
 from peerdisco.coordination.errors import JobLost, JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.job_records import PREFIX, JobRecords
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.messages import RecordState, Reply, ReplyCode
-from peerdisco_common.codec import BadMessage, decode
+from peerdisco.coordination.state.messages import (
+    Heartbeat,
+    HeartbeatResponse,
+    RecordState,
+    Reply,
+    ReplyCode,
+)
+from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco_dht.calls import A, Method
 
 logger = logging.getLogger(__name__)
 
@@ -50,23 +58,20 @@ class LeaderClient:
 
     async def call(
         self,
-        job: str,
-        method: str,
-        request: Callable[[], bytes],
-        route: Route,
+        method: Method[J, A],
+        request: J,
+        route: Route | None = None,
         *,
-        timeout_s: float,
-        call_timeout_s: float,
-    ) -> bytes:
-        """The coordinator's response.
+        timeout_s: float = 0.0,
+        call_timeout_s: float = 0.0,
+    ) -> A:
+        """The response of a job's coordinator.
 
         Args:
-            job: Name of the job.
-            method: Of the call.
-            request: Encodes the request, for each attempt.
-            route: The nodes to begin with.
-            timeout_s: For all attempts together.
-            call_timeout_s: For one attempt.
+            route: The nodes to begin with; by default those in the job record.
+            timeout_s: For all attempts together; by default `ask_timeout_s`.
+            call_timeout_s: For one attempt. By default half of the time is left for another
+                coordinator, in case the first one does not respond.
 
         Raises:
             JobOver: The job has ended and is archived.
@@ -75,43 +80,46 @@ class LeaderClient:
             JobRefused: The coordinator refused the request.
             JobUnreachable: No response in time; the call may have taken effect.
         """
+        body, timeout_s = encode(request), timeout_s or self._config.ask_timeout_s
+        return await self._rounds(
+            request.job,
+            method,
+            lambda: body,
+            route or Route(),
+            timeout_s,
+            call_timeout_s or timeout_s / 2,
+        )
+
+    async def heartbeat(
+        self, job: str, request: Callable[[], Heartbeat], route: Route
+    ) -> HeartbeatResponse:
+        """Like `call`, but each attempt sends a new heartbeat, so that none is outdated."""
+        timeouts = self._config.ask_timeout_s, 2 * self._config.commit_timeout_s
+        return await self._rounds(job, HEARTBEAT, lambda: encode(request()), route, *timeouts)
+
+    async def _rounds(
+        self,
+        job: str,
+        method: Method[J, A],
+        request: Callable[[], bytes],
+        route: Route,
+        timeout_s: float,
+        call_timeout_s: float,
+    ) -> A:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         pause = self._config.pause_min_s
         while True:
             if not route.voters:
                 await self._look_up(job, route)
-            answer = await self._round(method, request, route, call_timeout_s)
-            if answer is not None:
-                return answer
+            body = await self._round(method.name, request, route, call_timeout_s)
+            if body is not None:
+                return unpack_body(body, method)
             await self._look_up(job, route)
             if loop.time() + pause > deadline or self.is_lost(route.voters):
                 raise self.unreachable(job, route)
             await asyncio.sleep(pause)
             pause = min(2 * pause, self._config.pause_max_s)
-
-    async def ask(
-        self,
-        job: str,
-        method: str,
-        request: bytes,
-        route: Route | None = None,
-        *,
-        timeout_s: float = 0.0,
-    ) -> bytes:
-        """The response to a request that does not get outdated; see `call`.
-
-        Half of the time is left for another coordinator, if the first one does not respond.
-        """
-        timeout_s = timeout_s or self._config.ask_timeout_s
-        return await self.call(
-            job,
-            method,
-            lambda: request,
-            route or Route(),
-            timeout_s=timeout_s,
-            call_timeout_s=timeout_s / 2,
-        )
 
     def is_lost(self, voters: Sequence[str]) -> bool:
         """Whether most of these voters are lost."""

@@ -14,6 +14,7 @@ from contextlib import suppress
 
 import msgspec
 
+from peerdisco.coordination import calls
 from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.leader_client import LeaderClient
@@ -29,7 +30,7 @@ from peerdisco.coordination.state.kept_outputs import (
     ended_by,
     output_address,
 )
-from peerdisco.coordination.state.messages import JobStatus, StatusRequest
+from peerdisco.coordination.state.messages import StatusRequest
 from peerdisco.functions.task import SIDE_BYTES_MAX
 from peerdisco.messages import (
     MADE_AGAIN,
@@ -41,7 +42,6 @@ from peerdisco.messages import (
     Outcome,
     TaskError,
 )
-from peerdisco_common.codec import decode, encode
 
 STORED_BYTES_MAX = 3 * SIDE_BYTES_MAX // 2
 """Of a task's side results with their keys; a worker process accepts frames of that size."""
@@ -97,9 +97,9 @@ class OutputReader:
         self, job: str, stage: int, tasks: Sequence[int] = (), lost: Sequence[str] = ()
     ) -> KeptOutputs:
         """The outputs of a stage. Raises LookupError and JobUnreachable."""
-        request = encode(OutputsRequest(job, stage, tuple(tasks), tuple(lost)))
+        request = OutputsRequest(job, stage, tuple(tasks), tuple(lost))
         try:
-            answer = await self._leader_client.ask(job, "job/outputs", request)
+            return await self._leader_client.call(calls.OUTPUTS, request)
         except JobOver:
             why = await self._why_deleted(job)
             raise LookupError(f"job {job} no longer keeps its outputs, since {why}") from None
@@ -107,20 +107,17 @@ class OutputReader:
             raise LookupError(f"job {job} does not exist: it may have been purged") from None
         except JobRefused:
             raise LookupError(f"job {job} keeps no outputs of this stage") from None
-        return decode(answer, KeptOutputs)
 
     async def side_result(self, assignment: Assignment, key: str) -> bytes | None:
         """The side results among which is what a task `put` under a key last: a record stream.
 
         A task that runs again does not see what later stages have put meanwhile.
         """
-        job = assignment.job
-        request = encode(StatusRequest(job))
         try:
-            answer = await self._leader_client.ask(job, "job/status", request)
+            status = await self._leader_client.call(calls.STATUS, StatusRequest(assignment.job))
         except (JobOver, NoSuchJob):
             return None
-        for kept in reversed(decode(answer, JobStatus).side_results):
+        for kept in reversed(status.side_results):
             if key in kept.keys and kept.stage <= assignment.stage:
                 blob = kept.url.removeprefix("blob:")
                 return await self._blobs.read(blob, limit_bytes=STORED_BYTES_MAX)

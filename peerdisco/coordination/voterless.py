@@ -11,6 +11,7 @@ import asyncio
 import logging
 from contextlib import suppress
 
+from peerdisco.coordination import calls
 from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.job_records import PREFIX, JobRecords, active_record
@@ -28,7 +29,6 @@ from peerdisco.coordination.state.messages import (
     RecordState,
 )
 from peerdisco_common.background import each
-from peerdisco_common.codec import encode
 
 logger = logging.getLogger(__name__)
 
@@ -92,10 +92,9 @@ class VoterlessJobs:
             await self._archive.delete(job)  # it was purged meanwhile
         logger.info("event=lost_job_killed job=%s", job)
 
-        async def notify(node: str) -> None:
-            request, timeout = encode(JobRequest(job)), self._config.call_timeout_s
-            with suppress(OSError):  # it finds out by its sweep
-                await self._ports.rpc.call(node, "job/over", request, timeout=timeout)
+        async def notify(node: str) -> None:  # one that misses it finds out by its sweep
+            timeout_s = self._config.call_timeout_s
+            await calls.notify(self._ports.rpc, node, calls.OVER, JobRequest(job), timeout_s)
 
         await each(self._ports.members.alive(), notify)
 

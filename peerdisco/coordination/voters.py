@@ -18,12 +18,13 @@ import random
 from collections.abc import Mapping, Sequence
 from itertools import count
 
+from peerdisco.coordination import calls
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.ports import RAFT_OR_STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.messages import Form, Reply, ReplyCode
-from peerdisco.coordination.state.wire_versions import form_method, supporting_nodes
-from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco.coordination.state.messages import Form, ReplyCode
+from peerdisco.coordination.state.wire_versions import supporting_nodes
+from peerdisco_common.codec import BadMessage
 from peerdisco_election import Group
 
 logger = logging.getLogger(__name__)
@@ -226,10 +227,9 @@ class VoterUpkeep:
         form = Form(
             self._job, voters, campaign=False, recoveries=group.recoveries, floor=floor, wire=wire
         )
-        timeout = self._config.call_timeout_s
-        answer = await self._ports.rpc.call(node, form_method(wire), encode(form), timeout=timeout)
+        method, timeout_s = calls.form_method(wire), self._config.call_timeout_s
         try:
-            code = decode(answer, Reply).code
+            code = (await calls.call(self._ports.rpc, node, method, form, timeout_s)).code
         except BadMessage:
             return False
         if code is ReplyCode.DAMAGED:

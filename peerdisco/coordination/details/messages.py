@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
+from peerdisco.coordination.state.messages import AttemptState, JobRequest, TaskAttempt
 from peerdisco_common.codec import Message
 
 
@@ -31,7 +31,7 @@ class TaskFilter(enum.StrEnum):
     SLOWEST = "slowest"
 
 
-class TasksRequest(Message, frozen=True, array_like=True):
+class TasksRequest(JobRequest, frozen=True, array_like=True):
     """Asks for a page of tasks.
 
     Attributes:
@@ -42,7 +42,6 @@ class TasksRequest(Message, frozen=True, array_like=True):
         limit: The length of the page.
     """
 
-    job: str
     stage: int
     only: TaskFilter
     first: int

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
+from peerdisco.coordination import calls
 from peerdisco.coordination.archive import RECORD_BYTES_MAX
 from peerdisco.coordination.details.messages import (
     Survey,
@@ -20,7 +21,7 @@ from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import JobRequest
 from peerdisco.coordination.state.task_blocks import BLOCK_TASKS
-from peerdisco_common.codec import decode, encode
+from peerdisco_common.codec import decode
 
 CACHED_MAX = 4
 """Archived jobs whose details stay in memory; those of a large one take 20 MB."""
@@ -34,7 +35,7 @@ class DetailReader:
 
     def __init__(self, ports: Ports, config: CoordinationConfig, jobs: Jobs) -> None:
         self._ports = ports
-        self._config = config
+        self._timeout_s = config.status_timeout_s
         self._jobs = jobs
         self._leader_client = LeaderClient(ports, config)
         self._cache: OrderedDict[str, TaskArchive] = OrderedDict()
@@ -42,14 +43,16 @@ class DetailReader:
     async def survey(self, job: str) -> Survey:
         """A survey of all attempts of a job."""
         try:
-            return decode(await self._ask(job, "job/survey", encode(JobRequest(job))), Survey)
+            return await self._leader_client.call(
+                calls.SURVEY, JobRequest(job), timeout_s=self._timeout_s
+            )
         except JobOver:
             return (await self._archived(job)).survey
 
     async def tasks(self, request: TasksRequest) -> TaskPage:
         """A page of the tasks of a stage."""
         try:
-            return decode(await self._ask(request.job, "job/tasks", encode(request)), TaskPage)
+            return await self._leader_client.call(calls.TASKS, request, timeout_s=self._timeout_s)
         except JobOver:
             archive = await self._archived(request.job)
         if not 0 <= request.stage < len(archive.blocks) or not archive.blocks[request.stage]:
@@ -84,7 +87,3 @@ class DetailReader:
         if len(self._cache) > CACHED_MAX:
             self._cache.popitem(last=False)
         return archive
-
-    async def _ask(self, job: str, method: str, request: bytes) -> bytes:
-        timeout_s = self._config.status_timeout_s
-        return await self._leader_client.ask(job, method, request, timeout_s=timeout_s)

@@ -17,13 +17,14 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from peerdisco.coordination.state.messages import JobRequest
 from peerdisco.messages import Output, TaskError
 from peerdisco_common.codec import Message
 
 SCHEME = "job://"
 
 
-class OutputsRequest(Message, frozen=True, array_like=True):
+class OutputsRequest(JobRequest, frozen=True, array_like=True):
     """Requests outputs of a stage from a coordinator.
 
     Attributes:
@@ -33,7 +34,6 @@ class OutputsRequest(Message, frozen=True, array_like=True):
         lost: URLs of outputs that cannot be read any more.
     """
 
-    job: str
     stage: int
     tasks: tuple[int, ...] = ()
     lost: tuple[str, ...] = ()

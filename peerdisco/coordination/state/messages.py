@@ -281,25 +281,23 @@ class Form(Message, frozen=True, array_like=True):
     candidate: str = ""
 
 
-class Start(Message, frozen=True, array_like=True):
-    """Sends the job to its coordinator; see `JobSubmitted`. Idempotent."""
+class JobRequest(Message, frozen=True, array_like=True):
+    """A request about a job, and the base of all requests to its coordinator."""
 
     job: str
+
+
+class Start(JobRequest, frozen=True, array_like=True):
+    """Sends the job to its coordinator; see `JobSubmitted`. Idempotent."""
+
     spec: JobSpec
     pack: str
     logged_pack: bytes = b""
 
 
-class JobRequest(Message, frozen=True, array_like=True):
-    """A call about a job that needs no more than its name."""
-
-    job: str
-
-
-class StatusRequest(Message, frozen=True, array_like=True):
+class StatusRequest(JobRequest, frozen=True, array_like=True):
     """Asks for a status newer than `since`, waiting up to `timeout_s` for one."""
 
-    job: str
     since: int = -1
     timeout_s: float = 0.0
 
@@ -324,7 +322,7 @@ class Offer(Message, frozen=True, array_like=True):
     wire: int = 1
 
 
-class InputsRequest(Message, frozen=True, array_like=True):
+class InputsRequest(JobRequest, frozen=True, array_like=True):
     """An attempt has read all inputs that it had, and needs those that the others have made since.
 
     Attributes:
@@ -335,7 +333,6 @@ class InputsRequest(Message, frozen=True, array_like=True):
         attempt: Its number; 0 from nodes below wire version 3.
     """
 
-    job: str
     stage: int
     task: int
     missing: tuple[int, ...]
@@ -358,7 +355,7 @@ class Report(Message, frozen=True, array_like=True):
     ended_s: float = 0.0
 
 
-class Heartbeat(Message, frozen=True, array_like=True):
+class Heartbeat(JobRequest, frozen=True, array_like=True):
     """A node reports its attempts of one job to the coordinator, and requests more.
 
     Attributes:
@@ -374,7 +371,6 @@ class Heartbeat(Message, frozen=True, array_like=True):
         width: How many short assignments it takes for each free slot.
     """
 
-    job: str
     session: str
     number: int
     slots: int

@@ -61,8 +61,3 @@ def supporting_nodes(nodes: Iterable[str], wires: Wires, wire: int) -> list[str]
     """Those of the nodes that are known to support a version."""
     ranges = ((node, wires.get(node, (1, 1))) for node in nodes)
     return [node for node, (lowest, highest) in ranges if lowest <= wire <= highest]
-
-
-def form_method(wire: int) -> str:
-    """The call that asks a node to join the group of a job."""
-    return "job/form" if wire == 1 else "job/join"

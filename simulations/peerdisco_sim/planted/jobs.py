@@ -19,6 +19,7 @@ from peerdisco.messages import WIRE, Finished, Input
 from peerdisco.peers.service import Peers
 from peerdisco_dht.blobs import blob_store
 from peerdisco_dht.blobs.pins import Pins
+from peerdisco_dht.calls import NOTHING, Nothing
 from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.members import MemberState
 from peerdisco_gossip.messages import Alive, Claim
@@ -91,10 +92,11 @@ def ready_before_stored() -> None:
 def early_kill() -> None:
     """A kill is acknowledged before it is committed."""
 
-    async def kill(self: Coordinator) -> None:
+    async def kill(self: Coordinator) -> Nothing:
         self._ending.released.set()
         (await self._ready()).end(JobPhase.KILLED, None, self._ports.wall_time())
         self._work.set()
+        return NOTHING
 
     put(Coordinator, "kill", kill)
 

@@ -1,0 +1,94 @@
+"""The methods that nodes call on each other about jobs, and how to call and serve one.
+
+Their names and bytes never change: a cluster may run several releases. Methods of a coordinator
+are called through `leader_client.py`, and their response is the body of a `Reply`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import TypeVar, cast
+
+from peerdisco.coordination.details.messages import Survey, TaskPage, TasksRequest
+from peerdisco.coordination.state.kept_outputs import KeptOutputs, OutputsRequest
+from peerdisco.coordination.state.messages import (
+    Form,
+    Heartbeat,
+    HeartbeatResponse,
+    InputsRequest,
+    JobRequest,
+    JobStatus,
+    JobSummaries,
+    Offer,
+    Reply,
+    Start,
+    StatusRequest,
+)
+from peerdisco.messages import MoreInputs
+from peerdisco.peers import Peers
+from peerdisco.status.pauses import FAULT_METHOD, Fault
+from peerdisco_dht.calls import A, Method, Nothing, Q, pack, unpack
+
+logger = logging.getLogger(__name__)
+
+J = TypeVar("J", bound=JobRequest)
+
+# Methods of any node.
+FORM = Method("job/form", Form, Reply)
+JOIN = Method("job/join", Form, Reply)
+"""`FORM` for jobs above wire version 1. The first release does not serve it, so it cannot join."""
+OVER = Method("job/over", JobRequest, Reply)
+LIST = Method("job/list", Nothing, JobSummaries)
+OFFER = Method("job/offer", Offer, Nothing)
+FAULT = Method(FAULT_METHOD, Fault, Nothing)
+"""A task failed on the called node, and then succeeded on another one."""
+
+# Methods of a job's coordinator.
+START = Method("job/start", Start, Nothing)
+PACK = Method("job/pack", JobRequest, bytes)
+KILL = Method("job/kill", JobRequest, Nothing)
+STATUS = Method("job/status", StatusRequest, JobStatus)
+OUTPUTS = Method("job/outputs", OutputsRequest, KeptOutputs)
+INPUTS = Method("job/inputs", InputsRequest, MoreInputs)
+TASKS = Method("job/tasks", TasksRequest, TaskPage)
+SURVEY = Method("job/survey", JobRequest, Survey)
+HEARTBEAT = Method("job/exchange", Heartbeat, HeartbeatResponse)
+
+
+def form_method(wire: int) -> Method[Form, Reply]:
+    """The method that asks a node to join the group of a job of this wire version."""
+    return FORM if wire == 1 else JOIN
+
+
+async def call(rpc: Peers, node: str, method: Method[Q, A], request: Q, timeout_s: float) -> A:
+    """The response of a node. Raises OSError and BadMessage."""
+    body = await rpc.call(node, method.name, pack(request), timeout=timeout_s)
+    return unpack(body, method.response)
+
+
+async def notify(rpc: Peers, node: str, method: Method[Q, A], request: Q, timeout_s: float) -> None:
+    """Send a request that may be lost, and ignore the response."""
+    try:
+        await rpc.call(node, method.name, pack(request), timeout=timeout_s)
+    except OSError as error:
+        logger.debug("event=notify_failed method=%s node=%s error=%s", method.name, node, error)
+
+
+def serve(rpc: Peers, method: Method[Q, A], handler: Callable[[str, Q], Awaitable[A]]) -> None:
+    """Serve a method. The handler gets the calling node and its request."""
+
+    async def respond(node: str, body: bytes) -> bytes:
+        return pack(await handler(node, unpack(body, method.request)))
+
+    rpc.serve(method.name, respond)
+
+
+def pack_body(response: object) -> bytes:
+    """A coordinator's response as the body of a `Reply`; bytes are sent as they are."""
+    return response if isinstance(response, bytes) else pack(response)
+
+
+def unpack_body(body: bytes, method: Method[Q, A]) -> A:
+    """A coordinator's response in the body of a `Reply`. Raises BadMessage."""
+    return cast("A", body) if method.response is bytes else unpack(body, method.response)
