@@ -17,8 +17,6 @@ T = TypeVar("T")
 INPUTS_MAX = 100_000
 """Of one job, tags expanded."""
 
-LOGGED = "log:"
-"""Precedes the id of a job pack that is in its job's log, and later in the archive, not a blob."""
 LOGGED_BYTES_MAX = 64 << 10
 """A smaller job pack travels in the job's log; likewise results that are smaller together."""
 
@@ -150,7 +148,7 @@ class Assignment(Message, frozen=True, array_like=True):
 
     Attributes:
         job: Name of the job.
-        pack: Id of the job pack: that of a blob, or see `LOGGED`.
+        pack: Id of the job pack: that of a blob, unless `Jobs.logged_pack` finds it in the log.
         stage: Index in the pipeline.
         stage_name: Its name.
         task: Number of the task within its stage.

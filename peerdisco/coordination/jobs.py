@@ -53,7 +53,7 @@ from peerdisco.coordination.state.wire_versions import (
 )
 from peerdisco.coordination.voters import choose_voters
 from peerdisco.jobpack import PACK_BYTES_MAX
-from peerdisco.messages import LOGGED, LOGGED_BYTES_MAX, JobSpec
+from peerdisco.messages import LOGGED_BYTES_MAX, JobSpec
 from peerdisco_common.background import Spawn, background, both, each, outliving
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.calls import NOTHING
@@ -61,6 +61,8 @@ from peerdisco_dht.calls import NOTHING
 logger = logging.getLogger(__name__)
 
 LIST_MAX = 1000
+LOGGED = "log:"
+"""Precedes the id of a pack that is not a blob: it is in its job's log, and later in the archive."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -297,13 +299,15 @@ class Jobs:
 
     async def pack(self, name: str) -> bytes:
         """A job's pack; empty if it was never stored. Also raises what the storage raises."""
-        pack = (await self.status(name)).pack or (await self.archived(name)).pack
-        if pack.startswith(LOGGED):
-            return await self.logged_pack(name)
-        return await self._ports.blobs.read(pack, limit_bytes=PACK_BYTES_MAX) if pack else b""
+        pack_id = (await self.status(name)).pack or (await self.archived(name)).pack
+        if (logged := await self.logged_pack(name, pack_id)) is not None:
+            return logged
+        return await self._ports.blobs.read(pack_id, limit_bytes=PACK_BYTES_MAX) if pack_id else b""
 
-    async def logged_pack(self, name: str) -> bytes:
-        """A job's pack, if its id begins with `LOGGED`."""
+    async def logged_pack(self, name: str, pack_id: str) -> bytes | None:
+        """A job's pack if it is in the log; None if the id is that of a blob."""
+        if not pack_id.startswith(LOGGED):
+            return None
         try:
             pack = await self._leader_client.call(calls.PACK, JobRequest(name), self._route(name))
         except JobOver:

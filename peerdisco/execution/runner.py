@@ -33,7 +33,6 @@ from peerdisco.execution.staging import GONE, Stager, Unreadable
 from peerdisco.machine import Disk, Processes
 from peerdisco.messages import (
     GAVE_WAY,
-    LOGGED,
     Assignment,
     ErrorKind,
     Failed,
@@ -106,6 +105,8 @@ SideResult = Callable[[Assignment, str], Awaitable[bytes | None]]
 """Reads the side results that an attempt may see and that have a key, as they are stored."""
 
 
+LoggedPack = Callable[[str, str], Awaitable[bytes | None]]
+"""Reads the pack of a job, by its id, if it is in the job's log; None if it is a blob."""
 MoreInputsOf = Callable[[Assignment], Awaitable[MoreInputs]]
 """Waits for inputs that an attempt still lacks."""
 
@@ -118,8 +119,8 @@ async def _no_more_inputs(_assignment: Assignment) -> MoreInputs:
     return MoreInputs((), gives_way=True)
 
 
-async def _no_logged_pack(job: str) -> bytes:
-    raise LookupError(job)
+async def _no_logged_pack(_job: str, _pack_id: str) -> None:
+    return None
 
 
 def _as_stored(local: LocalInput) -> LocalInput:
@@ -175,7 +176,7 @@ class Runner:
         self._runs = 0
         self.side_result: SideResult = _no_side_result
         self.more_inputs: MoreInputsOf = _no_more_inputs
-        self.logged_pack: Callable[[str], Awaitable[bytes]] = _no_logged_pack
+        self.logged_pack: LoggedPack = _no_logged_pack
         self.client = ""
         self.ended = (0, 0, 0)
 
@@ -420,8 +421,8 @@ class Runner:
                 directory = job_directory(SPOOL, assignment.job)
                 spool = Spool(self._disk, directory, self._config.spool_bytes_max)
                 name = pack_name(assignment.pack)
-                if assignment.pack.startswith(LOGGED):
-                    pack.path = await spool.save(name, await self.logged_pack(assignment.job))
+                if (logged := await self.logged_pack(assignment.job, assignment.pack)) is not None:
+                    pack.path = await spool.save(name, logged)
                 else:
                     pack.path = await self._stager.blob(assignment.pack, spool, name)
             return pack.path

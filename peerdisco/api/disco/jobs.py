@@ -19,7 +19,7 @@ from peerdisco.api.disco.event_logs import EventLogs, as_disco
 from peerdisco.api.disco.outputs import DiscoOutputs, results_of
 from peerdisco.api.disco.wire import read_value
 from peerdisco.api.failures import translated
-from peerdisco.api.jobs import STATES, JobsApi
+from peerdisco.api.jobs import STATES, JobsApi, translated_jobs
 from peerdisco.api.outputs import OutputsApi
 from peerdisco.api.submissions import Submissions
 from peerdisco.coordination import JobRefused, JobStatus, JobUnreachable, NoSuchJob
@@ -28,7 +28,7 @@ from peerdisco.coordination.outputs import OutputReader
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.foreign.packs import BadDiscoPack, DiscoPack, parse_disco
 from peerdisco.job_names import PREFIX_CHARACTERS_MAX
-from peerdisco.messages import LOGGED, Grouping, JobSpec, RunOptions, Stage
+from peerdisco.messages import Grouping, JobSpec, RunOptions, Stage
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import CLEANED_TAG
 from peerdisco_dht import Storage
@@ -301,8 +301,10 @@ class DiscoJobs:
     async def _spec(self, status: JobStatus) -> JobSpec:
         """Read a job's specification from the header of its pack."""
         blob, data = status.pack, b""
-        if blob.startswith(LOGGED):
-            return jobpack.parse(await self._views.pack(status.name), python=None).spec
+        with translated_jobs():
+            logged = await self._jobs.logged_pack(status.name, blob)
+        if logged is not None:
+            return jobpack.parse(logged, python=None).spec
         with translated(f"the blob {blob}"):
             async with self._storage.blobs.get(blob) as pieces:
                 async for piece in pieces:
