@@ -1,9 +1,9 @@
 """`JobGroups`: the Raft groups of jobs on this node, and the coordinators of those that it leads.
 
-It joins a group on request (`calls.FORM`), and runs a coordinator while this node leads. It deletes a
-group when the job is over: on a notice (`calls.OVER`), or when a sweep finds that the job record says
-so. After a restart it reads each job record before it reopens the group. It also receives the calls
-that only a coordinator can serve, and responds with the leader if that is another node.
+It joins a group on request, and runs a coordinator while this node leads. It deletes a group when
+the job is over: when it is notified, or when a sweep finds that the job record says so. After a
+restart it reads each job record before it reopens the group. It also receives the calls that only a
+coordinator can serve, and responds with the leader if that is another node.
 """
 
 from __future__ import annotations

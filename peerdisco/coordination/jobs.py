@@ -62,7 +62,7 @@ logger = logging.getLogger(__name__)
 
 LIST_MAX = 1000
 LOGGED = "log:"
-"""Precedes the id of a pack that is not a blob: it is in its job's log, and later in the archive."""
+"""Precedes the id of a pack that is no blob: it is in its job's log, and later in the archive."""
 
 
 @dataclass(frozen=True, slots=True)

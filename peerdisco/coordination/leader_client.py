@@ -67,11 +67,9 @@ class LeaderClient:
     ) -> A:
         """The response of a job's coordinator.
 
-        Args:
-            route: The nodes to begin with; by default those in the job record.
-            timeout_s: For all attempts together; by default `ask_timeout_s`.
-            call_timeout_s: For one attempt. By default half of the time is left for another
-                coordinator, in case the first one does not respond.
+        The nodes of `route` are tried first; without one, those in the job record. `timeout_s`
+        covers all attempts, and defaults to `ask_timeout_s`. `call_timeout_s` covers one, and
+        defaults to half of that, which leaves time for another coordinator.
 
         Raises:
             JobOver: The job has ended and is archived.

@@ -1,6 +1,7 @@
 """`JobReplica`: one voter's copy of a job's state, as the state machine of the job's group.
 
-It decodes log entries, applies their events and reports the change. All rules are in `state.py`.
+It decodes log entries, applies their events and reports the change. The rules are in
+`state/transitions.py`.
 
 A job that was restarted on a newer release may still have voters of an older one. These must
 neither meet what they cannot decode, nor continue the job with their own workers. So from then on
@@ -26,6 +27,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Snapshot
+from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import WIRE
 from peerdisco_common.codec import decode, encode
 from peerdisco_election import Group
@@ -94,7 +96,7 @@ class JobReplica:
         if entry.newer and entry.wire <= self._wire:
             batch, self._restarted_on = decode(entry.newer, Batch), entry.wire
         for event in batch.events:
-            self.state.apply(event)
+            apply(self.state, event)
         self._changed()
 
     def snapshot(self) -> bytes:
@@ -103,8 +105,8 @@ class JobReplica:
         if not self._restarted_on or state.spec is None:
             return state.snapshot()
         dead = JobState()
-        dead.apply(JobSubmitted(state.spec, state.pack, state.submitted_at, self._restarted_on))
-        dead.apply(_died(state.submitted_at))
+        apply(dead, JobSubmitted(state.spec, state.pack, state.submitted_at, self._restarted_on))
+        apply(dead, _died(state.submitted_at))
         return encode(replace(decode(dead.snapshot(), Snapshot), newer=state.snapshot()))
 
     def restore(self, data: bytes) -> None:

@@ -46,6 +46,7 @@ from peerdisco.coordination.state.offers import Offers, Peer
 from peerdisco.coordination.state.scheduler import MACHINES, Choice, Scheduler
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import BY_NODE, Attempt, TaskKey
+from peerdisco.coordination.state.transitions import apply
 from peerdisco.coordination.state.wire_versions import EXACT_WIRE, PRINTING_WIRE
 from peerdisco.messages import (
     GAVE_WAY,
@@ -341,7 +342,7 @@ class CoordinatorCore:
         return node in self._peers
 
     def _record(self, event: LogEvent) -> None:
-        self._draft.apply(event)
+        apply(self._draft, event)
         self._gathering.events.append(event)
 
     def _remove_dead(self, alive: Sequence[str], fitness: Fitness, now: float) -> None:

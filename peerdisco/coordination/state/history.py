@@ -2,13 +2,14 @@
 
 Events of the job itself, lines that its tasks print and warnings about its data have separate
 limits, so that a print loop cannot displace the reason why a task failed. All are numbered in one
-sequence: a missing number is an event that was omitted. Next: `state.py`.
+sequence: a missing number is an event that was omitted.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 from heapq import merge
 from operator import attrgetter
 
@@ -22,6 +23,7 @@ LINE = re.compile(r"\bline \d+")
 MORE_WARNINGS = "WARNING: too many different warnings; the others are omitted"
 
 
+@dataclass(slots=True)
 class History:
     """The events of a job.
 
@@ -33,12 +35,20 @@ class History:
         events_total: How many events there have been: the number of the last one.
     """
 
-    def __init__(self) -> None:
-        self.is_muted = False
-        self.events: list[Event] = []
-        self.printed: list[Event] = []
-        self.warnings: list[Event] = []
-        self.events_total = 0
+    events: list[Event] = field(default_factory=list)
+    printed: list[Event] = field(default_factory=list)
+    warnings: list[Event] = field(default_factory=list)
+    events_total: int = 0
+    is_muted: bool = False
+
+    def muted(self) -> History:
+        """A copy that records nothing."""
+        kinds = [*self.events], [*self.printed], [*self.warnings]
+        return History(*kinds, self.events_total, is_muted=True)
+
+    def merged(self) -> tuple[Event, ...]:
+        """The events of all kinds, by number."""
+        return tuple(merge(self.events, self.printed, self.warnings, key=attrgetter("number")))
 
     def add_event(self, at: float, node: str, message: str, *values: object) -> None:
         """Record an event. The message is a template for the values, if there are any."""
@@ -88,9 +98,3 @@ def numbered(status: JobStatus) -> list[tuple[int, Event]]:
         following = event.number or following - 1
         found.append((following, event))
     return found[::-1]
-
-
-def all_events(history: History) -> tuple[Event, ...]:
-    """The events of all kinds, by number."""
-    kinds = (history.events, history.printed, history.warnings)
-    return tuple(merge(*kinds, key=attrgetter("number")))

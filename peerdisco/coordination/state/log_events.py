@@ -1,6 +1,6 @@
 """The events in a job's replicated log.
 
-The leader decides what happens and stamps it with its time; `JobState.apply` only turns events into
+The leader decides what happens and stamps it with its time; `apply` only turns events into
 state, so that another version comes to the same state. Events that are committed together form a
 `Batch`, which is one log entry.
 
@@ -8,7 +8,7 @@ A node cannot continue a job whose log has an event that it does not know. So a 
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
 `InputsListed` and `NodesPaused`: 2; `JobRestarted` and `ResultsWithheld`: 3).
 
-Next: `state.py`, which applies them.
+Next: `transitions.py`, which applies them.
 """
 
 from __future__ import annotations

@@ -5,8 +5,7 @@ runs again. So whatever has read the earlier version is *outdated*, and labels m
 The stage is grouped anew, as if it had not begun, and the result is matched with its tasks. Tasks
 keep their numbers: new ones are appended, and those whose group is gone stay as *void* ones.
 
-Used by `state.py`, once the stage before is complete again. See `recovery.py` for outputs that are
-only lost.
+Used by `transitions.py`, once the stage before is complete again.
 """
 
 from __future__ import annotations

@@ -6,7 +6,6 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from peerdisco.coordination.state.history import all_events
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
     JobStatus,
@@ -41,8 +40,8 @@ def job_status(
         ended=state.ready_at if is_ready else state.ended_at,
         error=state.error,
         results=state.results,
-        events=all_events(state),
-        events_total=state.events_total,
+        events=state.history.merged(),
+        events_total=state.history.events_total,
         running=_running(state),
         inputs=len(state.inputs or ()),
         side_results=_side_results(state),

@@ -151,7 +151,7 @@ class JobChecker:
     def _look_for_versions(self, job: str, state: JobState) -> None:
         """Record when the state accepts outputs that differ from their task's earlier ones."""
         for key, digest in self._reported.pop(job, ()):
-            is_taken = state._known(*key) and state.task(key).digest == digest
+            is_taken = state.has_task(*key) and state.task(key).digest == digest
             if is_taken and digest != self._digests.setdefault((job, key), digest):
                 self._digests[job, key] = digest
                 self.marks["job.changed"] += 1

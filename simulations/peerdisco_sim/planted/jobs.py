@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from peerdisco.coordination.coordinator import Coordinator
 from peerdisco.coordination.finalizer import Ending
+from peerdisco.coordination.state import transitions
 from peerdisco.coordination.state.core import Turn
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState
@@ -67,19 +68,19 @@ def _slow_workers(seed: int) -> Schedule:
 @bug("J1", "J2", "wrong result", schedule=_slow_workers)
 def double_output() -> None:
     """Records are counted twice when a task and its backup both succeed."""
-    original = JobState._finished
+    original = transitions._finished
 
-    def finished(self: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
-        task = self.task((attempt.stage, attempt.task))
+    def finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
+        task = state.task((attempt.stage, attempt.task))
         if task.done:
             outputs = sorted((*task.outputs, *outcome.outputs), key=lambda output: output.label)
-            self._change(attempt.stage, attempt.task, outputs=tuple(outputs))
+            state.change_task(attempt.stage, attempt.task, outputs=tuple(outputs))
             return
-        others = {number: self.attempts[number] for number in task.running}
-        original(self, attempt, outcome, at)
-        self.lost_attempts.update(others)
+        others = {number: state.attempts[number] for number in task.running}
+        original(state, attempt, outcome, at)
+        state.lost_attempts.update(others)
 
-    put(JobState, "_finished", finished)
+    put(transitions, "_finished", finished)
 
 
 @bug("J9", "J1 result not there", schedule=with_work("small_jobs"))
@@ -126,19 +127,19 @@ def _lost_outputs(seed: int, *kinds: str) -> Schedule:
 @bug("J1 wrong result", schedule=lambda seed: _lost_outputs(seed, "scatter"))
 def stale_consumer() -> None:
     """A finished task keeps its outputs although a task that it read from has new ones."""
-    original = JobState._undo
+    original = transitions._undo
 
-    def undo(self: JobState, key: TaskKey, at: float) -> None:
-        if not self.task(key).done:
-            original(self, key, at)
+    def undo(state: JobState, key: TaskKey, at: float) -> None:
+        if not state.task(key).done:
+            original(state, key, at)
 
-    def make_void(self: JobState, key: TaskKey, at: float) -> None:
-        if not self.task(key).done:
-            voiding(self, key, at)
+    def make_void(state: JobState, key: TaskKey, at: float) -> None:
+        if not state.task(key).done:
+            voiding(state, key, at)
 
-    voiding = JobState._make_void
-    put(JobState, "_undo", undo)
-    put(JobState, "_make_void", make_void)
+    voiding = transitions._make_void
+    put(transitions, "_undo", undo)
+    put(transitions, "_make_void", make_void)
 
 
 @bug("J1 wrong result", "J2", schedule=lambda seed: _lost_outputs(seed, "foreign"))

@@ -25,6 +25,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.messages import Heartbeat, HeartbeatResponse, Report
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import (
     ErrorKind,
     Failed,
@@ -81,7 +82,7 @@ class Lead:
     def turn(self, alive=ALIVE, unfit=()):
         turn = self.core.turn(alive, self.now, 100.0 + self.now, Fitness(unfit))
         for event in decode(encode(Batch(turn.events)), Batch).events:
-            self.state.apply(event)
+            apply(self.state, event)
         return turn
 
 

@@ -30,6 +30,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.messages import AttemptState
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import (
     ErrorKind,
     Failed,
@@ -58,7 +59,7 @@ class Job:
         self.tell(StageOpened(0, 0.0))
 
     def tell(self, fact):
-        self.state.apply(fact)
+        apply(self.state, fact)
 
     def begin(self, task, node, at, *, stage=0, backup=False):
         number = self.state.attempts_given + 1

@@ -7,7 +7,6 @@ from peerdisco.coordination.state.history import (
     PRINTED_MAX,
     WARNINGS_MAX,
     History,
-    all_events,
     numbered,
 )
 from peerdisco.coordination.state.messages import Event
@@ -19,7 +18,7 @@ def test_a_print_loop_pushes_out_neither_events_nor_warnings():
     history.warn(1.0, ("a.txt is not UTF-8",), "n0")
     history.add_printed(2.0, "map:0", map(str, range(PRINTED_MAX + 50)), "n0")
     history.add_event(3.0, "", "READY")
-    events = all_events(history)
+    events = history.merged()
     first, second, *lines, last = [(event.number, event.message) for event in events]
     assert [(1, "New job initialized!"), (2, "WARNING: a.txt is not UTF-8")] == [first, second]
     assert (PRINTED_MAX + 53, "READY") == last
@@ -31,7 +30,7 @@ def test_a_warning_is_told_once_and_of_too_many_kinds_only_that():
     history = History()
     for task in range(3):
         history.warn(1.0, [f"file {n}" for n in range(WARNINGS_MAX + task)], f"n{task}")
-    messages = [event.message for event in all_events(history)]
+    messages = [event.message for event in history.merged()]
     assert [f"WARNING: file {n}" for n in range(WARNINGS_MAX)] + [MORE_WARNINGS] == messages
 
 

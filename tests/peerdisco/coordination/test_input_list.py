@@ -52,7 +52,7 @@ def test_tasks_run_while_the_list_of_inputs_is_still_growing():
     running = tuple(one.attempt for one in given)
     given = commit(core, replica, Heartbeat("j", "s", 2, slots=8, running=running, wire=2))
     assert [one.inputs for one in given] == [(one,) for one in INPUTS[2:]]
-    assert replica.state.events[-6].message == "Stage map scheduled with 7 tasks"
+    assert replica.state.history.events[-6].message == "Stage map scheduled with 7 tasks"
 
 
 def test_a_stage_is_not_complete_before_all_inputs_are_listed():

@@ -17,6 +17,7 @@ from peerdisco.coordination.state.log_events import (
 from peerdisco.coordination.state.messages import Heartbeat, Report
 from peerdisco.coordination.state.scheduler import Scheduler, SchedulerConfig
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import (
     ErrorKind,
     Failed,
@@ -41,24 +42,24 @@ HUNGRY = TaskError(ErrorKind.NODE, "no memory", out_of_memory=True)
 
 def list_inputs(state, count, *, is_first=True, is_last=True):
     inputs = tuple(Input((f"raw://{number}",)) for number in range(count))
-    state.apply(InputsListed(encode(inputs), count, (), is_first, is_last, 0.0))
+    apply(state, InputsListed(encode(inputs), count, (), is_first, is_last, 0.0))
 
 
 def job(inputs=1, first=Grouping.SPLIT, **options):
     stages = (Stage("map", first), Stage("reduce", Grouping.GROUP_ALL))
     spec = JobSpec("j", "me", stages, (), 1, "3.11", wire=2, options=RunOptions(**options))
     state = JobState()
-    state.apply(JobSubmitted(spec, "pack", 0.0, 2))
+    apply(state, JobSubmitted(spec, "pack", 0.0, 2))
     if inputs:
         list_inputs(state, inputs)
-        state.apply(StageOpened(0, 0.0))
+        apply(state, StageOpened(0, 0.0))
     return state
 
 
 def end(state, task, outcome, stage=0):
     number = state.attempts_given + 1
-    state.apply(Assigned(stage, task, number, "a", 0.0))
-    state.apply(AttemptEnded(number, outcome, 0.0))
+    apply(state, Assigned(stage, task, number, "a", 0.0))
+    apply(state, AttemptEnded(number, outcome, 0.0))
 
 
 @pytest.mark.parametrize(
@@ -94,11 +95,11 @@ def test_a_job_may_do_without_some_inputs_and_says_which(error, attempts):
     state = job(inputs=4, max_failed_inputs=0.25)
     for _ in range(attempts):
         end(state, 2, Failed(error))
-    (warning,) = state.warnings
+    (warning,) = state.history.warnings
     assert "the results lack the input of map:2, which failed" in warning.message
     for task in (0, 1, 3):
         end(state, task, Finished((Output(0, f"segment://a/{task}", 1, 1),)))
-    state.apply(StageOpened(1, 0.0))
+    apply(state, StageOpened(1, 0.0))
     assert ["segment://a/0", "segment://a/1", "segment://a/3"] == [
         item.urls[0] for item in state.inputs_of((1, 0))
     ]
@@ -134,7 +135,7 @@ def test_failures_of_a_task_take_little_room_in_snapshots():
 def test_failed_inputs_are_compared_with_all_inputs_once_these_are_listed():
     state = job(inputs=0, max_failed_inputs=0.5)
     list_inputs(state, 1, is_last=False)
-    state.apply(StageOpened(0, 0.0))
+    apply(state, StageOpened(0, 0.0))
     end(state, 0, Failed(BUG))
     assert state.fatal_error is None
     list_inputs(state, 1, is_first=False)
@@ -146,7 +147,7 @@ def test_failed_inputs_are_compared_with_all_inputs_once_these_are_listed():
 def test_a_reduce_that_fails_ends_a_job_that_may_lack_inputs():
     state = job(max_failed_inputs=0.9)
     end(state, 0, Finished(()))
-    state.apply(StageOpened(1, 0.0))
+    apply(state, StageOpened(1, 0.0))
     end(state, 0, Failed(BUG), stage=1)
     assert BUG.message == state.fatal_error.message
 
@@ -162,11 +163,12 @@ def test_no_more_tasks_run_than_the_job_may_have():
     state = job(inputs=3, max_cores=2)
     scheduler = Scheduler(SchedulerConfig(), lambda _: ())
     for number in (1, 2):
-        state.apply(
-            Assigned(*scheduler.choose(state, "a", alive=ALIVE, now=0.0).task, number, "a", 0.0)
+        apply(
+            state,
+            Assigned(*scheduler.choose(state, "a", alive=ALIVE, now=0.0).task, number, "a", 0.0),
         )
     assert scheduler.choose(state, "b", alive=ALIVE, now=0.0).task is None
-    state.apply(AttemptEnded(1, Finished(()), 0.0))
+    apply(state, AttemptEnded(1, Finished(()), 0.0))
     assert (0, 2) == scheduler.choose(state, "b", alive=ALIVE, now=0.0).task
 
 
@@ -199,8 +201,8 @@ def test_tasks_that_wait_for_a_server_hold_up_no_others():
     for task in range(399):
         for _ in range(3):
             end(state, task, Failed(BUSY))
-    state.apply(Assigned(0, 399, state.attempts_given + 1, "b", 0.0))
-    state.apply(AttemptLost(state.attempts_given, "node lost", 0.0))
+    apply(state, Assigned(0, 399, state.attempts_given + 1, "b", 0.0))
+    apply(state, AttemptLost(state.attempts_given, "node lost", 0.0))
     choices = [scheduler.choose(state, "a", alive=["a"], now=0.0) for _ in range(5)]
     assert (0, 399) in [choice.task for choice in choices]
 

@@ -10,7 +10,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from peerdisco.coordination.state.history import all_events
 from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -23,6 +22,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.messages import InputsRequest
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.transitions import apply
 from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import (
     GAVE_WAY,
@@ -73,7 +73,7 @@ class Job:
 
     def tell(self, event):
         self.log.append(event)
-        self.state.apply(event)
+        apply(self.state, event)
         if (stage := self.state.next_stage) is not None:
             self.tell(StageOpened(stage, 2.0))
 
@@ -211,10 +211,10 @@ def test_a_voter_that_starts_from_a_snapshot_comes_to_the_same_state(seed, stage
     storm(job, random.Random(seed), 150)
     middle, other = int(cut * len(job.log)), JobState()
     for event in job.log[:middle]:
-        other.apply(event)
+        apply(other, event)
     other = JobState.restored(other.snapshot())
     for event in job.log[middle:]:
-        other.apply(event)
+        apply(other, event)
     assert job.state.snapshot() == other.snapshot()
 
 
@@ -229,7 +229,7 @@ def half_reduced(choose, stages=MAP_REDUCE):
 
 
 def warnings(job):
-    return [event.message for event in all_events(job.state) if "differ" in event.message]
+    return [event.message for event in job.state.history.merged() if "differ" in event.message]
 
 
 def test_a_task_that_writes_the_same_again_makes_no_other_run_again():

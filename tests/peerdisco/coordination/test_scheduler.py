@@ -18,6 +18,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.scheduler import Choice, Scheduler, SchedulerConfig
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import (
     MADE_AGAIN,
     ErrorKind,
@@ -40,22 +41,22 @@ def job(homes):
     inputs = tuple(Input((f"blob:{','.join(nodes)}",), size=10) for nodes in homes)
     spec = JobSpec("j", "me", (Stage("map", Grouping.SPLIT),), (), 0, "3.11")
     state = JobState()
-    state.apply(JobSubmitted(spec, "pack", 0.0))
-    state.apply(InputsResolved(inputs, tuple("" for _ in inputs), 0.0))
-    state.apply(StageOpened(0, 0.0))
+    apply(state, JobSubmitted(spec, "pack", 0.0))
+    apply(state, InputsResolved(inputs, tuple("" for _ in inputs), 0.0))
+    apply(state, StageOpened(0, 0.0))
     scheduler = Scheduler(CONFIG, lambda item: item.urls[0].removeprefix("blob:").split(","))
     return state, scheduler
 
 
 def assign(state, scheduler, task, node, now):
     number = state.attempts_given + 1
-    state.apply(Assigned(0, task, number, node, now))
+    apply(state, Assigned(0, task, number, node, now))
     scheduler.started(number, now)
     return number
 
 
 def fail(state, number, kind):
-    state.apply(AttemptEnded(number, Failed(TaskError(kind, f"boom {number}")), 0.0))
+    apply(state, AttemptEnded(number, Failed(TaskError(kind, f"boom {number}")), 0.0))
 
 
 def test_a_node_gets_the_task_whose_input_it_holds():
@@ -123,7 +124,7 @@ def test_failures_that_are_not_the_users_are_retried_with_growing_pauses():
 def test_an_attempt_that_vanished_is_repeated_at_once():
     state, scheduler = job([["a"]])
     for count in range(4):
-        state.apply(AttemptLost(assign(state, scheduler, 0, "a", 0.0), "vanished", 0.0))
+        apply(state, AttemptLost(assign(state, scheduler, 0, "a", 0.0), "vanished", 0.0))
         now = 10.0 * count
         assert scheduler.choose(state, "a", alive=["a"], now=now) == Choice((0, 0))
 
@@ -144,7 +145,7 @@ def test_a_task_whose_inputs_are_out_of_reach_is_repeated_with_growing_pauses():
 
 
 def finish(state, scheduler, number, now):
-    state.apply(AttemptEnded(number, Finished(()), now))
+    apply(state, AttemptEnded(number, Finished(()), now))
     scheduler.ended(number, 0, now)
 
 
@@ -171,7 +172,7 @@ def test_a_task_whose_backup_hangs_too_gets_another_after_twice_the_patience():
         assert scheduler.choose(state, "a", alive=ALIVE, now=now).task is None
         assert scheduler.choose(state, node, alive=ALIVE, now=now - 1) == Choice(again_at=now)
         assert scheduler.choose(state, node, alive=ALIVE, now=now) == Choice((0, 1), backup=True)
-        state.apply(Assigned(0, 1, copies + 2, node, now, backup=True))
+        apply(state, Assigned(0, 1, copies + 2, node, now, backup=True))
         scheduler.started(copies + 2, now)
         patience *= 2
     assert scheduler.choose(state, "c", alive=ALIVE, now=9000.0) == Choice()
@@ -208,10 +209,10 @@ def test_a_slow_task_gets_a_backup_before_tasks_that_would_wait_for_it():
     """Each of them took the free slot in turn, and left it for the backup again."""
     stages = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL, concurrent=True))
     state, scheduler = JobState(), Scheduler(CONFIG, _ask_nobody)
-    state.apply(JobSubmitted(JobSpec("j", "me", stages, (), 9, "3.11"), "pack", 0.0))
-    state.apply(InputsResolved((Input(("raw://",)), Input(("raw://",))), ("", ""), 0.0))
+    apply(state, JobSubmitted(JobSpec("j", "me", stages, (), 9, "3.11"), "pack", 0.0))
+    apply(state, InputsResolved((Input(("raw://",)), Input(("raw://",))), ("", ""), 0.0))
     for stage in range(2):
-        state.apply(StageOpened(stage, 0.0))
+        apply(state, StageOpened(stage, 0.0))
     assign(state, scheduler, 0, "a", 0.0)
     make(state, scheduler, 1, "b", {0: 1, 1: 1})
     assert scheduler.choose(state, "b", alive=ALIVE, now=1.0) == Choice((1, 0))
@@ -223,12 +224,12 @@ def reduces(grouping, made):
     stages = (Stage("map", Grouping.SPLIT), Stage("reduce", grouping))
     inputs = tuple(Input(("raw://",)) for _ in made)
     state, scheduler = JobState(), Scheduler(CONFIG, _ask_nobody)
-    state.apply(JobSubmitted(JobSpec("j", "me", stages, (), 9, "3.11"), "pack", 0.0))
-    state.apply(InputsResolved(inputs, tuple("" for _ in inputs), 0.0))
-    state.apply(StageOpened(0, 0.0))
+    apply(state, JobSubmitted(JobSpec("j", "me", stages, (), 9, "3.11"), "pack", 0.0))
+    apply(state, InputsResolved(inputs, tuple("" for _ in inputs), 0.0))
+    apply(state, StageOpened(0, 0.0))
     for number, node in enumerate(made):
         make(state, scheduler, number, node, made[node])
-    state.apply(StageOpened(1, 1.0))
+    apply(state, StageOpened(1, 1.0))
     return state, scheduler
 
 
@@ -239,7 +240,7 @@ def _ask_nobody(item):
 def make(state, scheduler, task, node, sizes):
     number = assign(state, scheduler, task, node, 0.0)
     outputs = [Output(label, f"segment://{node}/{label}", size, 1) for label, size in sizes.items()]
-    state.apply(AttemptEnded(number, Finished(tuple(outputs)), 1.0))
+    apply(state, AttemptEnded(number, Finished(tuple(outputs)), 1.0))
     scheduler.ended(number, 0, 1.0)
 
 
@@ -259,12 +260,12 @@ def test_a_task_with_more_input_than_others_may_take_longer_before_it_gets_a_bac
     """The largest tasks of a stage were all run twice."""
     state, scheduler = reduces(grouping, {"a": {0: 100, 1: 100, 2: 1000}})
     for task in range(3):
-        state.apply(Assigned(1, task, task + 2, "a", 1.0))
+        apply(state, Assigned(1, task, task + 2, "a", 1.0))
         scheduler.started(task + 2, 1.0)
-    state.apply(AttemptEnded(2, Finished((), bytes_in=100), 5.0))
+    apply(state, AttemptEnded(2, Finished((), bytes_in=100), 5.0))
     scheduler.ended(2, 1, 5.0, 100)
     assert scheduler.choose(state, "b", alive=ALIVE, now=10.0) == Choice((1, 1), backup=True)
-    state.apply(AttemptEnded(3, Finished((), bytes_in=100), 10.0))
+    apply(state, AttemptEnded(3, Finished((), bytes_in=100), 10.0))
     assert scheduler.choose(state, "b", alive=ALIVE, now=80.0) == Choice(again_at=81.0)
     assert scheduler.choose(state, "b", alive=ALIVE, now=81.0) == Choice((1, 2), backup=True)
 
@@ -278,8 +279,8 @@ def test_what_was_grouped_by_node_is_reduced_there():
 def test_outputs_that_were_made_again_are_looked_for_where_they_are_now():
     state, scheduler = reduces(Grouping.GROUP_LABEL, {"a": {0: 1}})
     assert scheduler.choose(state, "a", alive=ALIVE, now=1.0) == Choice((1, 0))
-    state.apply(Assigned(1, 0, 2, "a", 1.0))
-    state.apply(NodeLost("a", 2.0))
+    apply(state, Assigned(1, 0, 2, "a", 1.0))
+    apply(state, NodeLost("a", 2.0))
     make(state, scheduler, 0, "b", {0: 1})
     assert scheduler.choose(state, "a", alive=ALIVE, now=3.0).task is None
     assert scheduler.choose(state, "b", alive=ALIVE, now=3.0) == Choice((1, 0))
@@ -309,24 +310,24 @@ def test_a_task_whose_inputs_are_lost_gets_no_backup_until_they_are_back():
         "3.11",
     )
     state, scheduler = JobState(), Scheduler(CONFIG, lambda item: ())
-    state.apply(JobSubmitted(spec, "pack", 0.0))
-    state.apply(InputsResolved((Input(("raw://1",)), Input(("raw://2",))), ("", ""), 0.0))
-    state.apply(StageOpened(0, 0.0))
+    apply(state, JobSubmitted(spec, "pack", 0.0))
+    apply(state, InputsResolved((Input(("raw://1",)), Input(("raw://2",))), ("", ""), 0.0))
+    apply(state, StageOpened(0, 0.0))
     for number, node in enumerate(("a", "b")):
         assign(state, scheduler, number, node, 0.0)
         output = Output(0, f"segment://{node}/segments/j/{number}.0/0", 10, 1)
-        state.apply(AttemptEnded(number + 1, Finished((output,)), 1.0))
+        apply(state, AttemptEnded(number + 1, Finished((output,)), 1.0))
         scheduler.ended(number + 1, 1, 1.0)
-    state.apply(StageOpened(1, 1.0))
-    state.apply(Assigned(1, 0, 3, "c", 1.0))
+    apply(state, StageOpened(1, 1.0))
+    apply(state, Assigned(1, 0, 3, "c", 1.0))
     scheduler.started(3, 1.0)
-    state.apply(NodeLost("b", 9.0))
+    apply(state, NodeLost("b", 9.0))
     assert scheduler.choose(state, "a", alive=["a", "c"], now=9.0) == Choice((0, 1))
-    state.apply(Assigned(0, 1, 4, "a", 9.0))
+    apply(state, Assigned(0, 1, 4, "a", 9.0))
     scheduler.started(4, 9.0)
     assert scheduler.choose(state, "a", alive=["a", "c"], now=50.0).task is None
     output = Output(0, "segment://a/segments/j/4.0/0", 10, 1)
-    state.apply(AttemptEnded(4, Finished((output,)), 51.0))
+    apply(state, AttemptEnded(4, Finished((output,)), 51.0))
     assert scheduler.choose(state, "a", alive=["a", "c"], now=51.0) == Choice((1, 0), backup=True)
 
 
@@ -370,6 +371,6 @@ def test_a_task_waits_for_hours_while_another_job_makes_its_input_again():
             now = choice.again_at
         else:
             number = assign(state, scheduler, 0, "b", now)
-            state.apply(AttemptEnded(number, MADE_AGAIN, now))
+            apply(state, AttemptEnded(number, MADE_AGAIN, now))
             now += 0.5
     assert state.fatal_error is None

@@ -28,6 +28,7 @@ from peerdisco.coordination.state.log_events import (
 from peerdisco.coordination.state.messages import InputsRequest
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import LOSSES_MAX, STARVED_MAX, Attempt
+from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import (
     GAVE_WAY,
     ErrorKind,
@@ -99,7 +100,7 @@ class Play:
 
     def tell(self, event):
         self.log.append(event)
-        self.state.apply(event)
+        apply(self.state, event)
 
     def open(self):
         while (stage := self.state.next_stage) is not None:
@@ -292,7 +293,7 @@ def test_a_job_that_was_ready_stays_so_when_its_temporary_results_are_given_up()
     results = play.state.results
     play.tell(JobEnded(JobPhase.KILLED, (), None, 9.0))
     assert (JobPhase.READY, results) == (play.state.phase, play.state.results)
-    assert play.state.events[-1].message == "The temporary results are deleted"
+    assert play.state.history.events[-1].message == "The temporary results are deleted"
 
 
 @given(seed=st.integers(0, 2**32), cut=st.floats(0, 1))
@@ -427,7 +428,7 @@ def test_what_the_code_printed_becomes_events_of_the_job():
     play.tell(AttemptEnded(1, Failed(TaskError(ErrorKind.USER, "boom"), ("before",)), 4.0))
     play.tell(Assigned(0, 0, 2, "n1", 5.0))
     play.tell(AttemptEnded(2, Finished((), log=("hello", "world")), 6.0))
-    printed = [(event.node, event.message) for event in play.state.printed]
+    printed = [(event.node, event.message) for event in play.state.history.printed]
     expected = [("n0", "before"), ("n1", "hello"), ("n1", "world")]
     assert [(node, f"MSG: [map:0] {line}") for node, line in expected] == printed
 
@@ -438,7 +439,7 @@ def test_the_event_of_a_failed_attempt_names_its_input_once():
         play.assign((0, 0), "n0")
         error = TaskError(ErrorKind.USER, message, origin="a.txt")
         play.tell(AttemptEnded(1, Failed(error), 4.0))
-        assert play.state.events[-1].message == f"WARNING: [map:0] {told}"
+        assert play.state.history.events[-1].message == f"WARNING: [map:0] {told}"
 
 
 def test_a_repeated_attempt_number_is_ignored():
@@ -603,7 +604,7 @@ def test_after_the_last_fact_nothing_changes():
         NodeLost("n0", 10.0),
         JobEnded(JobPhase.READY, (("blob:x",),), None, 11.0),
     ]:
-        play.state.apply(event)
+        apply(play.state, event)
     assert play.state.snapshot() == ended
     assert play.state.phase is JobPhase.KILLED
 
@@ -630,8 +631,8 @@ def test_the_history_is_bounded():
     play = Play(spec_of())
     for _ in range(EVENTS_MAX + 5):
         play.tell(NodeLost("n9", 1.0))
-    assert len(play.state.events) == EVENTS_MAX
-    assert play.state.events_total > EVENTS_MAX
+    assert len(play.state.history.events) == EVENTS_MAX
+    assert play.state.history.events_total > EVENTS_MAX
 
 
 def test_facts_survive_their_encoding():

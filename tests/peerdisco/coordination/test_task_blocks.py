@@ -15,6 +15,7 @@ from peerdisco.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import Finished, Grouping, Input, JobSpec, Output, Stage
 from peerdisco_common.codec import encode
 
@@ -23,7 +24,7 @@ STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
 
 def begun(counts=()):
     state = JobState()
-    state.apply(JobSubmitted(JobSpec("j", "me", STAGES, (), 1, "3.11"), "pack", 0.0, 2))
+    apply(state, JobSubmitted(JobSpec("j", "me", STAGES, (), 1, "3.11"), "pack", 0.0, 2))
     for place, count in enumerate(counts):
         extend(state, count, is_first=place == 0)
     return state
@@ -31,21 +32,21 @@ def begun(counts=()):
 
 def extend(state, count, *, is_first=False, is_last=False):
     inputs = tuple(Input((f"raw://{number}",)) for number in range(count))
-    state.apply(InputsListed(encode(inputs), count, (), is_first, is_last, 0.0))
+    apply(state, InputsListed(encode(inputs), count, (), is_first, is_last, 0.0))
 
 
 def run(state, task, node="a"):
     number = state.attempts_given + 1
-    state.apply(Assigned(0, task, number, node, 0.0))
+    apply(state, Assigned(0, task, number, node, 0.0))
     output = Output(0, f"segment://{node}/{task}", 1, 1)
-    state.apply(AttemptEnded(number, Finished((output,)), 0.0))
+    apply(state, AttemptEnded(number, Finished((output,)), 0.0))
 
 
 @given(seed=st.integers(0, 2**32))
 def test_a_restored_job_is_the_job_whatever_ran_while_its_inputs_came(seed):
     rng = random.Random(seed)
     state = begun([rng.randrange(1, 250)])
-    state.apply(StageOpened(0, 0.0))
+    apply(state, StageOpened(0, 0.0))
     for _ in range(rng.randrange(300)):
         what = rng.random()
         if what < 0.9:
@@ -53,7 +54,7 @@ def test_a_restored_job_is_the_job_whatever_ran_while_its_inputs_came(seed):
         elif what < 0.95:
             extend(state, rng.randrange(150))
         elif what < 0.97:
-            state.apply(NodeLost(rng.choice("ab"), 0.0))
+            apply(state, NodeLost(rng.choice("ab"), 0.0))
         else:
             state.snapshot()
     restored = JobState.restored(state.snapshot())
@@ -65,7 +66,7 @@ def test_a_restored_job_is_the_job_whatever_ran_while_its_inputs_came(seed):
 def test_a_snapshot_encodes_no_task_that_never_ran_or_finished_with_its_block(monkeypatch):
     """One of 100,000 tasks held its node's event loop for 2.5 s."""
     state = begun([1000])
-    state.apply(StageOpened(0, 0.0))
+    apply(state, StageOpened(0, 0.0))
     for task in range(250):
         run(state, task)
     encoded = []

@@ -8,7 +8,7 @@ import pytest
 
 from peerdisco.coordination.replica import JobReplica
 from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.coordination.state.state import ALL_PAUSED, RESTARTED
+from peerdisco.coordination.state.transitions import ALL_PAUSED, RESTARTED
 from peerdisco.messages import WIRE
 
 TASKS = 6

@@ -11,6 +11,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.messages import RunningAttempt, StageStatus
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.transitions import apply
 from peerdisco.coordination.state.view import job_status, job_summary
 from peerdisco.messages import (
     ErrorKind,
@@ -33,14 +34,14 @@ def view(state):
 
 def running_job():
     state = JobState()
-    state.apply(JobSubmitted(JobSpec("j", "me", STAGES, (), 1, "3.11"), "pack", 10.0))
+    apply(state, JobSubmitted(JobSpec("j", "me", STAGES, (), 1, "3.11"), "pack", 10.0))
     inputs = tuple(Input((f"raw://{n}",)) for n in range(3))
-    state.apply(InputsResolved(inputs, ("",) * 3, 10.0))
-    state.apply(StageOpened(0, 10.0))
+    apply(state, InputsResolved(inputs, ("",) * 3, 10.0))
+    apply(state, StageOpened(0, 10.0))
     for task, attempt in ((0, 1), (1, 2)):
-        state.apply(Assigned(0, task, attempt, "n1", 11.0))
+        apply(state, Assigned(0, task, attempt, "n1", 11.0))
     outputs = (Output(0, "segment://n1/x", 1, 1),)
-    state.apply(AttemptEnded(1, Finished(outputs, 5, 1, 0.5), 12.0))
+    apply(state, AttemptEnded(1, Finished(outputs, 5, 1, 0.5), 12.0))
     return state
 
 
@@ -49,7 +50,7 @@ def test_the_five_counts_are_discos():
     map_stage, reduce_stage = view(state).stages
     assert map_stage == StageStatus("map", 0, 1, 1, 1, 0, 5, 1, 0.5, opened=True)
     assert reduce_stage == StageStatus("reduce")
-    state.apply(AttemptEnded(2, Failed(TaskError(ErrorKind.USER, "boom")), 12.0))
+    apply(state, AttemptEnded(2, Failed(TaskError(ErrorKind.USER, "boom")), 12.0))
     assert view(state).stages[0] == StageStatus("map", 0, 2, 0, 1, 1, 5, 1, 0.5, opened=True)
 
 
@@ -67,7 +68,7 @@ def test_a_summary_counts_tasks():
 
 def test_nothing_runs_in_a_job_that_has_ended():
     state = running_job()
-    state.apply(JobEnded(JobPhase.KILLED, (), None, 20.0))
+    apply(state, JobEnded(JobPhase.KILLED, (), None, 20.0))
     status = view(state)
     assert status.running == ()
     assert (status.status, status.ended) == (JobPhase.KILLED, 20.0)

@@ -1,0 +1,741 @@
+"""`apply`: how each log event changes the state of a job. Pure.
+
+It reads no clock and draws no random number, so the same events give the same state on every voter.
+Repeated and late events are harmless: attempt numbers are used once, the first success of a task
+wins, and after `JobEnded` nothing changes any more, unless the results are withheld.
+
+The subtle parts are the loss of outputs, in `_reopen`, and outputs that differ when they are
+recomputed, in `revision.py`. Which events happen is decided in `core.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import assert_never
+
+import msgspec
+
+from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_hopeless, lacks_too_many
+from peerdisco.coordination.state.grouping import Group, Part, group, grow
+from peerdisco.coordination.state.input_list import InputList
+from peerdisco.coordination.state.log_events import (
+    Assigned,
+    AttemptEnded,
+    AttemptLost,
+    CoordinatorElected,
+    InputsListed,
+    InputsResolved,
+    JobEnded,
+    JobPhase,
+    JobRestarted,
+    JobSubmitted,
+    LinesPrinted,
+    LogEvent,
+    NodeLost,
+    NodesPaused,
+    OutputsLost,
+    ResultsWithheld,
+    StageOpened,
+)
+from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
+from peerdisco.coordination.state.revision import revise
+from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.tasks import (
+    PAST_MAX,
+    READING_ALL,
+    Attempt,
+    Idle,
+    Stage,
+    Task,
+    TaskKey,
+    ending_of,
+    holds_segments,
+    input_task,
+)
+from peerdisco.coordination.state.wire_versions import EXACT_WIRE, RETRYING_WIRE
+from peerdisco.messages import (
+    GAVE_WAY,
+    MADE_AGAIN,
+    ErrorKind,
+    Failed,
+    Finished,
+    Grouping,
+    InputsLost,
+    SideResults,
+    TaskError,
+)
+from peerdisco.output_index import NO_OUTPUTS
+
+LOST_ATTEMPTS_MAX = 1000
+"""Lost attempts that stay known, since their node may only be unreachable and report a success."""
+COORDINATORS_MAX = 100
+"""Changes of the coordinator that are remembered."""
+VOID = {
+    "is_void": True,
+    "done": True,
+    "available": True,
+    "passed_on": True,
+    "digest": NO_OUTPUTS,
+    "side_results": None,
+    "records_in": 0,
+    "records_out": 0,
+}
+INPUTS_CHANGED = "its inputs have changed"
+ALL_PAUSED = "WARNING: all nodes that can run this job are paused; it waits until one is resumed"
+RESTARTED = (
+    "WARNING: no node of the job's release is left to run it; all tasks run again on the newer "
+    "release, so that the result is no mixture of both"
+)
+
+
+def apply(state: JobState, event: LogEvent) -> None:
+    """Apply an event. One that is late, repeated or impossible changes nothing."""
+    if state.ended:
+        _after_end(state, event)
+        return
+    state.version += 1
+    match event:  # the frequent ones first, since each comparison takes time
+        case Assigned():
+            _assigned(state, event)
+        case AttemptEnded():
+            _attempt_ended(state, event)
+        case AttemptLost():
+            _attempt_lost(state, event)
+        case LinesPrinted():
+            _printed(state, event)
+        case InputsListed():
+            _listed(state, event)
+        case CoordinatorElected():
+            _elected(state, event)
+        case JobSubmitted():
+            _submitted(state, event)
+        case InputsResolved():
+            _resolved(state, event)
+        case StageOpened():
+            _opened(state, event)
+        case OutputsLost():
+            _outputs_lost(state, event)
+        case NodeLost():
+            _node_lost(state, event)
+        case NodesPaused():
+            state.history.add_event(event.at, "", ALL_PAUSED)
+        case JobRestarted():
+            _restarted(state, event)
+        case JobEnded():
+            _job_ended(state, event)
+        case ResultsWithheld():
+            pass
+        case _:
+            assert_never(event)
+    is_temporary = state.spec is not None and state.spec.temporary
+    if is_temporary and not state.ready_at and not state.ended and state.complete:
+        state.ready_at, state.results = event.at, state.final_results()
+        _add_ready(state, event.at)
+
+
+def _elected(state: JobState, event: CoordinatorElected) -> None:
+    if state.coordinator and state.coordinator != event.node:
+        state.history.add_event(event.at, event.node, "Took over from %s", state.coordinator)
+    if state.coordinator != event.node:
+        state.coordinators = [*state.coordinators, (event.at, event.node)][-COORDINATORS_MAX:]
+    state.coordinator = event.node
+
+
+def _submitted(state: JobState, event: JobSubmitted) -> None:
+    if state.spec is None:
+        state.spec, state.pack, state.submitted_at = event.spec, event.pack, event.at
+        state.wire, state.logged_pack = event.wire, event.logged_pack
+        state.history.add_event(event.at, "", "New job initialized!")
+
+
+def _resolved(state: JobState, event: InputsResolved) -> None:
+    if state.inputs is None:
+        state.inputs, state.input_nodes = event.inputs, event.nodes
+
+
+def _listed(state: JobState, event: InputsListed) -> None:
+    if state.inputs is not None and not state.lacks_inputs:
+        return
+    if event.is_first:
+        _forget_inputs(state)
+    if not isinstance(state.inputs, InputList):
+        return
+    state.inputs.add(event.data, event.count)
+    state.input_nodes += event.nodes
+    state.lacks_inputs = not event.is_last
+    if state.stages:
+        _grow(state, event.at)
+    _check_failed_inputs(state)
+
+
+def _forget_inputs(state: JobState) -> None:
+    """Discard the inputs that an earlier coordinator has listed, and everything based on them.
+
+    The tags may have changed since.
+    """
+    state.forget_tasks()
+    state.inputs, state.input_nodes = InputList(), ()
+
+
+def _restarted(state: JobState, event: JobRestarted) -> None:
+    if event.wire > state.wire:
+        state.forget_tasks()
+        state.wire, state.logged_results = event.wire, ()
+        state.ready_at, state.results = 0.0, ()  # temporary ones are made anew
+        state.history.add_event(event.at, "", RESTARTED)
+
+
+def _grow(state: JobState, at: float) -> None:
+    """Add a task to the first stage for each new input."""
+    assert state.inputs is not None
+    stage = state.stages[0]
+    new = range(len(stage.tasks), len(state.inputs))
+    state.blocks.grows(0, new.start)
+    stage.tasks += map(input_task, new)
+    state.idle[0].untried.update(dict.fromkeys(new))
+    stage.is_growing = state.lacks_inputs
+    if not stage.is_growing:
+        _add_opened(state, 0, at)
+        if stage.complete:
+            _add_complete(state, 0, at)
+
+
+def _opened(state: JobState, event: StageOpened) -> None:
+    if event.stage != state.next_stage:
+        return
+    if event.stage == 0 and state.grows:
+        state.stages.append(Stage([], event.at))
+        state.idle.append(Idle(()))
+        _grow(state, event.at)
+        return
+    if state.is_concurrent(event.stage):
+        before = state.stages[-1]
+        state.stages.append(Stage([], event.at, is_growing=not before.complete))
+        state.idle.append(Idle(()))
+        for number, task in enumerate(before.tasks):
+            if task.done:
+                _pass_on(state, event.stage - 1, number)
+        _add_opened(state, event.stage, event.at)
+        return
+    predecessors = len(state.stages[-1].tasks) if state.stages else 1
+    groups = group(state.grouping(event.stage), _parts(state), predecessors=predecessors)
+    tasks = [Task(found.label, found.node, found.sources) for found in groups]
+    state.stages.append(Stage(tasks, event.at))
+    state.idle.append(Idle(range(len(tasks))))
+    _add_opened(state, event.stage, event.at)
+
+
+def _add_opened(state: JobState, stage: int, at: float) -> None:
+    tasks = len(state.stages[stage].tasks)
+    message = "Stage %s scheduled with %d tasks"
+    if state.stages[stage].is_growing:
+        message += "; more follow"
+    state.history.add_event(at, "", message, state.stage_name(stage), tasks)
+
+
+def _add_complete(state: JobState, stage: int, at: float) -> None:
+    """A stage is complete, so the tasks of the next are settled; that may complete it too."""
+    is_revised = False
+    for number in range(stage, len(state.stages)):
+        state.history.add_event(at, "", "Stage %s finished", state.stage_name(number))
+        if number + 1 == len(state.stages):
+            if state.ready_at and state.wire >= EXACT_WIRE:  # temporary results were made again
+                state.results = state.final_results()
+            break
+        following = state.stages[number + 1]
+        was_complete = following.complete
+        if following.is_outdated:
+            _revise(state, number + 1, at)
+            is_revised = True
+        following.is_growing = following.is_outdated = following.runs_again = False
+        if was_complete or not following.complete:
+            break
+    if is_revised:  # tasks that begin again may need outputs that are lost
+        _reopen(state, at)
+
+
+def _assigned(state: JobState, event: Assigned) -> None:
+    if event.attempt <= state.attempts_given or not state.has_task(event.stage, event.task):
+        return
+    state.attempts_given = event.attempt
+    task = state.task((event.stage, event.task))
+    if task.done:
+        return
+    state.attempts[event.attempt] = Attempt(
+        event.stage, event.task, event.node, event.at, state.version, event.backup
+    )
+    state.attempts_on.setdefault(event.node, {})[event.attempt] = None
+    running = (*task.running, event.attempt)
+    state.change_task(event.stage, event.task, running=running, attempts=task.attempts + 1)
+    state.idle[event.stage].take(event.task)
+    message = "Backup of %s:%d assigned" if event.backup else "%s:%d assigned"
+    state.history.add_event(
+        event.at, event.node, message, state.stage_name(event.stage), event.task
+    )
+
+
+def _attempt_ended(state: JobState, event: AttemptEnded) -> None:
+    ending, reason = ending_of(event.outcome)
+    until = event.until or event.at
+    attempt = _retire(state, event.attempt, until, ending, reason, since=event.since)
+    lost = state.lost_attempts.pop(event.attempt, None)
+    if attempt is None:
+        if lost is None or not isinstance(event.outcome, Finished):
+            return
+        attempt = lost
+        if not state.task((lost.stage, lost.task)).done:
+            ended = lost.ended(event.attempt, until, ending, since=event.since)
+            state.change_task(lost.stage, lost.task, past=_past(state, lost, ended))
+    if isinstance(event.outcome, Finished | Failed):
+        if event.outcome.log:
+            name = state.task_name(attempt.stage, attempt.task)
+            state.history.add_printed(event.at, name, event.outcome.log, attempt.node)
+        state.history.warn(event.at, event.outcome.warnings, attempt.node)
+    match event.outcome:
+        case Finished():
+            _finished(state, attempt, event.outcome, event.at)
+        case Failed(error):
+            _failed(state, attempt, error, event.at)
+        case InputsLost():
+            _inputs_lost(state, attempt, event.outcome, event.at)
+        case _:
+            assert_never(event.outcome)
+
+
+def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
+    task = state.task((attempt.stage, attempt.task))
+    if task.done:
+        return
+    name, seconds = state.stage_name(attempt.stage), at - attempt.at
+    message = "DONE: [%s:%d] Task finished in %.3f s"
+    state.history.add_event(at, attempt.node, message, name, attempt.task, seconds)
+    state.logged_results += outcome.logged_results
+    # If only lost outputs are back, the earlier attempt counts: others have read what it put.
+    is_repeated = outcome.digest == task.digest != "" and not task.is_outdated
+    side_results = task.side_results if is_repeated else outcome.side_results
+    if side_results:
+        state.with_side_results[attempt.stage, attempt.task] = None
+    _complete(
+        state,
+        attempt,
+        at,
+        outcome.digest,
+        side_results,
+        outputs=tuple(sorted(outcome.outputs, key=lambda output: output.label)),
+        holder=attempt.node,
+        records_in=outcome.records_in,
+        records_out=outcome.records_out,
+        cpu_s=outcome.cpu_s,
+        bytes_in=outcome.bytes_in,
+    )
+
+
+def _complete(
+    state: JobState,
+    attempt: Attempt,
+    at: float,
+    digest: str,
+    side_results: SideResults | None,
+    **changes: object,
+) -> None:
+    """A task is done, with whatever outputs; its other attempts are not needed any more."""
+    for other in state.task((attempt.stage, attempt.task)).running:
+        _retire(state, other, at, AttemptState.STOPPED, "another attempt was first")
+    state.idle[attempt.stage].take(attempt.task)
+    changes |= {"done": True, "available": True, "finished_version": state.version}
+    changes |= {"digest": digest, "side_results": side_results, "is_outdated": False}
+    if side_results != state.task((attempt.stage, attempt.task)).side_results:
+        changes["put_version"] = state.version
+    _compare(state, (attempt.stage, attempt.task), digest, side_results)
+    task = state.change_task(attempt.stage, attempt.task, **changes)
+    _pass_on(state, attempt.stage, attempt.task)
+    if holds_segments(task):
+        state.segments_on[attempt.node] = None
+    state.count_done(attempt.stage, task)
+    stage = state.stages[attempt.stage]
+    if not state.is_draft:
+        state.blocks.finished(attempt.stage, attempt.task, stage.tasks)
+    if stage.complete:
+        _add_complete(state, attempt.stage, at)
+
+
+def _compare(state: JobState, key: TaskKey, digest: str, side_results: SideResults | None) -> None:
+    """If a task has made another version than before, the stages after it are outdated."""
+    earlier, later = state.task(key), state.stages[key[0] + 1 :]
+    if not earlier.digest or (digest, side_results) == (earlier.digest, earlier.side_results):
+        return
+    if later and digest != earlier.digest:
+        state.change_task(*key, is_changed=True)
+    for stage in later:
+        stage.is_outdated = True
+        stage.runs_again |= side_results != earlier.side_results
+
+
+def _revise(state: JobState, number: int, at: float) -> None:
+    """Let a stage read the version of the outputs that the one before it has now."""
+    before, stage = state.stages[number - 1], state.stages[number]
+    revision = revise(state.grouping(number), before, stage)
+    affected = dict.fromkeys((*revision.outdated, *revision.void))
+    begun = sum(stage.tasks[one].done or bool(stage.tasks[one].running) for one in affected)
+    for lost, attempt in list(state.lost_attempts.items()):
+        if attempt.stage == number and attempt.task in affected:
+            del state.lost_attempts[lost]  # its success would come from the earlier version
+    for task, found in revision.outdated.items():
+        _undo(state, (number, task), at)
+        state.change_task(number, task, sources=found.sources, is_outdated=True, is_void=False)
+    for task in revision.void:
+        _make_void(state, (number, task), at)
+    _append(state, number, revision.added)
+    stage.order = tuple(revision.order)
+    state.invalidate(number)
+    changed = [task for task, one in enumerate(before.tasks) if one.is_changed]
+    for task in changed:
+        state.change_task(number - 1, task, is_changed=False)
+    if begun:
+        state.history.warn(at, (_why_again(state, number, changed, begun),), "")
+
+
+def _why_again(state: JobState, stage: int, changed: Sequence[int], begun: int) -> str:
+    what = "side results of an earlier stage"
+    if changed:
+        others = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
+        what = f"the outputs of {state.task_name(stage - 1, changed[0])}{others}"
+    tasks = "1 task" if begun == 1 else f"{begun} tasks"
+    return (
+        f"{what} were made again and differ from the first time, so the work of {tasks} of "
+        f"{state.stage_name(stage)} is discarded and done again"
+    )
+
+
+def _undo(state: JobState, key: TaskKey, at: float) -> None:
+    """Discard all that a task has done. It keeps its digest, to compare the next one with."""
+    for attempt in state.task(key).running:
+        _retire(state, attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)
+    if state.task(key).done:
+        past = tuple(map(_discarded, state.task(key).past))
+        state.change_task(*key, done=False, available=False, outputs=(), holder="", past=past)
+        state.stages[key[0]].done -= 1
+        state.idle[key[0]].put_back(key[1])
+
+
+def _make_void(state: JobState, key: TaskKey, at: float) -> None:
+    """A task's inputs are no longer made, so it counts as if it had never existed."""
+    _undo(state, key, at)
+    _compare(state, key, NO_OUTPUTS, None)
+    state.change_task(key[0], key[1], **VOID)
+    state.idle[key[0]].take(key[1])
+    state.stages[key[0]].done += 1
+
+
+def _append(state: JobState, stage: int, groups: Sequence[Group]) -> None:
+    """Add tasks to a stage. For the next one, their outputs are a change from none at all."""
+    tasks = state.stages[stage].tasks
+    state.blocks.grows(stage, len(tasks))
+    for found in groups:
+        state.idle[stage].untried[len(tasks)] = None
+        place = found.label, found.node, found.sources
+        tasks.append(Task(*place, passed_on=True, digest=NO_OUTPUTS, is_outdated=True))
+
+
+def _pass_on(state: JobState, stage: int, number: int) -> None:
+    """Give the outputs of a task that is done to tasks of a concurrent stage, old or new."""
+    following, task = stage + 1, state.task((stage, number))
+    if following == len(state.stages) or not state.is_concurrent(following) or task.passed_on:
+        return
+    state.change_task(stage, number, passed_on=True)
+    grouping, tasks = state.grouping(following), state.stages[following].tasks
+    parts = [Part(number, label, task.holder) for label in task.labels]
+    first = len(tasks)
+    state.blocks.grows(following, first)
+    for changed in grow(grouping, parts, tasks, state.tasks_by_group(following)):
+        if changed < first:
+            state.blocks.changed(following, changed)
+        else:
+            state.idle[following].untried[changed] = None
+
+
+def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
+    before = state.task((attempt.stage, attempt.task))
+    count = before.failures.get(error.kind, 0) + 1
+    task = state.change_task(
+        attempt.stage, attempt.task, failures={**before.failures, error.kind: count}
+    )
+    _avoid(state, attempt)
+    state.stages[attempt.stage].failed += 1
+    name = state.task_name(attempt.stage, attempt.task)
+    origin = f" (in {error.origin})" if error.origin not in error.message else ""
+    assert state.spec is not None
+    word = "FATAL" if state.spec.worker and error.kind is ErrorKind.USER else "WARNING"
+    state.history.add_event(at, attempt.node, "%s: [%s] %s%s", word, name, error.message, origin)
+    if error.out_of_memory:  # the leader decides, which knows the number of nodes
+        places = (*task.out_of_memory, (attempt.node, error.node or attempt.node))
+        state.change_task(attempt.stage, attempt.task, out_of_memory=places)
+        if state.may_lack(attempt) and len(places) >= MEMORY_FAILURES:
+            _give_up(state, attempt, error, at)
+        return
+    if error.kind is ErrorKind.USER and state.wire < RETRYING_WIRE:
+        errors = (*task.user_errors, error.message)
+        state.change_task(attempt.stage, attempt.task, user_errors=errors)
+    if is_hopeless(task, error, state.spec, state.wire):
+        _give_up(state, attempt, error, at)
+
+
+def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
+    """A task has failed for good: the job fails, too, or continues without the task's input."""
+    if not state.may_lack(attempt):
+        state.fatal_error = state.fatal_error or state.attributed(attempt, error)
+        return
+    name = state.task_name(attempt.stage, attempt.task)
+    warning = f"the results lack the input of {name}, which failed: {error.message}"
+    state.history.warn(at, (warning,), attempt.node)
+    state.failed_inputs, state.input_error = (
+        state.failed_inputs + 1,
+        state.attributed(attempt, error),
+    )
+    _complete(state, attempt, at, NO_OUTPUTS if state.wire >= EXACT_WIRE else "", None, outputs=())
+    _check_failed_inputs(state)
+
+
+def _check_failed_inputs(state: JobState) -> None:
+    """End the job if it lacks too many inputs, once their number is known."""
+    if state.input_error is not None and state.spec is not None and not state.lacks_inputs:
+        allowed, inputs = state.spec.options.max_failed_inputs or 0.0, len(state.inputs or ())
+        error = lacks_too_many(state.failed_inputs, inputs, allowed, state.input_error)
+        state.fatal_error = state.fatal_error or error
+
+
+def _avoid(state: JobState, attempt: Attempt) -> None:
+    """Assign the task to other nodes if possible."""
+    task = state.task((attempt.stage, attempt.task))
+    if attempt.node not in task.failed_on:
+        failed_on = (*task.failed_on, attempt.node)
+        state.change_task(attempt.stage, attempt.task, failed_on=failed_on)
+
+
+def _inputs_lost(state: JobState, attempt: Attempt, lost: InputsLost, at: float) -> None:
+    name, producers = state.task_name(attempt.stage, attempt.task), lost.producers
+    if attempt.stage == 0 and lost != MADE_AGAIN:
+        error = TaskError(ErrorKind.INPUT, f"no replica of an input of {name} can be read")
+        _failed(state, attempt, error, at)
+        return
+    if lost == GAVE_WAY:
+        state.history.add_event(at, attempt.node, "[%s] waits until all its inputs are there", name)
+        _count_loss(state, attempt, "others needed its slot", at, starved=True)
+        return
+    state.history.add_event(at, attempt.node, "WARNING: [%s] inputs lost", name)
+    _count_loss(state, attempt, "its inputs were lost", at, starved=True)
+    if not producers:  # nothing is lost, only unreachable for this node
+        _avoid(state, attempt)
+    before = state.stages[attempt.stage - 1].tasks
+    for number in producers:
+        # A task that ran again since the attempt was assigned has new outputs.
+        if 0 <= number < len(before) and before[number].finished_version <= attempt.version:
+            _lose(state, (attempt.stage - 1, number))
+    _reopen(state, at)
+
+
+def _attempt_lost(state: JobState, event: AttemptLost) -> None:
+    attempt = _retire(state, event.attempt, event.at, AttemptState.LOST, event.why)
+    if attempt is None:
+        return
+    state.lost_attempts[event.attempt] = attempt
+    if len(state.lost_attempts) > LOST_ATTEMPTS_MAX:
+        del state.lost_attempts[next(iter(state.lost_attempts))]
+    name = state.task_name(attempt.stage, attempt.task)
+    state.history.add_event(event.at, attempt.node, "WARNING: [%s] lost: %s", name, event.why)
+    _count_loss(state, attempt, event.why, event.at)
+
+
+def _printed(state: JobState, event: LinesPrinted) -> None:
+    for one in filter(state.is_news, event.printed):
+        where = state.attempts if one.attempt in state.attempts else state.lost_attempts
+        attempt = where[one.attempt]
+        state.history.omit(max(0, one.first - attempt.printed))
+        lines = one.lines[max(0, attempt.printed - one.first) :]
+        state.history.add_printed(
+            event.at, state.task_name(attempt.stage, attempt.task), lines, attempt.node
+        )
+        end = one.first + len(one.lines)
+        where[one.attempt] = msgspec.structs.replace(attempt, printed=end)
+
+
+def _outputs_lost(state: JobState, event: OutputsLost) -> None:
+    if not 0 <= event.stage < len(state.stages):
+        return
+    lost = [(event.stage, number) for number in event.tasks if state.has_task(event.stage, number)]
+    for key in lost:
+        _lose(state, key)
+    _reopen(state, event.at, lost if state.serves_readers(event.stage) else ())
+
+
+def _node_lost(state: JobState, event: NodeLost) -> None:
+    state.history.add_event(event.at, event.node, "WARNING: node lost")
+    for number in list(state.attempts_on.get(event.node, ())):
+        _attempt_lost(state, AttemptLost(number, "node lost", event.at))
+    if event.node not in state.segments_on:
+        return
+    del state.segments_on[event.node]
+    for stage, opened in enumerate(state.stages):
+        for number, task in enumerate(opened.tasks):
+            if task.holder == event.node and holds_segments(task):
+                state.change_task(stage, number, available=False)
+    _reopen(state, event.at)
+
+
+def _job_ended(state: JobState, event: JobEnded) -> None:
+    # A job that cannot make its temporary results again has failed; one that is killed has not.
+    was_ready = state.keeps_results and (event.error is None or state.wire < EXACT_WIRE)
+    state.phase = JobPhase.DEAD if event.phase is JobPhase.ACTIVE else event.phase
+    state.error, state.ended_at = event.error, event.at
+    for number in list(state.attempts):
+        _retire(state, number, event.at, AttemptState.STOPPED, "the job ended")
+    state.lost_attempts.clear()
+    if was_ready:  # clients have seen that, so it stays ready
+        state.phase, state.ended_at = JobPhase.READY, state.ready_at
+        why = f": {event.error.message}" if event.error else ""
+        state.history.add_event(event.at, "", "The temporary results are deleted%s", why)
+        return
+    state.results = event.results
+    match state.phase:
+        case JobPhase.READY:
+            _add_ready(state, event.at)
+        case JobPhase.KILLED:
+            state.history.add_event(event.at, "", "WARN: Job killed")
+        case _:
+            reason = event.error.message if event.error else "Job died"
+            state.history.add_event(event.at, "", "ERROR: %s", reason)
+
+
+def _after_end(state: JobState, event: LogEvent) -> None:
+    if state.is_withheld and isinstance(event, JobEnded):
+        state.version, state.is_withheld = state.version + 1, False
+        _job_ended(state, event)
+    elif state.phase is JobPhase.READY and isinstance(event, ResultsWithheld):
+        state.version += 1
+        if not state.is_withheld:
+            state.history.withdraw_event()  # READY
+        state.is_withheld = True
+        state.history.add_event(event.at, "", "WARNING: %s", event.why)
+
+
+# Helpers.
+
+
+def _parts(state: JobState) -> list[Part]:
+    """The parts that the next stage groups: outputs of the last stage, or the job's inputs."""
+    if not state.stages:
+        inputs = state.inputs or ()
+        nodes = state.input_nodes or [""] * len(inputs)  # listed only for groupings by node
+        placed = enumerate(zip(inputs, nodes, strict=True))
+        return [Part(number, item.label, node) for number, (item, node) in placed if item.urls]
+    return [
+        Part(producer, label, task.holder)
+        for producer in state.stages[-1].numbers
+        for task in (state.stages[-1].tasks[producer],)
+        for label in task.labels
+    ]
+
+
+def _past(state: JobState, attempt: Attempt, ended: TaskAttempt) -> tuple[TaskAttempt, ...]:
+    """The ended attempts of its task, with this one; a lost one may succeed after all."""
+    past = state.task((attempt.stage, attempt.task)).past
+    others = (one for one in past if one.number != ended.number)
+    return past if state.is_draft else (*others, ended)[-PAST_MAX:]
+
+
+def _add_ready(state: JobState, at: float) -> None:
+    state.history.add_event(at, "", "READY: Job done in %.3f s", at - state.submitted_at)
+
+
+def _lose(state: JobState, key: TaskKey) -> None:
+    """The outputs of a task cannot be read. A void one has none, and must never run."""
+    state.change_task(*key, available=state.task(key).is_void)
+
+
+def _reopen(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> None:
+    """Re-open, from the last stage to the first, each done task whose lost outputs are needed.
+
+    Outputs are needed by the tasks of the next stage that are not done. A task that is re-opened
+    needs its own inputs again, so the walk goes against the flow and each stage is settled before
+    its producers are looked at. Of the last opened stage everything is needed, and so are the
+    outputs that are `wanted` by readers outside the job.
+    """
+    for number, stage in reversed(list(enumerate(state.stages))):
+        needed: Sequence[int] = range(len(stage.tasks))
+        if number + 1 < len(state.stages):
+            readers = state.stages[number + 1].tasks
+            needed = _needed_by(readers, state.grouping(number + 1), stage.tasks)
+        reopened = 0
+        for index in (*needed, *(task for of, task in wanted if of == number)):
+            if stage.tasks[index].done and not stage.tasks[index].available:
+                state.change_task(number, index, done=False, outputs=(), holder="")
+                stage.done -= 1
+                state.idle[number].put_back(index)
+                reopened += 1
+        if reopened:
+            state.invalidate(number)
+            message = "WARNING: outputs lost, %d tasks of %s run again"
+            state.history.add_event(at, "", message, reopened, state.stage_name(number))
+
+
+def _needed_by(readers: Sequence[Task], grouping: Grouping, producers: Sequence[Task]) -> list[int]:
+    """Producers of which some reader that is not done reads anything, each once."""
+    waiting = [task for task in readers if not task.done]
+    if grouping not in READING_ALL:
+        return list(dict.fromkeys(number for task in waiting for number, _ in task.sources))
+    labels = dict.fromkeys(task.label for task in waiting)
+    every = bool(waiting) and grouping is Grouping.GROUP_ALL
+    return [
+        number
+        for number, producer in enumerate(producers)
+        if any(every or output.label in labels for output in producer.outputs)
+    ]
+
+
+def _retire(
+    state: JobState,
+    number: int,
+    at: float,
+    ending: AttemptState,
+    reason: str,
+    *,
+    since: float = 0.0,
+) -> Attempt | None:
+    """Remove an attempt from the running ones; without another one, its task is idle."""
+    attempt = state.attempts.pop(number, None)
+    if attempt is None:
+        return None
+    here = state.attempts_on[attempt.node]
+    del here[number]
+    if not here:
+        del state.attempts_on[attempt.node]
+    running = state.task((attempt.stage, attempt.task)).running
+    task = state.change_task(
+        attempt.stage,
+        attempt.task,
+        running=tuple(one for one in running if one != number),
+        past=_past(state, attempt, attempt.ended(number, at, ending, reason, since=since)),
+    )
+    if not task.running and not task.done:
+        state.idle[attempt.stage].put_back(attempt.task)
+    return attempt
+
+
+def _count_loss(
+    state: JobState, attempt: Attempt, why: str, at: float, *, starved: bool = False
+) -> None:
+    before = state.task((attempt.stage, attempt.task))
+    losses, times_starved = before.losses + (not starved), before.starved + starved
+    task = state.change_task(attempt.stage, attempt.task, losses=losses, starved=times_starved)
+    if task.lost_too_often:
+        times = task.losses + task.starved
+        name = state.task_name(attempt.stage, attempt.task)
+        message = f"{name} was lost {times} times, the last time because {why}"
+        _give_up(state, attempt, TaskError(ErrorKind.NODE, message, node=attempt.node), at)
+
+
+def _discarded(attempt: TaskAttempt) -> TaskAttempt:
+    """An ended attempt, as users see it once its outputs no longer count."""
+    if attempt.state is not AttemptState.DONE:
+        return attempt
+    return msgspec.structs.replace(attempt, state=AttemptState.STOPPED, reason=INPUTS_CHANGED)
