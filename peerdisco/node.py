@@ -17,16 +17,6 @@ from peerdisco import __version__
 from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.api import Api
 from peerdisco.api.client_ports import client_ports
-from peerdisco.api.cluster import ClusterApi
-from peerdisco.api.disco.jobs import DiscoJobs
-from peerdisco.api.jobs import JobsApi
-from peerdisco.api.nodes import NodesApi
-from peerdisco.api.outputs import OutputsApi
-from peerdisco.api.raft import RaftApi
-from peerdisco.api.rerun import RerunApi
-from peerdisco.api.storage import StorageApi
-from peerdisco.api.submissions import Submissions
-from peerdisco.api.tasks import TasksApi
 from peerdisco.client_access import ClientAccess, is_left_open
 from peerdisco.config import DiscoClients, NodeConfig, UdpLibrary
 from peerdisco.coordination import Coordination, CoordinationConfig, Policy, Ports
@@ -274,37 +264,23 @@ class Node:
             return -1, sorted({*voterless, *(groups if spare < 0 else ())})
         return spare, groups
 
-    def _make_cluster_api(self) -> ClusterApi:
-        return ClusterApi(
-            self.identity,
-            self.config,
-            self.loads,
-            lambda: self.storage.layout,
-            self,
-            lambda: tuple(map(self._name_of, self.storage.awaited())),
-            asyncio.get_running_loop().time,
-        )
-
     def _make_api(self) -> Api:
-        machine, jobs = self._machine, self.coordination
-        submissions = Submissions(machine.wall_time, machine.entropy, self.storage)
-        views = JobsApi(jobs.jobs, self._name_of, submissions.pack)
-        outputs = OutputsApi(jobs.outputs, self.runner.read_segment, self.runner.check_segment)
-        cluster = self._make_cluster_api()
         return Api(
-            self.storage,
-            (cluster, NodesApi(cluster, self.pauses, self.slots)),
-            (
-                views,
-                TasksApi(jobs.details, self._name_of),
-                outputs,
-                RerunApi(self.storage, jobs, submissions.unique_name),
-                DiscoJobs(jobs.jobs, views, jobs.outputs, self.storage, submissions, outputs),
-            ),
-            StorageApi(self.storage, self.layout_group, self.membership.alive, self._name_of),
-            RaftApi(self._raft, self._name_of),
-            machine.wall_time,
-            self._access.policy().verify,
+            machine=self._machine,
+            config=self.config,
+            identity=self.identity,
+            membership=self.membership,
+            raft=self._raft,
+            storage=self.storage,
+            layout_group=self.layout_group,
+            pauses=self.pauses,
+            slots=self.slots,
+            runner=self.runner,
+            coordination=self.coordination,
+            loads=self.loads,
+            invitations=self,
+            name_of=self._name_of,
+            verify=self._access.policy().verify,
         )
 
     async def run(self, on_ready: Callable[[Node], None]) -> None:

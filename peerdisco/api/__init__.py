@@ -1,16 +1,18 @@
-"""The REST API of a node: one file for each subject, with its routes, its answers and its refusals.
+"""The REST API of a node: one file for each subject, with its routes, responses and errors.
 
 The rules for jobs, tags and groups are in their own packages. This one translates requests into
-calls there, and results and errors into the messages of `peerdisco_webui`. `node.py` registers the
-routes with the web server, which has authorized each request that arrives here.
+calls there, and results and errors into the messages of `peerdisco_webui`. `client_ports.py`
+registers the routes with the web server, which has authorized each request that arrives here.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from typing import Protocol, TypeVar
 
 from peerdisco.api.blobs import BlobsApi
-from peerdisco.api.cluster import ClusterApi
+from peerdisco.api.cluster import ClusterApi, Issuer
 from peerdisco.api.disco.blobs import DiscoBlobs
 from peerdisco.api.disco.jobs import DiscoJobs
 from peerdisco.api.disco.nodes import DiscoNodes
@@ -22,81 +24,104 @@ from peerdisco.api.outputs import OutputsApi
 from peerdisco.api.raft import RaftApi
 from peerdisco.api.rerun import RerunApi
 from peerdisco.api.storage import StorageApi
+from peerdisco.api.submissions import Submissions
 from peerdisco.api.tags import TagsApi
 from peerdisco.api.tasks import TasksApi
+from peerdisco.config import NodeConfig
+from peerdisco.coordination import Coordination
+from peerdisco.execution import Runner
+from peerdisco.joining.identity import Identity
+from peerdisco.layout_group import LayoutGroup
+from peerdisco.machine import Machine
+from peerdisco.status.load import Loads
+from peerdisco.status.pauses import Pauses
+from peerdisco.status.slots import Slots
 from peerdisco_dht import Storage
+from peerdisco_election import Inspector
+from peerdisco_gossip import Membership
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 
 
+class Subject(Protocol):
+    """A part of the API."""
+
+    def routes(self) -> tuple[Route, ...]:
+        """Its routes."""
+
+
+S = TypeVar("S", bound=Subject)
+
+
 class Api:
-    """All subjects.
+    """All subjects, built from the components of a node. A new subject is one more line here.
 
     Args:
-        files: Holds blobs and tags.
-        cluster: The cluster itself, and its nodes.
-        jobs: Those in it, their tasks and outputs, how they run again, and Disco's REST of them.
-        storage: Tells how the storage is.
-        raft: The groups.
-        wall_time: Seconds since the epoch.
+        invitations: Issues join commands and client strings.
+        name_of: The display name of a node, by its id.
         verify: What a token of the cluster allows.
     """
 
-    cluster: ClusterApi
-    nodes: NodesApi
-    blobs: BlobsApi
-    tags: TagsApi
-    storage: StorageApi
-    jobs: JobsApi
-    tasks: TasksApi
-    outputs: OutputsApi
-    rerun: RerunApi
-    raft: RaftApi
-    disco_blobs: DiscoBlobs
-    disco_tags: DiscoTags
-    disco_jobs: DiscoJobs
-    disco_nodes: DiscoNodes
-
     def __init__(
         self,
-        files: Storage,
-        cluster: tuple[ClusterApi, NodesApi],
-        jobs: tuple[JobsApi, TasksApi, OutputsApi, RerunApi, DiscoJobs],
-        storage: StorageApi,
-        raft: RaftApi,
-        wall_time: Callable[[], float],
+        *,
+        machine: Machine,
+        config: NodeConfig,
+        identity: Identity,
+        membership: Membership,
+        raft: Inspector,
+        storage: Storage,
+        layout_group: LayoutGroup,
+        pauses: Pauses,
+        slots: Slots,
+        runner: Runner,
+        coordination: Coordination,
+        loads: Loads,
+        invitations: Issuer,
+        name_of: Callable[[str], str],
         verify: Callable[[str], Access],
     ) -> None:
-        self.blobs = BlobsApi(files)
-        self.tags = TagsApi(files, self.blobs)
-        self.cluster, self.nodes = cluster
-        self.storage, self.raft = storage, raft
-        self.jobs, self.tasks, self.outputs, self.rerun, self.disco_jobs = jobs
-        self.disco_nodes = DiscoNodes(files, *cluster, storage, self.jobs)
-        self.disco_tags = DiscoTags(self.tags, storage, verify)
-        self.disco_blobs = DiscoBlobs(
-            self.blobs, self.cluster.members, wall_time, self.disco_tags.who
+        self._routes: list[Route] = []
+        add, jobs, outputs = self._add, coordination.jobs, coordination.outputs
+        submissions = Submissions(machine.wall_time, machine.entropy, storage)
+        cluster = ClusterApi(
+            identity,
+            config,
+            loads,
+            lambda: storage.layout,
+            invitations,
+            lambda: tuple(map(name_of, storage.awaited())),
+            asyncio.get_running_loop().time,
+        )
+
+        self.cluster = add(cluster)
+        self.nodes = add(NodesApi(cluster, pauses, slots))
+        self.blobs = add(BlobsApi(storage))
+        self.tags = add(TagsApi(storage, self.blobs))
+        self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of))
+        self.jobs = add(JobsApi(jobs, name_of, submissions.pack))
+        self.tasks = add(TasksApi(coordination.details, name_of))
+        self.outputs = add(OutputsApi(outputs, runner.read_segment, runner.check_segment))
+        self.rerun = add(RerunApi(storage, coordination, submissions.unique_name))
+        self.raft = add(RaftApi(raft, name_of))
+
+        disco_tags = DiscoTags(self.tags, self.storage, verify)
+        self._add_disco(
+            DiscoBlobs(self.blobs, cluster.members, machine.wall_time, disco_tags.who),
+            disco_tags,
+            DiscoJobs(jobs, self.jobs, outputs, storage, submissions, self.outputs),
+            DiscoNodes(storage, cluster, self.nodes, self.storage, self.jobs),
         )
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes."""
-        disco = (
-            *self.disco_blobs.routes(),
-            *self.disco_tags.routes(),
-            *self.disco_jobs.routes(),
-            *self.disco_nodes.routes(),
-        )
-        return (
-            *self.cluster.routes(),
-            *self.nodes.routes(),
-            *self.blobs.routes(),
-            *self.tags.routes(),
-            *self.storage.routes(),
-            *self.jobs.routes(),
-            *self.tasks.routes(),
-            *self.outputs.routes(),
-            *self.rerun.routes(),
-            *self.raft.routes(),
-            *disco,
-            *map(proxied, disco),
-        )
+        """The routes of all subjects."""
+        return tuple(self._routes)
+
+    def _add(self, subject: S) -> S:
+        self._routes += subject.routes()
+        return subject
+
+    def _add_disco(self, *subjects: Subject) -> None:
+        """Add subjects of Disco's REST, whose clients may also address a node as their proxy."""
+        routes = [route for subject in subjects for route in subject.routes()]
+        self._routes += [*routes, *map(proxied, routes)]

@@ -7,13 +7,13 @@ parameters that are given by name.
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 import inspect
 import re
 from collections.abc import Iterator
-from functools import partial
-from types import ModuleType, SimpleNamespace
-from typing import Any, cast, get_type_hints
+from types import ModuleType
+from typing import Any
 from unittest.mock import MagicMock
 
 MODULES = (
@@ -113,12 +113,11 @@ def routes() -> Iterator[str]:
     except ImportError:  # the first release made all routes at once
         settings["version"] = ""
     else:
-        parts = {
-            name: SimpleNamespace(routes=partial(subject.routes, MagicMock()))
-            for name, subject in get_type_hints(Api).items()
-        }
-        api = cast("Api", SimpleNamespace(**parts))
-        found += [(route.method, route.path) for route in Api.routes(api)]
+
+        async def make_api() -> Api:
+            return Api(**{name: MagicMock() for name in inspect.signature(Api).parameters})
+
+        found += [(route.method, route.path) for route in asyncio.run(make_api()).routes()]
     found += [
         (route.method, route.resource.canonical)
         for route in make_app(MagicMock(), **settings).router.routes()
