@@ -6,7 +6,7 @@ next heartbeat does not mention is lost. Attempts outlive their coordinator: the
 heartbeats find the new leader.
 
 Slots are bound late: a slot belongs to no job until an assignment for it arrives, and the policy
-decides which job may ask for it (`shares.py`). While a job's attempts are short, a slot takes
+decides which job may ask for it (`slots.py`). While a job's attempts are short, a slot takes
 several at a time and runs them one after the other, so that they share a heartbeat and a commit.
 The agent does not know what an attempt does (`execution`).
 """
@@ -26,8 +26,7 @@ from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.leader_client import LeaderClient, Route
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
-from peerdisco.coordination.shares import Claim, Shares
-from peerdisco.coordination.slot_queue import SlotQueue
+from peerdisco.coordination.slots import Claim, Shares, SlotQueue
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.history import PRINTED_MAX
 from peerdisco.coordination.state.log_events import Printed

@@ -3,6 +3,14 @@
 Whoever reads a segment knows the digest of its index (`peerdisco/output_index.py`). The segment's
 node checks the index against the digest, and the reader the bytes against the index, before a
 function sees any of them. Segments of jobs below wire version 3 have no index. Next: `staging.py`.
+
+The response to a `SegmentRead` is a stream: the size of the whole segment (8 bytes, big endian), or
+`MISSING`; if the request has a digest, the checksum that the index has for it; and then its bytes
+from the offset on. Small segments are read together in one call.
+
+With `CHECK_METHOD` the segment's node checks it instead of sending it. The response is `CHECKING`
+for each piece, so that a large segment causes no timeout, and then `INTACT` if it is. With an
+offset, an earlier check counts, unless the node has restarted since or the size has changed.
 """
 
 from __future__ import annotations
@@ -17,25 +25,12 @@ from itertools import chain, repeat
 from msgspec.structs import replace
 
 from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.messages import (
-    CHECK_METHOD,
-    CHECKING,
-    INTACT,
-    METHOD,
-    MISSING,
-    SIZE_BYTES,
-    SMALL_BYTES_MAX,
-    SMALL_METHOD,
-    SegmentRead,
-    SmallRead,
-    SmallSegments,
-)
 from peerdisco.execution.paths import is_segment_path
 from peerdisco.execution.spool import PIECE_BYTES, Spool, read_file
 from peerdisco.machine import Disk
 from peerdisco.output_index import CHECKSUM_BYTES, INDEX, Checksum, Contents, digest_of, find_in
 from peerdisco.peers import Peers
-from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 GONE = "its node no longer has it"
 DAMAGED = "it is damaged"
@@ -46,6 +41,49 @@ CHECKED_MAX = 1000
 """Segments whose check is remembered, for clients that read them range by range."""
 UNREADABLE = (errno.EIO, errno.EBADMSG, errno.EACCES, errno.ENOTDIR, errno.EISDIR)
 """Errors of a file that another try does not mend, unlike a lack of memory or descriptors."""
+
+METHOD = "segments/read"
+SMALL_METHOD = "segments/small"
+CHECK_METHOD = "segments/check"
+CHECKING, INTACT = b".", b"+"
+
+SIZE_BYTES = 8
+MISSING = (1 << 64) - 1
+SMALL_BYTES_MAX = 256 << 10
+"""Size limit of all small segments together, in one response and in the memory of one attempt."""
+
+
+class SegmentRead(Message, frozen=True, array_like=True):
+    """Requests a segment.
+
+    Attributes:
+        path: As in its URL.
+        offset: The first byte to send, to resume after a broken connection.
+        digest: Of the index beside it; empty if there is none.
+    """
+
+    path: str
+    offset: int = 0
+    digest: str = ""
+
+
+class SmallRead(Message, frozen=True, array_like=True):
+    """Requests several small segments; paths and digests as in `SegmentRead`."""
+
+    paths: tuple[str, ...]
+    digests: tuple[str, ...] = ()
+
+
+class SmallSegments(Message, frozen=True, array_like=True):
+    """The response to a SmallRead, in its order.
+
+    Attributes:
+        segments: Their bytes; None for those that are missing or too large.
+        checksums: What their indexes say; empty for those that have none.
+    """
+
+    segments: tuple[bytes | None, ...]
+    checksums: tuple[bytes, ...] = ()
 
 
 class SegmentMissing(OSError):

@@ -25,9 +25,15 @@ import msgspec
 
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.http import NoDocument, fetch_http
-from peerdisco.execution.messages import SMALL_BYTES_MAX, SegmentRead, SmallRead
 from peerdisco.execution.paths import split_segment_url
-from peerdisco.execution.segments import LocalSegments, SegmentFetcher, SegmentMissing
+from peerdisco.execution.segments import (
+    SMALL_BYTES_MAX,
+    LocalSegments,
+    SegmentFetcher,
+    SegmentMissing,
+    SegmentRead,
+    SmallRead,
+)
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.machine import Disk
 from peerdisco.messages import Input

@@ -7,15 +7,6 @@ import errno
 import pytest
 
 from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.messages import (
-    METHOD,
-    MISSING,
-    SIZE_BYTES,
-    SMALL_METHOD,
-    SegmentRead,
-    SmallRead,
-    SmallSegments,
-)
 from peerdisco.execution.paths import (
     attempt_directory,
     is_segment_path,
@@ -24,7 +15,17 @@ from peerdisco.execution.paths import (
     segment_url,
     split_segment_url,
 )
-from peerdisco.execution.segments import SegmentFetcher, SegmentMissing
+from peerdisco.execution.segments import (
+    METHOD,
+    MISSING,
+    SIZE_BYTES,
+    SMALL_METHOD,
+    SegmentFetcher,
+    SegmentMissing,
+    SegmentRead,
+    SmallRead,
+    SmallSegments,
+)
 from peerdisco.execution.spool import PIECE_BYTES, Spool
 from peerdisco.execution.staging import Stager, Unreadable
 from peerdisco.messages import Input

@@ -6,7 +6,7 @@ import pytest
 from aiohttp import web
 
 from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.messages import SMALL_BYTES_MAX, SMALL_METHOD
+from peerdisco.execution.segments import SMALL_BYTES_MAX, SMALL_METHOD
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.execution.staging import Stager, Unreadable
 from peerdisco.messages import Input

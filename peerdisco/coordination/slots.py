@@ -1,20 +1,22 @@
-"""`Shares`: which job may ask for a node's free slots, by the node's policy.
+"""A node's slots: which job may ask for them (`Shares`), and which attempt is next (`SlotQueue`).
 
 Hundreds of jobs may want slots of one node, and something changes with every task that ends. So the
 free slots and the order of the jobs are updated job by job, and no change walks through all jobs.
 
 A slot takes several short attempts at a time. When these turn out to be long, they wait here for
 minutes, and other jobs must not wait for all of them: then each slot counts twice, and the jobs
-take turns (`slot_queue.py`).
+take turns.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
-from collections.abc import Iterable
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
+from operator import itemgetter
 
 from peerdisco.coordination.state.config import Policy
 
@@ -172,3 +174,59 @@ class Shares:
         """Jobs in the order of the policy: the smallest is next."""
         place = self._policy.place(claim.priority, claim.submitted)
         return (place, len(claim.running), claim.submitted, claim.name)
+
+
+class SlotQueue:
+    """The slots of a node. Attempts wait for one, by job: equal jobs get them in turn."""
+
+    def __init__(self, slots: int, policy: Policy) -> None:
+        self._slots = self._free = slots
+        self._policy = policy
+        self._waiting: dict[tuple[float, str], deque[asyncio.Future[None]]] = {}
+        """Attempts that wait for a slot, by the place and the name of their job."""
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no attempt waits for a slot."""
+        return not self._waiting
+
+    def resize(self, slots: int) -> None:
+        """Have another number of slots. Attempts keep theirs, so less than none may be free."""
+        more, self._slots = slots - self._slots, slots
+        self._free += min(more, 0)
+        for _ in range(more):
+            self._pass_on()
+
+    @asynccontextmanager
+    async def slot(self, job: Claim) -> AsyncIterator[None]:
+        """Wait for a slot for an attempt of a job, and hold it within the block."""
+        if self._free > 0:
+            self._free -= 1
+        else:
+            mine: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            place = self._policy.place(job.priority, job.submitted)
+            self._waiting.setdefault((place, job.name), deque()).append(mine)
+            try:
+                await mine
+            except asyncio.CancelledError:
+                if not mine.cancelled():  # the slot was granted meanwhile
+                    self._pass_on()
+                raise
+        try:
+            yield
+        finally:
+            self._pass_on()
+
+    def _pass_on(self) -> None:
+        """Give the slot to the next job, and move that job to the end of the queue."""
+        while self._waiting and self._free >= 0:
+            job = min(self._waiting, key=itemgetter(0))  # of equals, the one that waits longest
+            attempts = self._waiting.pop(job)
+            while attempts:
+                following = attempts.popleft()
+                if not following.done():
+                    if attempts:
+                        self._waiting[job] = attempts
+                    following.set_result(None)
+                    return
+        self._free += 1

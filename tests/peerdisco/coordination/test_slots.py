@@ -5,7 +5,7 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.coordination.shares import Claim, Shares
+from peerdisco.coordination.slots import Claim, Shares
 from peerdisco.coordination.state.config import Policy
 
 
