@@ -17,7 +17,7 @@ from peerdisco.functions.commands import Command, command_functions
 from peerdisco.job_names import PREFIX_CHARACTERS_MAX, job_name
 from peerdisco.job_options import Destination, sent_to
 from peerdisco.messages import INPUTS_MAX, Input, JobSpec, RunOptions
-from peerdisco_common.urls import TAG, split_token
+from peerdisco_common.urls import BLOB, split_token, tag_name, tag_url
 from peerdisco_dht import Caller as TagCaller
 from peerdisco_dht import Storage
 from peerdisco_webui.http.wire import Caller, checked_json
@@ -160,7 +160,7 @@ class Submissions:
             elif (entries := await self._protected_entries(url, token)) is None:
                 inputs.append(Input((url,)))
             else:
-                protected[url.removeprefix(TAG)] = None
+                protected[tag_name(url)] = None
                 inputs += islice((one for one in entries if one.urls), INPUTS_MAX + 1)
                 _check_count(len(inputs), 0)
         return inputs, list(protected)
@@ -169,7 +169,7 @@ class Submissions:
         """What a tag and those in it list; None if it needs no token."""
         get_tag = partial(self._files.tags.get, caller=TagCaller(token))
         with translated(f"the input {url}"):
-            if not (await get_tag(url.removeprefix(TAG), brief=True)).read_protected:
+            if not (await get_tag(tag_name(url), brief=True)).read_protected:
                 return None
             try:
                 return await resolve([Input((url,))], get_tag)
@@ -211,4 +211,4 @@ def _replicas(entry: str | Sequence[str]) -> tuple[str, ...]:
         if not entry:
             raise BadRequest("invalid job: a list in `input` must have the URLs of replicas")
         return tuple(entry)
-    return (entry if ":/" in entry or entry.startswith("blob:") else f"tag://{entry}",)
+    return (entry if ":/" in entry or entry.startswith(BLOB) else tag_url(entry),)

@@ -357,13 +357,13 @@ def deref(
     from peerdisco.client.job import Job
     from peerdisco.client.tagging.tagnames import default_token
     from peerdisco.client.tagging.walking import expand
-    from peerdisco_common.urls import has_scheme
+    from peerdisco_common.urls import has_scheme, tag_url
 
     if job_mode:
         names = [resolve_job(cluster, name) for name in inputs or sys.stdin.read().split()]
         given: list[Any] = [urls for name in names for urls in Job(name, cluster).results()[1]]
     else:
-        given = [[url if has_scheme(url) else f"tag://{url}"] for url in inputs] or _listed_inputs()
+        given = [[url if has_scheme(url) else tag_url(url)] for url in inputs] or _listed_inputs()
     entries = expand_indexes(cluster, expand(cluster, given, token=default_token(write=False)))
     _print_urls([resolved(cluster, urls) if resolve else urls for urls in entries], output)
 

@@ -27,6 +27,7 @@ from peerdisco.client.jobs.records import Records
 from peerdisco.client.opening import Reader
 from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.client.transport.forking import renew_in_children
+from peerdisco_common.urls import JOB
 from peerdisco_webui.rest.jobs import EventView, JobState, JobView
 
 logger = logging.getLogger(__name__)
@@ -48,7 +49,7 @@ SLOTS = (GetSetDescriptorType, MemberDescriptorType)
 VERSION_NEVER = 1 << 53
 """Larger than any version: asks for the end of a job only."""
 
-_NODE = re.compile(r"^(job://(?:[^/@]*@)?)[^/]*")
+_NODE = re.compile(rf"^({JOB}(?:[^/@]*@)?)[^/]*")
 
 _creating = threading.Lock()
 

@@ -28,7 +28,7 @@ from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.sources import sources_of
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import istag, parse_tag
-from peerdisco_common.urls import has_scheme
+from peerdisco_common.urls import FILE, has_scheme
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -65,7 +65,7 @@ def save(cluster: Cluster, content: Content, target: str | Path, form: str | Non
     """Write a file as `Records.save` describes. The cluster is used only if the target is a tag."""
     columns = content.columns
     name = os.fspath(target)
-    if name.startswith("file://"):
+    if name.startswith(FILE):
         name = unquote(urlsplit(name).path)
     ending, is_packed = _ending(name)
     form = form or ENDINGS.get(ending, "")

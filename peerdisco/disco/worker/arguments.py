@@ -19,7 +19,7 @@ from peerdisco.disco.util import flatten, iterify, listify
 from peerdisco.disco.worker.classic.external import Program
 from peerdisco.disco.worker.files import describing, nothing, opens_inputs
 from peerdisco.job_options import BYTES, BadOption, of_stage, stream_chain
-from peerdisco_common.urls import is_foreign
+from peerdisco_common.urls import RAW, is_foreign
 
 ELSEWHERE = frozenset({"ext_params", "save_info", "scheduler"})
 """Are taken into account here."""
@@ -54,7 +54,7 @@ def adapted(
         raise BadJob(reason)
     arguments = {**given, "input": inputs}
     if any(map(_is_datum, inputs)):
-        arguments["input"] = [f"raw://{quote(one)}" if _is_datum(one) else one for one in inputs]
+        arguments["input"] = [RAW + quote(one) if _is_datum(one) else one for one in inputs]
     files = dict(arguments["required_files"])
     for role in ("map", "reduce"):
         if isinstance(arguments[role], Mapping):

@@ -20,13 +20,14 @@ from typing import Any
 from urllib.parse import quote, unquote, urlsplit
 
 from peerdisco.worker.process.subprocesses import READ_BYTES
+from peerdisco_common.urls import FILE
 
 _RANGE = re.compile(r"bytes=([0-9]+)-([0-9]*)")
 
 
 def file_url(path: Path) -> str:
     """The URL of a file, with as few codes in it as may be: workers find it by simple means."""
-    return f"file://{quote(str(path), safe='/@:+=,~')}"
+    return FILE + quote(str(path), safe="/@:+=,~")
 
 
 class InputServer(ThreadingHTTPServer):

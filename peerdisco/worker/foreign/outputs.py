@@ -16,10 +16,10 @@ from urllib.parse import unquote, unquote_to_bytes, urlsplit
 from urllib.request import urlopen
 
 from peerdisco.worker.foreign.user import WorkerUser
+from peerdisco_common.urls import DISCO, FILE, RAW, WEB
 
 FETCH_S = 60.0
 """So long the host of an output elsewhere may be silent."""
-RAW = "raw://"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,16 +44,16 @@ class Places:
 
     def find(self, location: str) -> Path | str:
         """The file that a location means, or the URL to read. Raises ValueError."""
-        own = f"disco://{self.host}/disco/"
+        own = f"{DISCO}{self.host}/disco/"
         if location.startswith(own):
             return self.data / unquote(location.removeprefix(own))
         if location.startswith(self.inputs):
             return self.data / "inputs" / location.removeprefix(self.inputs)
-        if location.startswith("file://"):
+        if location.startswith(FILE):
             return Path(unquote(urlsplit(location).path))
-        if location.startswith("disco://"):  # a blob or another job's output: any node has them
+        if location.startswith(DISCO):  # a blob or another job's output: any node has them
             return f"http://{self.master}{urlsplit(location).path}"
-        if location.startswith(("http://", "https://", RAW)):
+        if location.startswith((*WEB, RAW)):
             return location
         if "://" in location:
             raise ValueError(

@@ -20,13 +20,13 @@ from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.planning import Plan, collect_arguments, planned
 from peerdisco.client.target import LOCAL, Target
 from peerdisco.client.transport.session import Session
+from peerdisco_common.urls import FILE, RAW
 
 INPUT_BYTES_MAX = 64 << 20
 """A simulated cluster holds every copy of everything in memory."""
 
 PIECES_PER_NODE = 4
 PIECE_BYTES_MIN = 1 << 10
-RAW_SCHEME = "raw://"
 
 Source = type[Job] | Job | Callable[..., Any] | str | Path | Mapping[str, Any]
 """A job: a file, a Job class or object, or its functions by name."""
@@ -125,9 +125,9 @@ def _pieces(inputs: Sequence[Input], nodes: int, *, splits: bool) -> list[Piece]
 
 def _read(entry: str | Path) -> tuple[str, bytes] | Piece:
     text = str(entry)
-    if text.startswith(RAW_SCHEME):
+    if text.startswith(RAW):
         return Piece(text, text.encode(), is_raw=True)
-    path = Path(text.removeprefix("file://"))
+    path = Path(text.removeprefix(FILE))
     try:
         return path.name, path.read_bytes()
     except OSError as error:

@@ -17,6 +17,7 @@ from peerdisco import jobpack
 from peerdisco.dataflow import read_records
 from peerdisco.messages import Assignment, Finished, Outcome
 from peerdisco.node import Node
+from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_sim.checkers.taps import around_async
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.client import Client, ClientError, Refused
@@ -73,7 +74,7 @@ class UserJob:
         assert isinstance(loop, NodeLoop)
         client = _JobClient(arena, arena.client(loop.node.name))
         inputs = [await client.push(piece) for piece in self._program.pieces]
-        if blobs := [url for url in inputs if url.startswith("blob:")]:
+        if blobs := [url for url in inputs if url.startswith(BLOB)]:
             await client.name(blobs)
         while not self.operations or (not arena.stopping and self.operations != self._rounds):
             began = loop.time()
@@ -205,8 +206,8 @@ class _JobClient:
         """The records of all results; None when one was lost with its machines."""
         records: list[object] = []
         for urls in view.results:
-            if urls[0].startswith("blob:"):
-                data = await self._blob(urls[0].removeprefix("blob:"))
+            if urls[0].startswith(BLOB):
+                data = await self._blob(blob_id(urls[0]))
             else:
                 data = await self._kept(view.name, urls[0])
             if data is None:
