@@ -60,13 +60,13 @@ PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 STAGES = "stages"
 """Under this name the functions of a pipeline travel, by the names of its stages."""
 
-READY = "peerdisco.functions"
+READY_MADE_MODULE = "peerdisco.functions"
 """Nodes of the first release do not have these."""
 
 HINTED = "hinted"
 """Under this name classes travel that only type hints mention."""
 
-THREAD = ("threading", "Thread")
+THREAD_CLASS = ("threading", "Thread")
 """Made of locks, which travel; it does not."""
 
 IDENTIFIER = re.compile(r"[^\W\d]\w*")
@@ -74,7 +74,7 @@ IDENTIFIER = re.compile(r"[^\W\d]\w*")
 _HEAD = struct.Struct(">8sI")
 
 _Cached = type(lru_cache(len))
-_FRESH: dict[type, Callable[[], object]] = {
+_LOCKS: dict[type, Callable[[], object]] = {
     type(make()): make for make in (_thread.allocate_lock, _thread.RLock)
 }
 """Locks guard what one process does, so each that gets one makes its own."""
@@ -173,7 +173,7 @@ def build(spec: JobSpec, functions: Mapping[str, Any]) -> bytes:
         own = sorted(cloudpickle.list_registry_pickle_by_value())
         named = tuple(name for name in own if _is_named(name, pickled))
         payload = Payload(*pickled, named, functions.get(DISCO_PACK, b""))
-    if _is_named(READY, pickled):
+    if _is_named(READY_MADE_MODULE, pickled):
         spec = msgspec.structs.replace(spec, wire=max(2, spec.wire))
     header = encode(Header(spec, cloudpickle.__version__))
     return _HEAD.pack(MAGIC[:-1] + bytes([spec.wire]), len(header)) + header + encode(payload)
@@ -284,7 +284,7 @@ async def read_spec(pack: bytes) -> JobSpec:
 
 
 def _header(data: bytes) -> Header:
-    source = _Limited(data)
+    source = _CountingReader(data)
     try:
         return decode(
             data if len(data) <= PLAIN_HEADER_BYTES else cast("IO[bytes]", source), Header
@@ -296,7 +296,7 @@ def _header(data: bytes) -> Header:
         raise BadPack(f"the job pack's header is damaged: {error}") from None
 
 
-class _Limited:
+class _CountingReader:
     """A header that ends early when it holds too much: a few bytes can stand for a gigabyte.
 
     It is read by code of Python's, so that other threads have their turns meanwhile.
@@ -383,12 +383,12 @@ class _WholeModule:
         variables = {
             name: value
             for name, value in vars(self._module).items()
-            if not (name.startswith("__") or isinstance(value, ModuleType)) and _travels(value)
+            if not (name.startswith("__") or isinstance(value, ModuleType)) and _is_picklable(value)
         }
         return dynamic_subimport, (self._module.__name__, variables)
 
 
-def _travels(value: object) -> bool:
+def _is_picklable(value: object) -> bool:
     try:
         return bool(_dumps(value))
     except Exception:
@@ -439,7 +439,7 @@ def _dumps(value: object, seen: list[object] | None = None) -> bytes:
     ours: dict[type, Callable[[Any], Any]] = {
         CodeType: partial(_with_file_name, known[CodeType]),
         _Cached: partial(_with_cache, (*cloudpickle.list_registry_pickle_by_value(), "__main__")),
-        **{kind: partial(_made_anew, make) for kind, make in _FRESH.items()},
+        **{kind: partial(_new_lock, make) for kind, make in _LOCKS.items()},
     }
 
     class ProgramPickler(cloudpickle.CloudPickler):  # type: ignore[misc]  # it has no types
@@ -461,17 +461,17 @@ def _dumps(value: object, seen: list[object] | None = None) -> bytes:
 
 def _is_thread(value: object) -> bool:
     """Whether it is one, without loading what makes threads."""
-    return any((kind.__module__, kind.__name__) == THREAD for kind in type(value).__mro__)
+    return any((kind.__module__, kind.__name__) == THREAD_CLASS for kind in type(value).__mro__)
 
 
-def _made_anew(make: Callable[[], object], _: object) -> tuple[Any, tuple[()]]:
+def _new_lock(make: Callable[[], object], _: object) -> tuple[Any, tuple[()]]:
     return make, ()
 
 
 def _with_file_name(reduce: _Reduce, code: CodeType) -> tuple[Any, tuple[Any, ...]]:
     """A code object as cloudpickle reduces it, but with its file: tracebacks shall show it."""
     rebuild, arguments = reduce(code)
-    named = [code.co_filename if _is_no_name(part) else part for part in arguments]
+    named = [code.co_filename if _is_placeholder_file_name(part) else part for part in arguments]
     return rebuild, tuple(named)
 
 
@@ -491,7 +491,7 @@ def _cached(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
     return lru_cache(**parameters)(function)
 
 
-def _is_no_name(part: object) -> bool:
+def _is_placeholder_file_name(part: object) -> bool:
     return isinstance(part, str) and part == "<dynamic-code>"
 
 

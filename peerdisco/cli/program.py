@@ -100,7 +100,7 @@ def _import(path: Path) -> ModuleType:
             spec.loader.exec_module(module)
     except Exception as error:
         del sys.modules[path.stem]
-        raise BadJob(f"cannot import {path}:\n{_told(error, module)}") from error
+        raise BadJob(f"cannot import {path}:\n{_traceback_in(error, module)}") from error
     return module
 
 
@@ -122,7 +122,7 @@ def _import_by_name(name: str, program: str) -> ModuleType:
     )
 
 
-def _told(error: Exception, module: ModuleType) -> str:
+def _traceback_in(error: Exception, module: ModuleType) -> str:
     """The traceback from the file on: how the file was found is of no interest."""
     trace = error.__traceback__
     while trace is not None and trace.tb_frame.f_code.co_filename != module.__file__:

@@ -48,18 +48,18 @@ POLL_S = 10.0
 """Longest wait for one answer; a change is answered at once."""
 POLL_MAX_S = 30.0
 """Nodes answer after this time at the latest: one that does not is dead."""
-PATIENCE_FIRST_S = 6.0
+FIRST_TIMEOUT_MIN_S = 6.0
 """Minimum time for the first status request, also with `timeout=0`: long enough to fail over from a
 node that has disappeared."""
 FIRST_WAIT_S = 1.0
 """How long the first status request waits for the end: most small jobs need no second one."""
-PATIENCE_MIN_S = 2.0
+TIMEOUT_MIN_S = 2.0
 """What it has for an answer that is asked for when the time is nearly over."""
 PAUSE_S = 0.05
 """Between two looks at a job that changes all the time."""
 REFUSALS = range(400, 500)
 """HTTP answers after which there is certainly no job; after any other there may be one."""
-NO_SUCH_THING = 404
+NOT_FOUND = 404
 Streams = Callable[..., Any] | Sequence[Callable[..., Any]]
 
 
@@ -217,24 +217,24 @@ class Job(Future):
         """
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         job: JobView | None = None
-        told = False
-        with self._watched(), display(show) as shown:
-            patience_s = max(_patience(deadline), PATIENCE_FIRST_S)
+        has_warned = False
+        with self._noting_interrupts(), display(show) as shown:
+            timeout_s = max(_request_timeout_s(deadline), FIRST_TIMEOUT_MIN_S)
             wait_s = max(0.0, min(FIRST_WAIT_S, deadline - time.monotonic()))
             wait_s = 0.0 if shown is not None else wait_s
             while True:
                 since = VERSION_NEVER if shown is None or job is None else job.version
                 try:
                     job = self._host.job(
-                        self.name, since=since, wait_s=wait_s, patience_s=patience_s
+                        self.name, since=since, wait_s=wait_s, patience_s=timeout_s
                     )
                 except (NoCluster, Unavailable) as error:
                     is_known = job is not None or self._arguments is not None
                     if not is_known or time.monotonic() >= deadline:
                         raise
-                    if not told:
+                    if not has_warned:
                         sys.stderr.write(f"peerdisco: still waiting for job {self.name}: {error}\n")
-                    told = True
+                    has_warned = True
                 if shown is not None and job is not None:
                     shown.update(job)
                 if job is not None and job.state.is_final:
@@ -246,7 +246,7 @@ class Job(Future):
                 if shown is not None:
                     time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
                 wait_s = max(min(left, poll_interval, POLL_MAX_S), PAUSE_S)
-                patience_s = _patience(deadline)
+                timeout_s = _request_timeout_s(deadline)
 
     def status(self) -> JobView:
         """All that the cluster knows of the job now. Raises NotFound."""
@@ -288,7 +288,7 @@ class Job(Future):
         names = [one.name for one in job.stages]
         if stage not in names:
             raise NotFound(
-                NO_SUCH_THING, f"job {self.name} has no stage {stage!r}: it has {', '.join(names)}"
+                NOT_FOUND, f"job {self.name} has no stage {stage!r}: it has {', '.join(names)}"
             )
         if job.state is JobState.READY and stage == names[-1]:
             return ResultUrls(job.results, self.cluster)
@@ -303,7 +303,7 @@ class Job(Future):
         """The side result under a key. Raises NotFound."""
         blob = dict(self.status().side_results).get(key)
         if blob is None:
-            raise _missing(f"job {self.name} has no side result {key!r}")
+            raise NotFound(NOT_FOUND, f"job {self.name} has no side result {key!r}")
         kept: dict[str, bytes] = dict(result_iterator(Replicas([blob], self.cluster)))
         return kept[key]
 
@@ -317,9 +317,7 @@ class Job(Future):
         stage = re.compile(rf"profile-{re.escape(mode) or '.*'}-\d+")
         keys = [key for key in self.oob_list() if stage.fullmatch(key)]
         if not keys:
-            raise NotFound(
-                NO_SUCH_THING, f"job {self.name} has no profile: run it with profile=True"
-            )
+            raise NotFound(NOT_FOUND, f"job {self.name} has no profile: run it with profile=True")
         return merged(map(self.oob_get, keys))
 
     def debug(self, task: str = "", *, trusted: bool = False) -> Records:
@@ -359,7 +357,7 @@ class Job(Future):
         return {**self.__dict__, **dict.fromkeys(here)}
 
     @contextmanager
-    def _watched(self) -> Iterator[None]:
+    def _noting_interrupts(self) -> Iterator[None]:
         """On Ctrl-C, say that the job continues."""
         try:
             yield
@@ -377,10 +375,6 @@ class Job(Future):
         return ResultUrls(job.results, self.cluster)
 
 
-def _missing(what: str) -> NotFound:
-    return NotFound(NO_SUCH_THING, what)
-
-
-def _patience(deadline: float) -> float:
+def _request_timeout_s(deadline: float) -> float:
     """How long an answer is waited for: until then, but long enough to get one at all."""
-    return max(deadline - time.monotonic(), PATIENCE_MIN_S)
+    return max(deadline - time.monotonic(), TIMEOUT_MIN_S)

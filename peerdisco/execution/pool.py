@@ -19,7 +19,7 @@ from peerdisco.machine import Output, Process, Processes
 from peerdisco.worker.messages import (
     Completed,
     InputsWanted,
-    Question,
+    InterimResponse,
     RunTask,
     decode_response,
     encode,
@@ -32,7 +32,7 @@ STARTS_MAX = 3
 """How many processes may exit before they start a task, until the task fails."""
 
 
-Respond = Callable[[Question], Awaitable[bytes | None]]
+Respond = Callable[[InterimResponse], Awaitable[bytes | None]]
 """Handles a message of a worker during its task; returns the frame to send back, if any."""
 
 

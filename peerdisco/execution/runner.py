@@ -45,14 +45,14 @@ from peerdisco.messages import (
 )
 from peerdisco.peers import Peers
 from peerdisco.worker.messages import (
-    Found,
     InputKind,
-    InputsBrought,
+    InputsArrived,
     InputsWanted,
+    InterimResponse,
     LocalInput,
     Progress,
-    Question,
     RunTask,
+    SideResultFound,
     encode,
 )
 from peerdisco_dht import Blobs
@@ -396,19 +396,21 @@ class Runner:
                 await self._disk.sync(path)
         return completed.outcome
 
-    async def _respond(self, running: Running, spool: Spool, response: Question) -> bytes | None:
+    async def _respond(
+        self, running: Running, spool: Spool, response: InterimResponse
+    ) -> bytes | None:
         if isinstance(response, Progress):
             running.report(response)
             return None
         if isinstance(response, InputsWanted):
             return encode(await self._bring_more(running, spool))
         try:
-            found = Found(await self.side_result(running.assignment, response.key))
+            found = SideResultFound(await self.side_result(running.assignment, response.key))
         except Exception as error:  # of coordination or storage
-            found = Found(None, f"cannot read the side result {response.key!r}: {error}")
+            found = SideResultFound(None, f"cannot read the side result {response.key!r}: {error}")
         return encode(found)
 
-    async def _bring_more(self, running: Running, spool: Spool) -> InputsBrought:
+    async def _bring_more(self, running: Running, spool: Spool) -> InputsArrived:
         """Inputs that were made since the attempt began. Raises _Unfed."""
         before = running.assignment
         more = await self.more_inputs(before)
@@ -419,7 +421,7 @@ class Runner:
             before, inputs=(*known, *more.inputs), missing=more.missing
         )
         inputs = await self._stage(running.assignment, more.inputs, spool, len(known))
-        return InputsBrought(tuple(inputs), labels, not more.missing)
+        return InputsArrived(tuple(inputs), labels, not more.missing)
 
     async def _stage(
         self, assignment: Assignment, inputs: Sequence[Input], spool: Spool, first: int = 0

@@ -55,14 +55,14 @@ class TaskContext:
             urls=tuple(local.url for local in request.inputs),
         )
 
-    def bring(self, inputs: Sequence[LocalInput]) -> None:
+    def add_inputs(self, inputs: Sequence[LocalInput]) -> None:
         """More inputs have arrived."""
         known = (*self._facts.inputs, *(local.origin or local.url for local in inputs))
         self._facts = replace(self._facts, inputs=known)
 
     def steps(self, task: Task) -> Generator[None, None, list[Segment]]:
         """Run the task's steps; returns its segments."""
-        self._bring_files()
+        self._write_required_files()
         steps = task.run()
         reported = 0
         try:
@@ -108,7 +108,7 @@ class TaskContext:
         finally:
             self._profile.disable()
 
-    def _bring_files(self) -> None:
+    def _write_required_files(self) -> None:
         """Put the files that the job requires into the working directory."""
         for path, content in self._required_files.items():
             with self._files.open_write(f"{self._request.work_directory}/{path}") as file:

@@ -18,7 +18,7 @@ from peerdisco.limits import OverLimit
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.worker.entries import InputError
 from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
-from peerdisco.worker.messages import spelt_out
+from peerdisco.worker.messages import escape_surrogates
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer as Buffer
@@ -28,7 +28,7 @@ TRACEBACK_CHARACTERS_MAX = 20_000
 EXCEPTION_BYTES_MAX = 16 << 10
 """A larger exception is reported as text only."""
 
-LASTING = (FileNotFoundError, PermissionError, io.UnsupportedOperation)
+PERMANENT_OS_ERRORS = (FileNotFoundError, PermissionError, io.UnsupportedOperation)
 """Errors of the system that another try does not change."""
 
 _OURS = str(Path(__file__).parents[1])
@@ -50,20 +50,20 @@ def explain(
     `url` and `record` tell where the task was reading; `place` names the worker, in the last line
     of the traceback; `retry_on` are further exceptions that may pass.
     """
-    kind = _blame(error)
+    kind = _kind_of(error)
     out_of_memory = isinstance(error, MemoryError)
-    message = spelt_out(str(error) if _is_plain(error) else _line(error))
+    message = escape_surrogates(str(error) if _needs_no_type_name(error) else _line(error))
     if out_of_memory:
         message = f"the task ran out of memory ({message})"
     is_format = isinstance(error, BadRow | UnreadableKind)  # the message names file and line
     has_trace = out_of_memory or (kind is ErrorKind.USER and not is_format)
-    trace = spelt_out(_user_traceback(error)) if has_trace else ""
-    is_users = kind is ErrorKind.USER and not _is_plain(error)
+    trace = escape_surrogates(_user_traceback(error)) if has_trace else ""
+    is_user_exception = kind is ErrorKind.USER and not _needs_no_type_name(error)
     if trace:
         trace = f"{trace[-TRACEBACK_CHARACTERS_MAX:]}  ({place})\n"
     elif isinstance(error, TypeError) and message.endswith("object is not iterable"):
         message += "; map and reduce must return or yield pairs (key, value)"
-        is_users = False  # the program gets this message instead of the exception
+        is_user_exception = False  # the program gets this message instead of the exception
     return TaskError(
         kind,
         message[:MESSAGE_CHARACTERS_MAX],
@@ -71,18 +71,18 @@ def explain(
         url,
         record,
         out_of_memory=out_of_memory,
-        exception=as_data(error) if is_users else b"",
-        may_pass=kind is ErrorKind.USER and _may_pass(error, retry_on),
+        exception=as_data(error) if is_user_exception else b"",
+        may_pass=kind is ErrorKind.USER and _is_transient(error, retry_on),
     )
 
 
-def _may_pass(error: BaseException, retry_on: tuple[type[Exception], ...]) -> bool:
+def _is_transient(error: BaseException, retry_on: tuple[type[Exception], ...]) -> bool:
     """Whether the same call may succeed later: the network and devices recover, code does not."""
-    is_of_system = isinstance(error, OSError) and not isinstance(error, LASTING)
-    return is_of_system or isinstance(error, retry_on)
+    is_system_error = isinstance(error, OSError) and not isinstance(error, PERMANENT_OS_ERRORS)
+    return is_system_error or isinstance(error, retry_on)
 
 
-def _blame(error: BaseException) -> ErrorKind:
+def _kind_of(error: BaseException) -> ErrorKind:
     if isinstance(error, CorruptRecords | InputError):
         return ErrorKind.INPUT
     if isinstance(error, WorkerFailed | MissingHere):
@@ -94,7 +94,7 @@ def _blame(error: BaseException) -> ErrorKind:
     return ErrorKind.USER
 
 
-def _is_plain(error: BaseException) -> bool:
+def _needs_no_type_name(error: BaseException) -> bool:
     """Whether the message says it all; a user's error needs the name of its type."""
     ours = (
         CorruptRecords | InputError | UnreadableKind | BadRow | BadRecord | BadFunctions | BadPack
@@ -108,10 +108,10 @@ def _line(error: BaseException) -> str:
     is_plain = kind.__module__ in ("builtins", "__main__")
     name = kind.__qualname__ if is_plain else f"{kind.__module__}.{kind.__qualname__}"
     try:
-        said = str(error).strip().splitlines()
+        lines = str(error).strip().splitlines()
     except Exception:  # the type is the user's own, and so is what makes its text
-        said = []
-    return f"{name}: {said[0]}" if said else name
+        lines = []
+    return f"{name}: {lines[0]}" if lines else name
 
 
 def _raised_by_us(error: BaseException) -> bool:

@@ -167,7 +167,7 @@ class FunctionCache:
         self._files = files
         self._loader = loader
         self._packs: BoundedDict[tuple[str, str], _Pickled] = BoundedDict(PACKS_MAX)
-        self._lasting_classes = frozenset(_CLASSES)
+        self._own_classes = frozenset(_CLASSES)
         self._prepared: dict[tuple[str, str], Functions] = {}
 
     def prepare(self, pack_id: str, path: str) -> Functions | None:
@@ -185,7 +185,7 @@ class FunctionCache:
         if (prepared := self._prepared.pop(slot, None)) is not None:
             return prepared
         for class_id in list(_CLASSES):
-            if class_id not in self._lasting_classes:
+            if class_id not in self._own_classes:
                 _CLASSES.pop(class_id, None)  # the previous task may have changed it
         pickled = self._packs.use(slot) or _read(self._files, path)
         self._packs[slot] = pickled

@@ -1,7 +1,7 @@
 """The messages between a node and its worker processes.
 
 The node sends a RunTask; the worker responds with any number of Progress and one Completed. The
-node answers each Wanted with a Found, and each InputsWanted with InputsBrought. Frames are CBOR
+node answers each SideResultWanted with a SideResultFound, and each InputsWanted with InputsArrived. Frames are CBOR
 arrays like those of `peerdisco/messages.py`. Paths are relative to the node's data directory, which
 is the worker's working directory; only `file://` inputs have absolute ones.
 """
@@ -96,13 +96,13 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
     opaque: tuple[str, ...] = ()
 
 
-class Wanted(Message, frozen=True, array_like=True, tag="wanted"):
-    """The task's code requests a side result of the job; the node responds with a `Found`."""
+class SideResultWanted(Message, frozen=True, array_like=True, tag="wanted"):
+    """The task's code requests a side result of the job; the node responds with a `SideResultFound`."""
 
     key: str
 
 
-class Found(Message, frozen=True, array_like=True):
+class SideResultFound(Message, frozen=True, array_like=True):
     """The side results of the task that `put` one under that key last.
 
     Attributes:
@@ -118,7 +118,7 @@ class InputsWanted(Message, frozen=True, array_like=True, tag="inputs"):
     """The task has read all inputs that it has, and more follow: its Assignment names `missing`."""
 
 
-class InputsBrought(Message, frozen=True, array_like=True):
+class InputsArrived(Message, frozen=True, array_like=True):
     """Inputs that came while the task ran.
 
     Attributes:
@@ -132,10 +132,10 @@ class InputsBrought(Message, frozen=True, array_like=True):
     is_last: bool
 
 
-Question = Progress | Wanted | InputsWanted
+InterimResponse = Progress | SideResultWanted | InputsWanted
 """A frame from a worker that goes on with its task."""
 
-Response = Question | Completed
+Response = InterimResponse | Completed
 """A frame from the worker."""
 
 
@@ -149,7 +149,7 @@ def decode_response(frame: bytes) -> Response:
     return decode(frame, Response)  # type: ignore[arg-type]  # a union is a type to msgspec, not to mypy
 
 
-def spelt_out(text: str) -> str:
+def escape_surrogates(text: str) -> str:
     """The text with its lone surrogates escaped, since these cannot be encoded as UTF-8."""
     return text.encode("utf-8", "backslashreplace").decode()
 
@@ -159,16 +159,16 @@ __all__ = [
     "LocalInput",
     "InputKind",
     "Progress",
-    "Wanted",
-    "Found",
+    "SideResultWanted",
+    "SideResultFound",
     "InputsWanted",
-    "InputsBrought",
-    "Question",
+    "InputsArrived",
+    "InterimResponse",
     "Completed",
     "Response",
     "decode_request",
     "decode_response",
     "encode",
-    "spelt_out",
+    "escape_surrogates",
     "BadMessage",
 ]

@@ -19,7 +19,7 @@ from peerdisco.worker.loading import FunctionCache, Functions
 from peerdisco.worker.messages import (
     BadMessage,
     Completed,
-    InputsBrought,
+    InputsArrived,
     InputsWanted,
     Progress,
     Response,
@@ -81,7 +81,7 @@ class Service:
         """Run the task of a request frame; the response frames, the last being Completed.
 
         The first one is sent before any work: without it, the process had exited while it was idle.
-        The node's answer to InputsWanted must be sent into the generator.
+        The node's response to InputsWanted must be sent into the generator.
         """
         try:
             request = decode_request(frame)
@@ -91,13 +91,13 @@ class Service:
         responses = self.run(request)
         response = next(responses, None)
         while response is not None:
-            answer = yield encode(response)
-            if answer is None:
+            sent = yield encode(response)
+            if sent is None:
                 response = next(responses, None)
             else:
-                response = responses.send(decode(answer, InputsBrought))
+                response = responses.send(decode(sent, InputsArrived))
 
-    def run(self, request: RunTask) -> Generator[Response, InputsBrought | None, None]:
+    def run(self, request: RunTask) -> Generator[Response, InputsArrived | None, None]:
         """Run a task; the responses, as in `handle`. InputsWanted must be answered."""
         yield Progress(0, 0)
         attempt = _Attempt(request, self._functions, self._files, self._foreign)
@@ -106,9 +106,9 @@ class Service:
         try:
             while (segments := attempt.step()) is None:
                 if attempt.task.is_waiting:
-                    brought = yield InputsWanted()
-                    assert brought is not None
-                    attempt.bring(brought)
+                    arrived = yield InputsWanted()
+                    assert arrived is not None
+                    attempt.add_inputs(arrived)
                 steps += 1
                 if steps >= PROGRESS_STEPS or self._clock() - reported >= PROGRESS_SECONDS:
                     yield attempt.progress()
@@ -178,10 +178,10 @@ class _Attempt:
         assert self._task is not None
         return self._task
 
-    def bring(self, brought: InputsBrought) -> None:
+    def add_inputs(self, arrived: InputsArrived) -> None:
         assert self._context is not None
-        self._context.bring(brought.inputs)
-        self.task.bring(brought)
+        self._context.add_inputs(arrived.inputs)
+        self.task.add_inputs(arrived)
 
     def progress(self) -> Progress:
         return Progress(self.task.records_in, self.task.records_out)
@@ -235,5 +235,5 @@ class _Attempt:
             place=f"{worker}: {task.stage_name} task {task.task}",
             retry_on=self._loaded.options.retry_on if self._loaded is not None else (),
         )
-        of_inputs = entries.warnings if entries is not None else ()
-        return Failed(explained, warnings=(*warnings, *of_inputs))
+        input_warnings = entries.warnings if entries is not None else ()
+        return Failed(explained, warnings=(*warnings, *input_warnings))

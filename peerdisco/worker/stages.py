@@ -141,20 +141,20 @@ class Interface:
 
     def __init__(self, add: Callable[[int, Any, Any], None]) -> None:
         self._add = add
-        self._outputs: dict[int, Output] = {}
+        self._outputs: dict[int, LabelOutput] = {}
 
-    def output(self, label: int) -> Output:
+    def output(self, label: int) -> LabelOutput:
         """The output with that label, an integer."""
         try:
             label = index(label)
         except TypeError:
             raise BadRecord(f"an output label must be an integer; got {shown(label)}") from None
         if (output := self._outputs.get(label)) is None:
-            output = self._outputs[label] = Output(partial(self._add, label))
+            output = self._outputs[label] = LabelOutput(partial(self._add, label))
         return output
 
 
-class Output:
+class LabelOutput:
     """The records of one label.
 
     Attributes:

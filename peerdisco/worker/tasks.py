@@ -23,7 +23,7 @@ from peerdisco.functions.ready import sum_combiner
 from peerdisco.util import argument_count
 from peerdisco.worker.entries import Entries, RemoteInputs, Ticks
 from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functions
-from peerdisco.worker.messages import InputsBrought, LocalInput, RunTask
+from peerdisco.worker.messages import InputsArrived, LocalInput, RunTask
 from peerdisco.worker.reduce_input import Reading, ReduceInput
 from peerdisco.worker.streams import OwnSegments, has_own_format, reader_of, unknown
 
@@ -81,10 +81,10 @@ class Task:
             return (yield from self._reduce())
         raise BadFunctions(f"stage {self._assignment.stage_name!r} is neither map nor reduce")
 
-    def bring(self, brought: InputsBrought) -> None:
+    def add_inputs(self, arrived: InputsArrived) -> None:
         """More inputs have arrived."""
-        self.arrived += zip(brought.labels, brought.inputs, strict=True)
-        self.lacks_inputs, self.is_waiting = not brought.is_last, False
+        self.arrived += zip(arrived.labels, arrived.inputs, strict=True)
+        self.lacks_inputs, self.is_waiting = not arrived.is_last, False
 
     def _wait_for_more(self) -> Iterator[None]:
         self.is_waiting = True

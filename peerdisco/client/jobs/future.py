@@ -34,7 +34,7 @@ logger = logging.getLogger(__name__)
 
 THREADS_MAX = 32
 """Of more jobs than these, each is asked after in turn."""
-QUESTION_S = 10.0
+LONG_POLL_S = 10.0
 """So long a node may keep a question open while all jobs have a thread."""
 PAUSE_S = 0.25
 """Between two looks at a job that changes all the time, and after a failed one."""
@@ -109,7 +109,7 @@ class Future:
         try:
             urls = self.wait(show=show, timeout=timeout)
         except JobError as error:
-            if (own := original(error)) is None:
+            if (own := original_exception(error)) is None:
                 raise
             raise own from error
         return Records.at(urls, self.cluster)
@@ -119,7 +119,7 @@ class Future:
         try:
             self.wait(timeout=timeout)
         except JobError as error:
-            if (own := original(error)) is None:
+            if (own := original_exception(error)) is None:
                 return error
             own.__cause__ = error  # it has the frames on the node
             return own
@@ -183,21 +183,21 @@ class Future:
 
         ended: futures.Future[Records] = futures.Future()
 
-        def tell(_: Future) -> None:
+        def notify(_: Future) -> None:
             if ended.set_running_or_notify_cancel():
                 try:
                     ended.set_result(self.result())
                 except Exception as error:
                     ended.set_exception(error)
 
-        self.add_done_callback(tell)
+        self.add_done_callback(notify)
         return await asyncio.wrap_future(ended)
 
     def _ready_parts(self, reader: Reader | None) -> Iterator[Iterator[Any]]:
         seen, version = Counter[str](), 0
         while True:
             try:
-                job = self._host.job(self.name, since=version, wait_s=QUESTION_S)
+                job = self._host.job(self.name, since=version, wait_s=LONG_POLL_S)
             except (NoCluster, Unavailable):
                 if not version:
                     raise
@@ -205,13 +205,13 @@ class Future:
                 continue
             urls = self._ready_urls(job)
             # Partitions with equal records are one blob, which counts as often as it is named.
-            ready = Counter(map(_lasting, urls))
+            ready = Counter(map(_without_node, urls))
             # One that was yielded and is not listed any more may come back with other records.
             is_consistent, fresh = seen <= ready, ready - seen
             for url in urls if is_consistent else ():
-                if fresh[_lasting(url)] > 0:
-                    fresh[_lasting(url)] -= 1
-                    seen[_lasting(url)] += 1
+                if fresh[_without_node(url)] > 0:
+                    fresh[_without_node(url)] -= 1
+                    seen[_without_node(url)] += 1
                     yield result_iterator(ResultUrls([[url]], self.cluster), reader=reader)
             if job.state.is_final:
                 self.result()
@@ -250,7 +250,7 @@ def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]
             ) from None
 
 
-def _lasting(url: str) -> str:
+def _without_node(url: str) -> str:
     """What names an output wherever it is: one that is lost is made again on another node."""
     return _NODE.sub(r"\1", url, count=1)
 
@@ -309,10 +309,10 @@ class _Watched:
     """A job, and what to call when it ends."""
 
     job: Future
-    tell: Callable[[], object]
+    notify: Callable[[], object]
     is_known: bool = False
 
-    def ask(self, wait_s: float) -> bool:
+    def poll(self, wait_s: float) -> bool:
         """Whether there is nothing to wait for: then a request for the result is answered at once.
 
         A cluster that has answered before may come back.
@@ -342,10 +342,10 @@ class _Watchers:
         self._waiting: deque[_Watched] = deque()
         self._jobs = self._threads = 0
 
-    def watch(self, job: Future, tell: Callable[[], object]) -> None:
-        """Call `tell` when the job has ended, or when nothing can be known of it."""
+    def watch(self, job: Future, notify: Callable[[], object]) -> None:
+        """Call `notify` when the job has ended, or when nothing can be known of it."""
         with self._lock:
-            self._waiting.append(_Watched(job, tell))
+            self._waiting.append(_Watched(job, notify))
             self._jobs += 1
             if self._threads >= min(self._jobs, THREADS_MAX):
                 return
@@ -359,8 +359,8 @@ class _Watchers:
                     self._threads -= 1
                     return
                 watched = self._waiting.popleft()
-                wait_s = QUESTION_S / math.ceil(self._jobs / THREADS_MAX)
-            is_over = watched.ask(wait_s)
+                wait_s = LONG_POLL_S / math.ceil(self._jobs / THREADS_MAX)
+            is_over = watched.poll(wait_s)
             with self._lock:
                 if is_over:
                     self._jobs -= 1
@@ -368,7 +368,7 @@ class _Watchers:
                     self._waiting.append(watched)
             if is_over:
                 try:
-                    watched.tell()
+                    watched.notify()
                 except Exception:
                     logger.exception("event=callback_failed job=%s", watched.job.name)
 
@@ -376,7 +376,7 @@ class _Watchers:
 _watchers = _Watchers()
 
 
-def original(failure: JobError) -> Exception | None:
+def original_exception(failure: JobError) -> Exception | None:
     """The exception that a function of the job raised; None if it cannot be rebuilt here.
 
     Nodes send it as data: the name of its class, its arguments and its attributes. Only classes

@@ -144,9 +144,9 @@ def run_again(
     stage, _, number = task.rpartition(":")
     names = [one.name for one in view.stages]
     if stage not in names or not number.isdecimal():
-        fault = f"has no task {task!r}" if task else "has no failed task"
+        reason = f"has no task {task!r}" if task else "has no failed task"
         first = names[0] if names else "map"
-        raise BadJob(f"job {job} {fault}: name one, as in debug('{first}:0')")
+        raise BadJob(f"job {job} {reason}: name one, as in debug('{first}:0')")
     if arguments is None and not trusted:
         raise BadJob(
             f"this program has not submitted {job}: pass trusted=True to load and run the "

@@ -34,17 +34,17 @@ Input = str | Path | Sequence[str]
 BAD_REQUEST = 400
 FILES_PER_SLOT = 4
 """Of so many tables none is split."""
-LIKE, MISTYPED = 0.6, 0.7
+HINT_SIMILARITY, TYPO_SIMILARITY = 0.6, 0.7
 """How like a known scheme an unknown one must be for a hint, and to be a mistake for sure."""
 
-Found = Path | tuple[str, ...]
+Location = Path | tuple[str, ...]
 """A file of this machine, or the URLs of an input elsewhere."""
-Protected = Callable[[str], object]
+OnProtectedTag = Callable[[str], object]
 """Gets the name of each tag that is read with its token."""
 
 
 @dataclass(frozen=True, slots=True)
-class Resolved:
+class PackInputs:
     """The inputs of a job pack, and those of them that were uploaded for it.
 
     `origins` are their display names, in the same order.
@@ -59,8 +59,8 @@ def find_inputs(
     cluster: Cluster,
     inputs: Iterable[Input],
     schemes: Iterable[str] = (),
-    protected: Protected = lambda _: None,
-) -> list[Found]:
+    protected: OnProtectedTag = lambda _: None,
+) -> list[Location]:
     """Where each input is; nothing is pushed yet. Raises BadInput and TokenNeeded.
 
     `schemes` are those that functions of the job open.
@@ -72,7 +72,7 @@ def find_inputs(
     return found
 
 
-def count_inputs(found: Sequence[Found], *, split: bool) -> int:
+def count_inputs(found: Sequence[Location], *, split: bool) -> int:
     """How many inputs a job will have at least; `split` is that of `push_inputs`."""
     empty = (split and isinstance(entry, Path) and not entry.stat().st_size for entry in found)
     return len(found) - sum(empty)
@@ -81,12 +81,12 @@ def count_inputs(found: Sequence[Found], *, split: bool) -> int:
 def push_inputs(
     cluster: Cluster,
     job: str,
-    found: Sequence[Found],
+    found: Sequence[Location],
     *,
     split: bool,
     rows: bool = False,
     encoding: str | None = None,
-) -> Resolved:
+) -> PackInputs:
     """Push what is on this machine, in the order of the inputs; no tag names it yet.
 
     With `split` files are chunked by lines, or by `rows`, as `DDFS.chunk` does, one task for each
@@ -111,7 +111,7 @@ def push_inputs(
         else:
             resolved.append((readable(entry), str(file_name(entry) or "")))
     inputs, origins = zip(*resolved, strict=True) if resolved else ((), ())
-    return Resolved(inputs, origins if any(origins) else (), tuple(files))
+    return PackInputs(inputs, origins if any(origins) else (), tuple(files))
 
 
 Pushed = list[list[tuple[BlobView, Part | None]]]
@@ -148,16 +148,16 @@ def _chunked(
 
 def _check_schemes(urls: Mapping[str, str], own: tuple[str, ...]) -> None:
     """Raises BadInput for a URL whose scheme nothing reads."""
-    known, likeness = own, MISTYPED
+    known, similarity = own, TYPO_SIMILARITY
     try:
         from fsspec import available_protocols
     except ImportError:  # the nodes may have it: only what looks like a mistake is refused
         is_complete = False
     else:
-        known, likeness, is_complete = (*own, *available_protocols()), LIKE, True
+        known, similarity, is_complete = (*own, *available_protocols()), HINT_SIMILARITY, True
     built_in = [prefix.removesuffix("://") for prefix in READ_BY_NODES if prefix != BLOB]
     for scheme, url in urls.items():
-        hint = did_you_mean(scheme, (*built_in, *known), likeness)
+        hint = did_you_mean(scheme, (*built_in, *known), similarity)
         if scheme not in known and (hint or is_complete):
             raise BadInput(
                 f"cannot read {url}: unknown scheme {scheme}{hint or '; `schemes` can open it'}"
@@ -173,7 +173,7 @@ def _as_list(inputs: Iterable[Input]) -> list[Input]:
         raise BadInput(f"input must be a list of names or URLs; got {inputs!r}") from None
 
 
-def _find(cluster: Cluster, entry: Input, protected: Protected) -> list[Found]:
+def _find(cluster: Cluster, entry: Input, protected: OnProtectedTag) -> list[Location]:
     """A file of this machine, or the URLs of inputs elsewhere."""
     if isinstance(entry, Path):
         return [_local_file(entry)]
@@ -212,7 +212,7 @@ def _readable_by_nodes(cluster: Cluster, url: str) -> str:
     return url if blob_of(url) or url.startswith(BLOB) else over_http(cluster, url)
 
 
-def _matching(pattern: str) -> list[Found]:
+def _matching(pattern: str) -> list[Location]:
     """The files that a URL with asterisks means, as fsspec finds them."""
     try:
         from fsspec.core import url_to_fs
@@ -226,7 +226,7 @@ def _matching(pattern: str) -> list[Found]:
     return [(str(files.unstrip_protocol(one)),) for one in found]
 
 
-def _find_tag(cluster: Cluster, text: str, protected: Protected) -> list[Found]:
+def _find_tag(cluster: Cluster, text: str, protected: OnProtectedTag) -> list[Location]:
     """The tag; one that takes a token for reading is replaced by what is in it now.
 
     So a token never enters a job, and the nodes need none.

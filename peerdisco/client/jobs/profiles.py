@@ -8,7 +8,7 @@ from typing import Any
 
 from peerdisco_common.codec import decode
 
-Figures = tuple[str, int, str, int, int, float, float]
+ProfileRow = tuple[str, int, str, int, int, float, float]
 """File, line and name of a function; its primitive calls, calls, own and cumulative seconds."""
 
 
@@ -18,7 +18,7 @@ class _Profile:
     def __init__(self, data: bytes) -> None:
         self.stats: dict[Any, Any] = {
             (file, line, name): (primitive, calls, own_s, total_s, {})
-            for file, line, name, primitive, calls, own_s, total_s in decode(data, list[Figures])
+            for file, line, name, primitive, calls, own_s, total_s in decode(data, list[ProfileRow])
         }
 
     def create_stats(self) -> None:

@@ -36,8 +36,8 @@ class Display(Protocol):
 @contextmanager
 def display(show: Show) -> Iterator[Display | None]:
     """The display that was asked for; None for none."""
-    told = os.environ.get("PEERDISCO_SHOW", os.environ.get("DISCO_EVENTS", ""))
-    wanted = told if show is None else show
+    configured = os.environ.get("PEERDISCO_SHOW", os.environ.get("DISCO_EVENTS", ""))
+    wanted = configured if show is None else show
     if not wanted:
         yield None
     elif wanted == "json":

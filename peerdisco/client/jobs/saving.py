@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
 
 GZIP_LEVEL = 6
-ENDINGS = {
+EXTENSIONS = {
     "txt": "text",
     "text": "text",
     "csv": "csv",
@@ -67,12 +67,12 @@ def save(cluster: Cluster, content: Content, target: str | Path, form: str | Non
     name = os.fspath(target)
     if name.startswith(FILE):
         name = unquote(urlsplit(name).path)
-    ending, is_packed = _ending(name)
-    form = form or ENDINGS.get(ending, "")
+    extension, is_compressed = _extension(name)
+    form = form or EXTENSIONS.get(extension, "")
     if form not in WRITERS:
-        fault = f"unknown format {form!r}" if form else "its name does not end with a known format"
+        reason = f"unknown format {form!r}" if form else "its name does not end with a known format"
         raise BadInput(
-            f"cannot save to {name}: {fault}; pass format='text', 'csv', 'jsonl' or 'parquet', or "
+            f"cannot save to {name}: {reason}; pass format='text', 'csv', 'jsonl' or 'parquet', or "
             "end the name with .txt, .csv, .jsonl or .parquet"
         )
     if form == "jsonl" and len(set(columns)) < len(columns):
@@ -81,18 +81,18 @@ def save(cluster: Cluster, content: Content, target: str | Path, form: str | Non
         if form == "parquet":
             WRITERS[form](content, str(path))
             return
-        with gzip.open(path, "wb", GZIP_LEVEL) if is_packed else path.open("wb") as file:
+        with gzip.open(path, "wb", GZIP_LEVEL) if is_compressed else path.open("wb") as file:
             text = io.TextIOWrapper(cast("Any", file), "utf-8", "surrogateescape", newline="")
             WRITERS[form](content, text)
             text.flush()
             text.detach()
 
 
-def _ending(name: str) -> tuple[str, bool]:
+def _extension(name: str) -> tuple[str, bool]:
     """How a name ends, and whether what has it is compressed."""
     parts = re.split(r"[.@]", name.rpartition("/")[2].lower())
-    is_packed = parts[-1] == "gz"
-    return parts[-2 if is_packed and len(parts) > 1 else -1], is_packed
+    is_compressed = parts[-1] == "gz"
+    return parts[-2 if is_compressed and len(parts) > 1 else -1], is_compressed
 
 
 @contextmanager
@@ -155,12 +155,12 @@ def _text(content: Content, file: TextIO) -> None:
 
 
 def _csv(content: Content, file: TextIO) -> None:
-    table = csv.writer(_PlainEnds(file))
+    table = csv.writer(_UnixLineEnds(file))
     table.writerow(content.columns)
     table.writerows(map(_as_cell, row) for row in map(content.row, content.records))
 
 
-class _PlainEnds:
+class _UnixLineEnds:
     r"""Ends the rows of a CSV writer with `\n`.
 
     A writer that is told to do so itself leaves a `\r` in a field unquoted before Python 3.13.

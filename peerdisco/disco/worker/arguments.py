@@ -53,8 +53,8 @@ def adapted(
     for reason in filter(None, map(refusal, flatten(inputs))):
         raise BadJob(reason)
     arguments = {**given, "input": inputs}
-    if any(map(_is_datum, inputs)):
-        arguments["input"] = [RAW + quote(one) if _is_datum(one) else one for one in inputs]
+    if any(map(_is_literal_url, inputs)):
+        arguments["input"] = [RAW + quote(one) if _is_literal_url(one) else one for one in inputs]
     files = dict(arguments["required_files"])
     for role in ("map", "reduce"):
         if isinstance(arguments[role], Mapping):
@@ -118,7 +118,7 @@ def _chain(name: str, streams: Any) -> tuple[Callable[..., Any], ...]:
         raise BadJob(str(error)) from None
 
 
-def _is_datum(entry: Any) -> bool:
+def _is_literal_url(entry: Any) -> bool:
     """Whether an input is a URL that is itself the only line."""
     return isinstance(entry, str) and entry.startswith("url://")
 

@@ -25,9 +25,9 @@ from peerdisco.foreign.protocol import (
     WorkerFatal,
 )
 from peerdisco.worker.foreign.input_server import file_url, serving
-from peerdisco.worker.foreign.outputs import Places
+from peerdisco.worker.foreign.outputs import OutputLocations
 from peerdisco.worker.foreign.program import ForeignWorker
-from peerdisco.worker.foreign.task import surroundings
+from peerdisco.worker.foreign.task import common_task_fields
 from peerdisco.worker.process.subprocesses import basic_environment
 
 TEXT = b"the cat and the dog\n"
@@ -66,7 +66,7 @@ CONCURRENT = Case("waits for inputs that come later", ((True, True), (True, True
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class CaseResult:
     """What became of a case: `problem` is empty for a worker that passed."""
 
     case: Case
@@ -81,7 +81,7 @@ def check(
     text: bytes,
     timeout_s: float,
     files: Mapping[str, bytes] = {},
-) -> Iterator[Verdict]:
+) -> Iterator[CaseResult]:
     """Run a worker, a command for the shell, through some cases.
 
     `task` is what TASK answers, and `files` are what the worker finds in its directory.
@@ -92,15 +92,15 @@ def check(
     before = Path.cwd()
     for case in cases:
         with tempfile.TemporaryDirectory(prefix="peerdisco-check-") as directory:
-            trial = _Trial(case, Path(directory).resolve(), {**files, "jobfile": jobfile})
+            trial = _CaseRun(case, Path(directory).resolve(), {**files, "jobfile": jobfile})
             try:
                 problem = trial.run(command, task, text, timeout_s)
             finally:
                 os.chdir(before)
-        yield Verdict(case, problem, tuple(trial.transcript))
+        yield CaseResult(case, problem, tuple(trial.transcript))
 
 
-class _Trial:
+class _CaseRun:
     """One run of a worker."""
 
     def __init__(self, case: Case, data: Path, files: Mapping[str, bytes]) -> None:
@@ -133,7 +133,7 @@ class _Trial:
             ]
             inputs = Inputs([] if self._case.later else given, complete=not self._case.later)
             master, outputs = f"127.0.0.1:{server.port}", list[ForeignOutput]()
-            facts = {**surroundings(self._data, self._home, master), **task}
+            facts = {**common_task_fields(self._data, self._home, master), **task}
             conversation = _Recorded(facts, inputs, lambda _: None, outputs.append)
             self.transcript = conversation.transcript
             os.chdir(self._home)
@@ -147,7 +147,7 @@ class _Trial:
                         worker.send(conversation.release())
                     if time.monotonic() > end:
                         return f"it has not finished after {timeout_s:.0f} seconds"
-                found = Places(self._data, self._home, HOST, master, server.address)
+                found = OutputLocations(self._data, self._home, HOST, master, server.address)
                 _check_outputs(outputs, found)
             except WorkerError as error:
                 return self._failed(str(error), "the node would try the task again")
@@ -160,11 +160,13 @@ class _Trial:
         return "" if self._case.may_finish else "it said DONE, but could not read its input"
 
     def _failed(self, reason: str, consequence: str) -> str:
-        is_said = bool(self.transcript) and self.transcript[-1].startswith(("> ERROR", "> FATAL"))
-        return "" if is_said and self._case.may_fail else f"{reason} ({consequence})"
+        is_reported = bool(self.transcript) and self.transcript[-1].startswith(
+            ("> ERROR", "> FATAL")
+        )
+        return "" if is_reported and self._case.may_fail else f"{reason} ({consequence})"
 
 
-def _check_outputs(outputs: Sequence[ForeignOutput], places: Places) -> None:
+def _check_outputs(outputs: Sequence[ForeignOutput], places: OutputLocations) -> None:
     """Raises WorkerError for a file that a node could not read; URLs are not fetched."""
     for output in outputs:
         try:
@@ -183,8 +185,8 @@ class _Recorded(Conversation):
 
     def respond(self, frame: Frame) -> bytes:
         """See Conversation."""
-        said = frame.payload.decode(errors="backslashreplace")
-        self._write("> ", f"{frame.name} {len(frame.payload)} {said}")
+        text = frame.payload.decode(errors="backslashreplace")
+        self._write("> ", f"{frame.name} {len(frame.payload)} {text}")
         reply = super().respond(frame)
         self._write("< ", reply.decode().rstrip("\n"))
         return reply

@@ -35,7 +35,7 @@ class InputServer(ThreadingHTTPServer):
 
     Args:
         directory: Has no others.
-        friends: Users that get answers, beside this process's own.
+        other_users: Users that get answers, beside this process's own.
 
     Attributes:
         port: On 127.0.0.1.
@@ -44,15 +44,15 @@ class InputServer(ThreadingHTTPServer):
 
     daemon_threads = True
 
-    def __init__(self, directory: Path, *friends: int) -> None:
+    def __init__(self, directory: Path, *other_users: int) -> None:
         from peerdisco.host.socket_owner import (  # few tasks need them
             SocketOwners,
             kernel_reports_users,
         )
 
         super().__init__(("127.0.0.1", 0), _Handler)
-        self._neighbours = SocketOwners(*friends)
-        self._is_known = kernel_reports_users(self._neighbours.from_own_user)
+        self._socket_owners = SocketOwners(*other_users)
+        self._is_known = kernel_reports_users(self._socket_owners.from_own_user)
         self.directory = directory
         self.port = self.server_address[1]
         self.prefix = f"/{secrets.token_hex(16)}/"
@@ -64,7 +64,7 @@ class InputServer(ThreadingHTTPServer):
         Where the kernel does not tell, the secret path must do.
         """
         ends = client_address, request.getsockname()
-        return not self._is_known or self._neighbours.from_own_user(*ends)
+        return not self._is_known or self._socket_owners.from_own_user(*ends)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         """Print an error, unless the worker has read enough: what is printed becomes an event."""
@@ -74,7 +74,7 @@ class InputServer(ThreadingHTTPServer):
     def server_close(self) -> None:
         """Stop listening."""
         super().server_close()
-        self._neighbours.close()
+        self._socket_owners.close()
 
     def file(self, path: str) -> Path | None:
         """The file that a request names."""
@@ -85,9 +85,9 @@ class InputServer(ThreadingHTTPServer):
 
 
 @contextmanager
-def serving(directory: Path, *friends: int) -> Iterator[InputServer]:
+def serving(directory: Path, *other_users: int) -> Iterator[InputServer]:
     """A server for as long as the block runs."""
-    with InputServer(directory, *friends) as server:
+    with InputServer(directory, *other_users) as server:
         thread = Thread(target=server.serve_forever, args=(0.05,))
         thread.start()
         try:

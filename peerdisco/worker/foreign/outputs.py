@@ -23,7 +23,7 @@ FETCH_S = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class Places:
+class OutputLocations:
     """What the locations of one worker's outputs mean.
 
     Attributes:

@@ -18,7 +18,7 @@ from contextlib import suppress
 from peerdisco.foreign.frames import BadFrame, FrameReader
 from peerdisco.foreign.protocol import Conversation, WorkerError
 from peerdisco.worker.foreign.user import WorkerUser
-from peerdisco.worker.process.subprocesses import LAST_WORDS_BYTES, READ_BYTES, started
+from peerdisco.worker.process.subprocesses import OUTPUT_TAIL_BYTES, READ_BYTES, start_shell
 
 START_S = 30.0
 """So long a worker may take to introduce itself."""
@@ -26,7 +26,7 @@ FRAME_S = 30.0
 """So long it may be silent amid a frame. Between frames there is no limit."""
 EXIT_S = 5.0
 """So long it may take to exit after it has closed its output."""
-LAST_WORDS_S = 2.0
+OUTPUT_TAIL_S = 2.0
 """So long more output is collected after what is no frame, for the message."""
 REPLY_BYTES = 1 << 20
 """Of a reply that fits into the pipe at once: some workers read only once. A thousand inputs take a
@@ -54,7 +54,9 @@ class ForeignWorker:
         own_group: bool = False,
     ) -> None:
         line, output = f"exec {command}", subprocess.STDOUT
-        self._process = started(line, environment, stderr=output, user=user, own_group=own_group)
+        self._process = start_shell(
+            line, environment, stderr=output, user=user, own_group=own_group
+        )
         self._own_group = own_group
         self._frames = FrameReader()
         assert self._process.stdin
@@ -62,7 +64,7 @@ class ForeignWorker:
         if sys.platform == "linux":
             with suppress(OSError):  # the user may have used up its share of such memory
                 fcntl.fcntl(self._process.stdin, fcntl.F_SETPIPE_SZ, REPLY_BYTES)
-        self._started = self._heard = time.monotonic()
+        self._started = self._last_output = time.monotonic()
 
     def converse(self, conversation: Conversation) -> Iterator[None]:
         """Answer the worker until it is done, pausing now and then.
@@ -101,8 +103,8 @@ class ForeignWorker:
                     time.sleep(delay_s)  # noqa: TID251 - a task process has no event loop
                 self.send(reply)
         except BadFrame as error:
-            said = self._last_words()
-            raise WorkerError(f"{error}. Last words: {said}" if said else str(error)) from None
+            text = self._output_tail()
+            raise WorkerError(f"{error}. Last words: {text}" if text else str(error)) from None
 
     def send(self, reply: bytes) -> None:
         """A reply in one write, which workers of others rely on, unless the pipe is too small."""
@@ -120,12 +122,12 @@ class ForeignWorker:
         assert self._process.stdout
         if not select.select([self._process.stdout], [], [], timeout_s)[0]:
             return None
-        self._heard = time.monotonic()
+        self._last_output = time.monotonic()
         return os.read(self._process.stdout.fileno(), READ_BYTES)
 
     def _check_silence(self, *, introduced: bool) -> None:
         now = time.monotonic()
-        if self._frames.has_partial_frame and now - self._heard > FRAME_S:
+        if self._frames.has_partial_frame and now - self._last_output > FRAME_S:
             raise WorkerError(
                 f"Worker stuck in the middle of a message: frame {self._frames.count + 1} is "
                 f"incomplete after {FRAME_S:.0f} seconds"
@@ -134,19 +136,19 @@ class ForeignWorker:
             raise WorkerError(f"Worker did not send its PID in {START_S:.0f} seconds")
 
     def _crash(self) -> str:
-        words = self._frames.rest()[-LAST_WORDS_BYTES:].decode(errors="backslashreplace").strip()
+        words = self._frames.rest()[-OUTPUT_TAIL_BYTES:].decode(errors="backslashreplace").strip()
         try:
             crash = f"Worker crashed! (exit code: {self._process.wait(EXIT_S)})"
         except subprocess.TimeoutExpired:
             crash = "Worker closed its output before it was done"
         return f"{crash} Last words: {words}" if words else crash
 
-    def _last_words(self) -> str:
+    def _output_tail(self) -> str:
         """What it wrote last, of which the invalid frame was the beginning."""
-        end = time.monotonic() + LAST_WORDS_S
-        said = self._frames.rest()
-        while (left := end - time.monotonic()) > 0 and len(said) < LAST_WORDS_BYTES:
+        end = time.monotonic() + OUTPUT_TAIL_S
+        text = self._frames.rest()
+        while (left := end - time.monotonic()) > 0 and len(text) < OUTPUT_TAIL_BYTES:
             if not (more := self._read(left)):
                 break
-            said += more
-        return said[:LAST_WORDS_BYTES].decode(errors="backslashreplace").strip()
+            text += more
+        return text[:OUTPUT_TAIL_BYTES].decode(errors="backslashreplace").strip()

@@ -37,7 +37,7 @@ from peerdisco.foreign.protocol import (
 from peerdisco.messages import Grouping
 from peerdisco.worker.entries import open_input
 from peerdisco.worker.foreign.input_server import InputServer, file_url, serving
-from peerdisco.worker.foreign.outputs import Places
+from peerdisco.worker.foreign.outputs import OutputLocations
 from peerdisco.worker.foreign.program import ForeignWorker
 from peerdisco.worker.foreign.user import chosen_user
 from peerdisco.worker.loading import BadFunctions, Functions, WorkerFailed
@@ -88,7 +88,7 @@ class ForeignTask(Task):
         self._home = self._data / self._host / digest[:2] / job
         self._outputs: list[ForeignOutput] = []
         self._server: InputServer
-        self._places: Places
+        self._locations: OutputLocations
 
     def run(self) -> Generator[None, None, list[Segment]]:
         """See Task."""
@@ -99,25 +99,25 @@ class ForeignTask(Task):
             jobfile.write(self._pack_bytes)
         inputs = self._data / "inputs"
         inputs.mkdir()
-        friends = (self._user.user,) if self._user else ()
-        with serving(inputs, *friends) as self._server:
-            self._places = Places(
+        other_users = (self._user.user,) if self._user else ()
+        with serving(inputs, *other_users) as self._server:
+            self._locations = OutputLocations(
                 self._data, self._home, self._host, self._master(), self._server.address, self._user
             )
             known, segments = Inputs(complete=False), list[Segment]()
-            yield from self._give(known)
-            conversation = Conversation(self._facts(), known, _tell, self._note)
+            yield from self._announce_inputs(known)
+            conversation = Conversation(self._facts(), known, _print_as_events, self._record_output)
             os.chdir(self._home)
             variables = environment(self._pack.environment)
             if self._user is not None:
                 withhold_privileges()
-                self._user.let_in(self._home, inputs)
+                self._user.grant_access(self._home, inputs)
             worker = ForeignWorker(command, variables, self._user)
             try:
                 for _ in worker.converse(conversation):
                     while conversation.is_waiting:
                         yield from self._wait_for_more()
-                        yield from self._give(known)
+                        yield from self._announce_inputs(known)
                         worker.send(conversation.release())
                     yield
                 for number, output in enumerate(self._outputs):
@@ -135,7 +135,7 @@ class ForeignTask(Task):
             self.entries.warnings[UNREAD] = None
         return sorted(segments, key=lambda segment: segment.label)
 
-    def _give(self, inputs: Inputs) -> Iterator[None]:
+    def _announce_inputs(self, inputs: Inputs) -> Iterator[None]:
         """Let the worker know of the inputs that have arrived."""
         for label, local in self.arrived:
             inputs.known.append(ForeignInput(label, self._replicas(local, len(inputs.known))))
@@ -150,7 +150,7 @@ class ForeignTask(Task):
         copy = self._data / "inputs" / str(id_)
         self._copy(local, copy)
         if self._user is not None:
-            self._user.take_input(copy)
+            self._user.grant_input(copy)
         copies = f"{self._server.address}{id_}", file_url(copy)
         return (local.url, *copies) if is_raw else copies
 
@@ -168,7 +168,7 @@ class ForeignTask(Task):
         grouping = next(one.grouping for one in self._pack.stages if one.name == task.stage_name)
         return {
             "taskid": task.task,
-            **surroundings(self._data, self._home, self._master()),
+            **common_task_fields(self._data, self._home, self._master()),
             "stage": task.stage_name,
             "grouping": grouping.value,
             "group": [task.label, self._host if grouping in ON_NODES else ""],
@@ -178,18 +178,18 @@ class ForeignTask(Task):
 
     def _master(self) -> str:
         """The node, if it answers the worker there, else the server of its inputs."""
-        is_answered = self._user is None and self._request.client.startswith("127.")
-        return self._request.client if is_answered else f"127.0.0.1:{self._server.port}"
+        is_reachable = self._user is None and self._request.client.startswith("127.")
+        return self._request.client if is_reachable else f"127.0.0.1:{self._server.port}"
 
-    def _note(self, output: ForeignOutput) -> None:
+    def _record_output(self, output: ForeignOutput) -> None:
         """Remember an output for when the worker is done. Raises ValueError."""
-        self._places.find(output.location)
+        self._locations.find(output.location)
         self._outputs.append(output)
 
     def _keep(self, output: ForeignOutput, path: str) -> Segment:
         """A copy of an output. Raises WorkerError."""
         try:
-            source = self._places.open(output.location)
+            source = self._locations.open(output.location)
         except (OSError, HTTPException) as error:
             raise _unreadable(output, error) from None
         except ValueError as error:
@@ -205,7 +205,7 @@ class ForeignTask(Task):
         return Segment(output.label, path, size, 0, by_url="://" in output.location, opaque=True)
 
 
-def _tell(message: str) -> None:
+def _print_as_events(message: str) -> None:
     """Print a message in lines that become events whole; the last one may be cut."""
     for line in message.split("\n"):
         rest = line
@@ -220,7 +220,7 @@ def _unreadable(output: ForeignOutput, reason: object) -> WorkerError:
     return output.invalid(f"cannot read {output.location:.200}: {reason}")
 
 
-def surroundings(data: Path, home: Path, master: str) -> dict[str, object]:
+def common_task_fields(data: Path, home: Path, master: str) -> dict[str, object]:
     """Of the reply to TASK, what is the same for all stages; `master` is `HOST:PORT`."""
     port = int(master.rpartition(":")[2])
     return {

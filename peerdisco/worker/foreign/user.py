@@ -32,7 +32,7 @@ class WorkerUser(NamedTuple):
         """The environment of processes that start workers as this user."""
         return {VARIABLE: " ".join(map(str, (self.user, self.group, *self.extra_groups)))}
 
-    def let_in(self, home: Path, inputs: Path) -> None:
+    def grant_access(self, home: Path, inputs: Path) -> None:
         """Hand over the files of a task, whose directory was closed while they were written.
 
         Otherwise another worker of this user could exchange one for a link meanwhile.
@@ -47,7 +47,7 @@ class WorkerUser(NamedTuple):
             if above.is_relative_to(spool):
                 above.chmod(ENTERED)
 
-    def take_input(self, copy: Path) -> None:
+    def grant_input(self, copy: Path) -> None:
         """Hand over the copy of an input, in a directory that this user cannot change."""
         os.chown(copy, self.user, self.group)
         copy.chmod(0o400)

@@ -18,9 +18,9 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from peerdisco.worker.process.handover import Descriptors, Request, receive, tell
+from peerdisco.worker.process.handover import Descriptors, Request, receive, report_status
 
-LOOK_S = 1.0
+REAP_INTERVAL_S = 1.0
 """Ends are looked for this often, too: an import of the user's may have taken over SIGCHLD."""
 
 _PR_SET_PDEATHSIG = 1
@@ -64,7 +64,7 @@ class Children:
     def __init__(self, control: socket.socket) -> None:
         adopt_orphans()
         self._control = control
-        self._kept = frozenset(children())  # what an import started belongs to us
+        self._inherited = frozenset(children())  # what an import started belongs to us
         self._running: dict[int, int | None] = {}
         self._woken, self._waker = os.pipe()
         for end in (self._woken, self._waker):
@@ -81,7 +81,7 @@ class Children:
         poll.register(self._control, select.POLLIN)
         poll.register(self._woken, select.POLLIN)
         while True:
-            timeout_s = LOOK_S if self._running else idle_s
+            timeout_s = REAP_INTERVAL_S if self._running else idle_s
             events = poll.poll(None if timeout_s is None else timeout_s * 1000)
             with contextlib.suppress(BlockingIOError):
                 os.read(self._woken, 4096)
@@ -95,14 +95,14 @@ class Children:
                 return
 
     def fork(self, status: int | None) -> int | None:
-        """Start a child: its number, or None in the child. `status` is where its end is told."""
+        """Start a child: its number, or None in the child. `status` is where its end is status_pipe."""
         sys.stdout.flush()
         sys.stderr.flush()
         parent = os.getpid()
         if pid := os.fork():
             self._running[pid] = status
             if status is not None:
-                tell(status, f"started {pid}")
+                report_status(status, f"started {pid}")
             return pid
         self._running[0] = status
         self._become_child(parent)
@@ -137,13 +137,13 @@ class Children:
                 if not pid:
                     break
                 has_ended = True
-                told = self._running.pop(pid, None)
-                if told is not None:
-                    tell(told, f"ended {os.waitstatus_to_exitcode(status)}")
-                    os.close(told)
+                status_pipe = self._running.pop(pid, None)
+                if status_pipe is not None:
+                    report_status(status_pipe, f"ended {os.waitstatus_to_exitcode(status)}")
+                    os.close(status_pipe)
         if has_ended:
             for pid in children():
-                if pid not in self._running and pid not in self._kept:
+                if pid not in self._running and pid not in self._inherited:
                     _kill(pid)
 
 

@@ -72,7 +72,7 @@ def receive(control: socket.socket) -> tuple[Request, Descriptors | None] | None
     return request, Descriptors(*descriptors) if descriptors else None
 
 
-def tell(status: int, line: str) -> None:
+def report_status(status: int, line: str) -> None:
     """Write a line about a process; its node may be gone."""
     try:
         os.write(status, f"{line}\n".encode())

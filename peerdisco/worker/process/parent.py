@@ -68,7 +68,7 @@ class Parent:
         self._root = root
         self._children = Children(control)
         self._templates: dict[str, _Template] = {}
-        self._begun: dict[str, None] = {}
+        self._started_jobs: dict[str, None] = {}
         """Jobs that have had a process, by their packs."""
 
     def run(self) -> None:
@@ -76,7 +76,7 @@ class Parent:
         own = os.getpid()
         signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # the kernel tells of the node's end
         try:
-            _rehearse()
+            _warm_up()
             self._serve()
         finally:
             if os.getpid() == own:  # a child that fails comes here, too
@@ -85,16 +85,16 @@ class Parent:
     def _serve(self) -> None:
         for request, descriptors in self._children.requests():
             if descriptors is None:
-                self._begun.pop(request.pack, None)
+                self._started_jobs.pop(request.pack, None)
                 self._end(request.pack)
                 continue
             if request.fresh:
                 self._start_fresh(request, descriptors)
-            elif request.pack not in self._begun and not self._loads_slowly(request):
-                self._begun[request.pack] = None
+            elif request.pack not in self._started_jobs and not self._loads_slowly(request):
+                self._started_jobs[request.pack] = None
                 self._start_first(descriptors)
             else:
-                self._pass_on(request, descriptors)
+                self._forward(request, descriptors)
                 descriptors.close()
 
     def _loads_slowly(self, request: Request) -> bool:
@@ -106,7 +106,7 @@ class Parent:
             return False
         return any(name in searched for name in SLOW_LIBRARIES)
 
-    def _pass_on(self, request: Request, descriptors: Descriptors) -> None:
+    def _forward(self, request: Request, descriptors: Descriptors) -> None:
         """To the template of the job, a new one if the last has ended."""
         for _ in range(2):
             template = self._templates.get(request.pack) or self._template(request, descriptors)
@@ -155,7 +155,7 @@ class Parent:
                 os.kill(template.process, signal.SIGKILL)
 
 
-def _rehearse() -> None:
+def _warm_up() -> None:
     """Read and write each message once: what that prepares would else be prepared in every task."""
     assignment = Assignment("", "", 0, "", 0, 0, 0, (Input(()),), 0, False)
     text = LocalInput("", InputKind.TEXT)

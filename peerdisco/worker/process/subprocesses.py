@@ -22,7 +22,7 @@ from peerdisco.worker.loading import BadFunctions
 from peerdisco.worker.process.handover import OWNER_VARIABLE
 
 READ_BYTES = 1 << 16
-LAST_WORDS_BYTES = 400
+OUTPUT_TAIL_BYTES = 400
 """So much of what a program wrote to its standard error is in the message when it fails."""
 INPUT_CHARACTERS_MAX = 4096
 """Of an input's URL, which may be the whole text: the system limits each variable."""
@@ -59,7 +59,7 @@ def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
     }
 
 
-def started(
+def start_shell(
     line: str,
     variables: Mapping[str, str],
     *,
@@ -95,12 +95,12 @@ def pipe(line: str, source: Iterator[bytes], ok_exit: Sequence[int]) -> Iterator
 
     Raises ProgramFailed.
     """
-    _let_run(line)
-    process = started(line, environment(), stderr=subprocess.PIPE)
+    _make_executable(line)
+    process = start_shell(line, environment(), stderr=subprocess.PIPE)
     assert process.stdin
     assert process.stdout
     assert process.stderr
-    said, rest = b"", memoryview(b"")
+    stderr_tail, rest = b"", memoryview(b"")
     try:
         with selectors.DefaultSelector() as pipes:
             pipes.register(process.stdin, selectors.EVENT_WRITE)
@@ -127,7 +127,7 @@ def pipe(line: str, source: Iterator[bytes], ok_exit: Sequence[int]) -> Iterator
                         yield data
                     else:
                         os.write(2, data)
-                        said = (said + data)[-LAST_WORDS_BYTES:]
+                        stderr_tail = (stderr_tail + data)[-OUTPUT_TAIL_BYTES:]
         status = process.wait()
     finally:
         process.kill()
@@ -135,25 +135,25 @@ def pipe(line: str, source: Iterator[bytes], ok_exit: Sequence[int]) -> Iterator
         for each in (process.stdin, process.stdout, process.stderr):
             each.close()
     if status not in ok_exit:
-        raise ProgramFailed(failure(line, status, said))
+        raise ProgramFailed(_failure_message(line, status, stderr_tail))
 
 
-def _let_run(line: str) -> None:
+def _make_executable(line: str) -> None:
     """Make the files executable that a command names as `./NAME`: they travel without modes."""
     for name in _HERE.findall(line):
         if os.path.isfile(name) and ".." not in Path(name).parts:
             Path(name).chmod(Path(name).stat().st_mode | stat.S_IXUSR)
 
 
-def failure(name: str, status: int, said: bytes) -> str:
+def _failure_message(name: str, status: int, stderr_tail: bytes) -> str:
     """A sentence about a program that ended like this."""
     how = f"exited with status {status}" if status >= 0 else f"was killed by {_signal(-status)}"
-    words = said.decode(errors="backslashreplace").strip()
-    if not words:
-        words = "it printed no error"
+    detail = stderr_tail.decode(errors="backslashreplace").strip()
+    if not detail:
+        detail = "it printed no error"
         if status > 0:
-            words += f"; if that is no failure, pass --ok-exit 0,{status} or ok_exit=(0, {status})"
-    return f"`{name}` {how}: {words}"
+            detail += f"; if that is no failure, pass --ok-exit 0,{status} or ok_exit=(0, {status})"
+    return f"`{name}` {how}: {detail}"
 
 
 def _signal(number: int) -> str:

@@ -33,12 +33,12 @@ from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
     Completed,
-    Found,
-    InputsBrought,
+    InputsArrived,
     InputsWanted,
     Response,
     RunTask,
-    Wanted,
+    SideResultFound,
+    SideResultWanted,
     decode_request,
     encode,
 )
@@ -71,9 +71,9 @@ def run_tasks(
 ) -> NoReturn:
     """Answer the node's frames until it has had enough; all answers bear the warnings."""
     adopt_orphans()
-    _go_first()
-    print_to(output)
-    _stir_random_states()
+    _raise_oom_score()
+    redirect_output(output)
+    _reseed_random_states()
     # Where Disco's programs look for them, which import none of these. A template of such a program
     # has others there.
     for name in ready.__all__:
@@ -84,13 +84,13 @@ def run_tasks(
     os._exit(0)
 
 
-def _go_first() -> None:
+def _raise_oom_score() -> None:
     """Where memory runs out, the system had better end a task than the node."""
     with suppress(OSError):  # not every system can be asked
         Path("/proc/self/oom_score_adj").write_text(OOM_SCORE)
 
 
-def print_to(output: int) -> None:
+def redirect_output(output: int) -> None:
     """Make a descriptor the standard output and error, with ordinary streams above them."""
     nothing = os.open(os.devnull, os.O_RDONLY)
     for source, target in ((nothing, 0), (output, 1), (output, 2)):
@@ -109,7 +109,7 @@ def _stream(descriptor: int) -> io.TextIOWrapper:
     return io.TextIOWrapper(file, "utf-8", "backslashreplace", line_buffering=True)
 
 
-def _stir_random_states() -> None:
+def _reseed_random_states() -> None:
     """A fork has its parent's random states: all tasks would draw the same numbers."""
     random.seed()
     for module, function in RANDOM_STATES.items():
@@ -153,12 +153,12 @@ class _TaskProcess:
     def run(self) -> None:
         ready.Task.ask = self._ask
         ready.Task.pipe = pipe
-        clock = _OwnTime()
+        clock = _ActiveClock()
         is_fresh = True
         while (frame := _read_frame(self._source)) is not None:
             began = clock.now()
             request = decode_request(frame)
-            self._move_in(request)
+            self._enter_directory(request)
             _limit_memory(request.assignment.memory_bytes)
             responses = self._service.run(request)
             if not is_fresh:  # a process that has done a task is known to work
@@ -166,20 +166,20 @@ class _TaskProcess:
             response = next(responses, None)
             while response is not None:
                 if isinstance(response, Completed):
-                    self._move_out()
+                    self._leave_directory()
                     is_short = clock.now() - began < SHORT_TASK_S
-                    again = response.again and is_short and not _left_something()
+                    again = response.again and is_short and not _has_threads_or_children()
                     response = msgspec.structs.replace(response, again=again)
-                self._answer(response)
+                self._send(response)
                 if not isinstance(response, InputsWanted):
                     response = next(responses, None)
                 elif (frame := _read_frame(self._source)) is None:
                     return
                 else:
-                    response = responses.send(decode(frame, InputsBrought))
+                    response = responses.send(decode(frame, InputsArrived))
             is_fresh = False
 
-    def _answer(self, response: Response) -> None:
+    def _send(self, response: Response) -> None:
         """What was printed goes first: the node has it when it has the answer."""
         for stream in (sys.stdout, sys.stderr):
             with suppress(Exception):  # the user's code may have closed or replaced it
@@ -189,15 +189,15 @@ class _TaskProcess:
 
     def _ask(self, key: str) -> bytes | None:
         """The node's answer to a question of the user's code."""
-        self._answer(Wanted(key))
-        found = decode(_read_frame(self._source) or b"", Found)
+        self._send(SideResultWanted(key))
+        found = decode(_read_frame(self._source) or b"", SideResultFound)
         if found.error:
             raise ConnectionError(found.error)
         if found.records is None:
             return None
         return dict(read_records(BytesIO(found.records))).get(key)
 
-    def _move_in(self, request: RunTask) -> None:
+    def _enter_directory(self, request: RunTask) -> None:
         """Go to a working directory for this task alone."""
         home = f"{self._root}/{request.work_directory}"
         if self._home:
@@ -213,7 +213,7 @@ class _TaskProcess:
         if request.client:
             os.environ[CLUSTER_VARIABLE] = request.client
 
-    def _move_out(self) -> None:
+    def _leave_directory(self) -> None:
         """Leave the directory, which the next task gets if nothing was left there."""
         os.chdir(self._root)
         try:
@@ -225,7 +225,7 @@ class _TaskProcess:
             self._home = ""
 
 
-class _OwnTime:
+class _ActiveClock:
     """A clock that stands still while this process waits for a processor."""
 
     def __init__(self) -> None:
@@ -242,7 +242,7 @@ class _OwnTime:
         return time.monotonic() - waited_ns / 1e9
 
 
-def _left_something() -> bool:
+def _has_threads_or_children() -> bool:
     """Whether the task's code left threads or children, which end with the process only."""
     if threading.active_count() > 1:
         return True

@@ -24,13 +24,13 @@ from peerdisco.worker.definitions import Definitions
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.process.children import Children
-from peerdisco.worker.process.handover import Descriptors, Request, receive, tell
-from peerdisco.worker.process.task import print_to, run_tasks
+from peerdisco.worker.process.handover import Descriptors, Request, receive, report_status
+from peerdisco.worker.process.task import redirect_output, run_tasks
 
 IDLE_S = 20.0
 """A template without tasks ends after this long; its job may have ended without a word."""
 
-SPARE_THREADS = frozenset({"jemalloc_bg_thd", "polars-ooc-clea"})
+HARMLESS_THREADS = frozenset({"jemalloc_bg_thd", "polars-ooc-clea"})
 """Threads that pyarrow and polars start when they are imported, and that a child can do without.
 
 jemalloc starts its own again, and that of polars removes files of processes that are gone."""
@@ -50,18 +50,18 @@ def run_template(root: Path, control: socket.socket, request: Request) -> NoRetu
         os._exit(0)
     functions = FunctionCache(LocalFiles(root), Definitions)
     # What the imports print belongs to the task that comes first.
-    print_to(os.dup(first[1].output))
+    redirect_output(os.dup(first[1].output))
     prepared = functions.prepare(request.pack, request.path)
     if prepared is not None and isinstance(prepared.loader, Definitions):
         _preload_imports(prepared.loader.functions)
-    if reason := why_not_forked():
-        tell(first[1].status, f"fresh {reason}")
+    if reason := reason_not_to_fork():
+        report_status(first[1].status, f"fresh {reason}")
         os._exit(0)
     gc.collect()
     gc.freeze()  # a collection in a child would copy every page that it looks at
     tasks = Children(control)
     _start(root, tasks, functions, first[1])
-    print_to(os.open(os.devnull, os.O_WRONLY))
+    redirect_output(os.open(os.devnull, os.O_WRONLY))
     for _, descriptors in tasks.requests(IDLE_S):
         if descriptors is not None:
             _start(root, tasks, functions, descriptors)
@@ -103,7 +103,7 @@ def _preload_imports(functions: Iterable[FunctionType]) -> None:
             continue
 
 
-def why_not_forked() -> str:
+def reason_not_to_fork() -> str:
     """What keeps this process from being forked, for people; empty when nothing does."""
     if len(list(_threads())) > 1:
         return "a module that the job imports has started threads"
@@ -122,5 +122,5 @@ def _threads() -> Iterator[str]:
     for thread in Path("/proc/self/task").iterdir():
         with suppress(OSError):  # it has just ended
             name = (thread / "comm").read_text().strip()
-            if name not in SPARE_THREADS:
+            if name not in HARMLESS_THREADS:
                 yield name

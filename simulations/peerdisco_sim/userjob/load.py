@@ -1,7 +1,7 @@
 """A job and its input, taken apart so that any cluster, or none, can run it.
 
 The job is what `peerdisco job submit FILE` would accept: functions `map` and `reduce` with their
-settings, or a `Job` subclass. Its input is read once, here, and cut into pieces as a client does;
+arguments, or a `Job` subclass. Its input is read once, here, and cut into pieces as a client does;
 the simulated world has no files of this machine.
 """
 
@@ -74,30 +74,30 @@ def load_program(
     Raises:
         BadJob, BadInput: With the reason.
     """
-    settings = _settings(source)
-    given = settings.get("input") if inputs is None else inputs
+    arguments = _arguments(source)
+    given = arguments.get("input") if inputs is None else inputs
     listed = [given] if isinstance(given, str | Path) else list(given or ())
     if not listed:
         raise BadInput(
             "the job has no input: give it an attribute `input`, or name files with `--input`"
         )
-    plan = planned(settings)
+    plan = planned(arguments)
     pieces = _pieces(listed, nodes, splits=plan.splits and not plan.rows)
-    return Program(settings["name"], plan, tuple(pieces))
+    return Program(arguments["name"], plan, tuple(pieces))
 
 
-def _settings(source: Source) -> dict[str, Any]:
+def _arguments(source: Source) -> dict[str, Any]:
     """The name of a job, and the arguments with which `Job.run` would run it."""
     if isinstance(source, Mapping):
-        settings = {} if "pipeline" in source else {"partitions": 1}
-        return {"name": "job", **settings, **source}
+        arguments = {} if "pipeline" in source else {"partitions": 1}
+        return {"name": "job", **arguments, **source}
     job: Any
-    told: dict[str, Any] = {}
+    given: dict[str, Any] = {}
     if isinstance(source, str | Path):
-        job, told = load(str(source), None, Cluster(Session(Target((LOCAL,)))))  # never asked
+        job, given = load(str(source), None, Cluster(Session(Target((LOCAL,)))))  # never asked
     else:
         job = source() if isinstance(source, type) else source
-    return {**collect_arguments(job, told), "name": job.name}
+    return {**collect_arguments(job, given), "name": job.name}
 
 
 def _pieces(inputs: Sequence[Input], nodes: int, *, splits: bool) -> list[Piece]:

@@ -128,8 +128,8 @@ def try_job(
         processes: How many clusters at a time; one per processor when left out.
         show: Called with each result.
     """
-    truth = run_alone(program)
-    make = functools.partial(UserJob, program, truth)
+    expected = run_alone(program)
+    make = functools.partial(UserJob, program, expected)
     runs = [_run(_quiet(nodes), "no faults", replay(QUIET_SEED), make)]
     runs += [
         _run(_stormy(seed, nodes, duration_s), f"seed {seed}", replay(seed), make) for seed in seeds
@@ -139,7 +139,7 @@ def try_job(
         results[result.label] = result
         show(result)
     ordered = [results[run.label] for run in runs]
-    return Trial(truth.total(), ordered[0], ordered[1:])
+    return Trial(expected.total(), ordered[0], ordered[1:])
 
 
 def _run(schedule: Schedule, label: str, replay: str, make: Callable[..., UserJob]) -> Run:

@@ -34,7 +34,7 @@ NAME = "user_job"
 INPUTS = "sim:inputs"
 POLL_S = 5.0
 PAUSE_S = 0.2
-PATIENCE_S = 600.0
+RETRY_FOR_S = 600.0
 DIFFERENCES_MAX = 3
 DETAIL_CHARACTERS_MAX = 300
 
@@ -44,7 +44,7 @@ class UserJob:
 
     Args:
         program: The job.
-        truth: What it must produce.
+        expected: What it must produce.
         params: From the schedule: `rounds`, how many at most; 0 for as many as there is time for.
 
     Attributes:
@@ -55,13 +55,13 @@ class UserJob:
 
     name = NAME
 
-    def __init__(self, program: Program, truth: Records, params: Mapping[str, Any]) -> None:
+    def __init__(self, program: Program, expected: Records, params: Mapping[str, Any]) -> None:
         self.operations = 0
         self.done = False
         names = ("jobs", "job_s", "job_s_max", "tasks", "attempts", "finished", "resubmitted")
         self.facts: dict[str, float] = dict.fromkeys(names, 0.0)
         self._program = program
-        self._truth = truth
+        self._expected = expected
         self._rounds = int(params.get("rounds", 0))
 
     async def run(self, arena: Arena) -> None:
@@ -87,8 +87,8 @@ class UserJob:
             if self._program.plan.values.get("temporary"):
                 await client.purge(view.name)
             self._note(view, loop.time() - began)
-            if records != self._truth:
-                arena.fail("wrong result", f"{view.name}: {difference(records, self._truth)}")
+            if records != self._expected:
+                arena.fail("wrong result", f"{view.name}: {difference(records, self._expected)}")
         self.done = True
 
     def verify(self) -> None:
@@ -131,7 +131,7 @@ class _JobClient:
             "/api/v1/blobs",
             BlobView,
             body=piece.data,
-            retry_for_s=PATIENCE_S,
+            retry_for_s=RETRY_FOR_S,
             repeatable=True,
         )
         return blob.url
@@ -143,7 +143,7 @@ class _JobClient:
             f"/api/v1/tags/{INPUTS}",
             TagView,
             value=Append(urls=tuple((url,) for url in blobs), session=NAME, sequence=1),
-            retry_for_s=PATIENCE_S,
+            retry_for_s=RETRY_FOR_S,
             repeatable=True,
         )
 
@@ -170,7 +170,7 @@ class _JobClient:
                 "/api/v1/jobs",
                 Submitted,
                 body=pack,
-                retry_for_s=PATIENCE_S,
+                retry_for_s=RETRY_FOR_S,
                 repeatable=True,
             )
         except Refused as error:
@@ -220,7 +220,7 @@ class _JobClient:
         path = f"/api/v1/jobs/{quote(job, safe='')}"
         while True:
             try:
-                await self._client.request("DELETE", path, retry_for_s=PATIENCE_S)
+                await self._client.request("DELETE", path, retry_for_s=RETRY_FOR_S)
             except ClientError:
                 await asyncio.sleep(PAUSE_S)
             else:
@@ -256,9 +256,9 @@ class _JobClient:
             await asyncio.sleep(PAUSE_S)
 
 
-def difference(found: Records, truth: Records) -> str:
+def difference(found: Records, expected: Records) -> str:
     """The missing and the extra records, in words."""
-    missing, extra = truth - found, found - truth
+    missing, extra = expected - found, found - expected
     parts = [
         f"{many.total()} {word}, such as {list(many)[:DIFFERENCES_MAX]!r}"
         for word, many in (("records are missing", missing), ("should not be there", extra))

@@ -11,7 +11,7 @@ from queue import SimpleQueue
 import pytest
 
 from peerdisco import BadJob, Job, JobError, NoCluster, NotFound, Stage, TimedOut, as_completed
-from peerdisco.client.jobs.future import original
+from peerdisco.client.jobs.future import original_exception
 from peerdisco.worker.failure import as_data
 from peerdisco_webui.rest.jobs import ErrorView
 
@@ -139,7 +139,7 @@ def test_an_exception_comes_back_as_it_was(cluster, tmp_path):
 
 
 def there_and_back(error):
-    return original(
+    return original_exception(
         JobError("job", "", ErrorView(kind="user", message="", exception=as_data(error)))
     )
 
@@ -186,7 +186,7 @@ def test_no_code_runs_for_an_exception(monkeypatch):
     assert there_and_back(SystemExit(3)) is None
     monkeypatch.setitem(__import__("sys").modules, "traps__x", type("m", (), {"Exception": Trap}))
     view = ErrorView(kind="user", message="", exception=data)
-    assert type(original(JobError("job", "", view))) is Trap
+    assert type(original_exception(JobError("job", "", view))) is Trap
 
 
 def test_a_task_whose_input_is_not_known_does_not_run_again_here(cluster):

@@ -307,7 +307,7 @@ def test_waiting_times_out_although_nodes_are_slow(cluster, monkeypatch):
         raise TimeoutError
 
     monkeypatch.setattr(JobsApi, "wait", looks)
-    monkeypatch.setattr(subject, "PATIENCE_FIRST_S", 0.1)
+    monkeypatch.setattr(subject, "FIRST_TIMEOUT_MIN_S", 0.1)
     with pytest.raises(Unavailable, match="no response within"):
         job.wait(timeout=0.2)
 

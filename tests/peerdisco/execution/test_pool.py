@@ -11,7 +11,7 @@ from peerdisco.execution.pool import STARTS_MAX, NoSlot, Pool, WorkerLost
 from peerdisco.messages import Assignment, Finished
 from peerdisco.worker.messages import (
     InputKind,
-    InputsBrought,
+    InputsArrived,
     InputsWanted,
     LocalInput,
     RunTask,
@@ -176,7 +176,7 @@ async def test_a_process_that_dies_while_it_waits_for_an_answer_is_lost(world, n
         if not isinstance(response, InputsWanted):
             return None
         node.processes.started[0].kill()
-        return encode(InputsBrought((), (), is_last=True))
+        return encode(InputsArrived((), (), is_last=True))
 
     with pytest.raises(WorkerLost, match="killed by SIGKILL"):
         await Pool(node.processes, ExecutionConfig()).execute(missing, io.BytesIO(), kill)

@@ -22,7 +22,7 @@ from peerdisco.worker.foreign import task as foreign_task
 from peerdisco.worker.foreign.task import ForeignTask
 from peerdisco.worker.loading import BadFunctions
 from peerdisco.worker.local_files import LocalFiles
-from peerdisco.worker.messages import InputKind, InputsBrought, LocalInput
+from peerdisco.worker.messages import InputKind, InputsArrived, LocalInput
 from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.service import Service
 from tests.peerdisco.foreign.packs import PIPELINE, disco_pack, home
@@ -163,9 +163,9 @@ say("DONE")
 """
     )
     later = [
-        InputsBrought((), (), is_last=False),
-        InputsBrought((bench.text("two", "2"),), (7,), is_last=False),
-        InputsBrought((), (), is_last=True),
+        InputsArrived((), (), is_last=False),
+        InputsArrived((bench.text("two", "2"),), (7,), is_last=False),
+        InputsArrived((), (), is_last=True),
     ]
     written = workers.written(script, bench.text("one"), labels=(5,), later=later)
     assert [(5, b"one"), (7, b"two")] == written
@@ -359,7 +359,7 @@ def test_a_worker_has_any_name_or_arguments(workers, monkeypatch, worker, said):
 @pytest.mark.parametrize("is_last", [False, True])
 def test_a_worker_that_does_not_wait_for_its_last_inputs_gets_a_warning(bench, workers, is_last):
     """The results lacked records, and nothing said so."""
-    later = [InputsBrought((bench.text("one"),), (0,), is_last=is_last)]
+    later = [InputsArrived((bench.text("one"),), (0,), is_last=is_last)]
     outcome = workers.run(
         SPEAKER + 'ask("WORKER", hello)\nask("INPUT")\nsay("DONE")\n', later=later
     )

@@ -9,7 +9,7 @@ import pytest
 
 from peerdisco.functions import this_inputs
 from peerdisco.messages import Input
-from peerdisco.worker.messages import InputsBrought
+from peerdisco.worker.messages import InputsArrived
 
 TEXT = "the cat and the dog\nand the bird\n"
 
@@ -67,9 +67,9 @@ def test_state_goes_from_init_through_all_inputs_to_done(bench):
 def later_inputs(bench):
     """Texts that arrive one by one, after a moment in which nothing did."""
     return [
-        InputsBrought((), (), is_last=False),
-        InputsBrought((bench.text("b\n", "two"),), (4,), is_last=False),
-        InputsBrought(
+        InputsArrived((), (), is_last=False),
+        InputsArrived((bench.text("b\n", "two"),), (4,), is_last=False),
+        InputsArrived(
             (bench.text("c\n", "three"), bench.text("d\n", "four")), (2, 4), is_last=True
         ),
     ]
