@@ -35,39 +35,39 @@ from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.urls import split_token
 
 MAGIC = b"\x89PDJOB\n\x01"
-"""Not text in any encoding; ends with the lowest wire version whose nodes understand the pack."""
+"""Not text in any encoding. Its last byte is the lowest wire version that can run the pack."""
 
 PACK_BYTES_MAX = 256 << 20
 
 HEADER_BYTES_MAX = 64 << 20
-"""A header lists all inputs of a job; a longer one is not believed."""
+"""A header lists all inputs of a job; a longer one is rejected."""
 
 NAME = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")
-"""What a job may be called: what has ended is archived under a tag of that name."""
+"""Valid job names. A job that has ended is archived under a tag with its name."""
 
 OWNER_CHARACTERS_MAX = 255
-"""Of a job's owner, as of a tag's."""
+"""The same limit as for the owner of a tag."""
 
 ITEMS_MAX = 20 * INPUTS_MAX
-"""Reads that a header may take, of which a text needs up to three and a list one."""
+"""Maximum number of reads in decoding a header; a text needs up to three, and a list one."""
 
 PLAIN_HEADER_BYTES = 1 << 20
-"""A shorter header cannot hold so many."""
+"""A shorter header cannot exceed `ITEMS_MAX`, and is quick to decode."""
 
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 """The `major.minor` of this interpreter."""
 
 STAGES = "stages"
-"""Under this name the functions of a pipeline travel, by the names of its stages."""
+"""The pickled key of a pipeline's functions, which are mapped by the names of its stages."""
 
 READY_MADE_MODULE = "peerdisco.functions"
-"""Nodes of the first release do not have these."""
+"""Nodes of the first release do not have this module."""
 
 HINTED = "hinted"
-"""Under this name classes travel that only type hints mention."""
+"""The pickled key of classes that only type hints mention, and of modules that are sent whole."""
 
 THREAD_CLASS = ("threading", "Thread")
-"""Made of locks, which travel; it does not."""
+"""A thread must be refused explicitly: it consists of locks, which can be pickled here."""
 
 IDENTIFIER = re.compile(r"[^\W\d]\w*")
 
@@ -77,7 +77,7 @@ _Cached = type(lru_cache(len))
 _LOCKS: dict[type, Callable[[], object]] = {
     type(make()): make for make in (_thread.allocate_lock, _thread.RLock)
 }
-"""Locks guard what one process does, so each that gets one makes its own."""
+"""The constructor of each type of lock. A lock is per process, so it is unpickled as a new one."""
 _Reduce = Callable[[CodeType], tuple[Any, tuple[Any, ...]]]
 
 
@@ -94,10 +94,9 @@ class Unpicklable(TypeError):
 
 
 class Header(Message, frozen=True, array_like=True):
-    """What may be known of a pack without unpickling.
+    """The part of a pack that can be read without unpickling.
 
     Attributes:
-        spec: The job.
         cloudpickle: The version that pickled the functions.
     """
 
@@ -109,10 +108,10 @@ class Payload(Message, frozen=True, array_like=True):
     """The pickles of a pack.
 
     Attributes:
-        functions: A pickled mapping from names to functions and settings.
-        params: The pickled parameters, apart, since every task gets its own copy.
+        functions: A pickled mapping from names to functions and options.
+        params: The parameters, pickled separately because every task gets its own copy.
         modules: The program's own modules, of which the pickles may hold parts.
-        disco_pack: One of Disco's job packs, whose worker does without functions.
+        disco_pack: A Disco job pack, whose worker runs the tasks instead of functions.
     """
 
     functions: bytes
@@ -130,7 +129,7 @@ class Pack(NamedTuple):
 
 
 def classic_stages(*, maps: bool, reduces: bool, partitions: int) -> tuple[Stage, ...]:
-    """The stages of a job of a map and a reduce, or of one of them."""
+    """The stages of a job with a map, a reduce, or both."""
     stages = [Stage("map", Grouping.SPLIT)] if maps else []
     if reduces:
         many = maps and partitions > 1
@@ -159,9 +158,9 @@ def new_spec(
 def build(spec: JobSpec, functions: Mapping[str, Any]) -> bytes:
     """Pack a job.
 
-    `functions` maps Disco's names (`map`, `reduce`, `combiner`, `partition`, `map_reader`,
-    `map_init`, `reduce_init`, `sort`, ...) to functions and settings, and `params` to anything.
-    Modules of the user's own travel with them. Raises Unpicklable, and BadPack as `check_new`.
+    `functions` maps the names of the options that go to workers, `params` among them, to their
+    values. The user's own modules are pickled by value. Raises Unpicklable, and BadPack as
+    `check_new` does.
     """
     import cloudpickle
 
@@ -182,7 +181,7 @@ def build(spec: JobSpec, functions: Mapping[str, Any]) -> bytes:
 def _is_named(module: str, pickles: tuple[bytes, ...]) -> bool:
     """Whether a module is named in pickles, other than as a part of a longer word."""
     name = module.encode()
-    # A text begins after its length, which may look like a letter.
+    # A pickled string follows its length, whose last byte may look like a letter.
     whole = re.compile(rb"(?:\x8c.|X.{4}|[^\w.])" + re.escape(name) + rb"(?!\w)", re.DOTALL)
     return any(name in pickled and whole.search(pickled) for pickled in pickles)
 
@@ -227,7 +226,7 @@ def header_end(data: bytes) -> int:
 
 
 def check_new(spec: JobSpec) -> None:
-    """Raises BadPack for what no new job may have; every submission passes here.
+    """Raises BadPack for a spec that a new job must not have; every submission is checked here.
 
     Jobs that earlier releases have accepted are not checked, so that they can still be read.
     """
@@ -246,7 +245,7 @@ def check_new(spec: JobSpec) -> None:
 
 
 def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:
-    """Raises BadPack for a tag's token among inputs: a pack is kept and shown as it came."""
+    """Raises BadPack if an input has a tag's token, since every user can read a job's pack."""
     for urls in inputs:
         for url in urls:
             tag, token = split_token(url)
@@ -258,13 +257,13 @@ def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:
 
 
 def repacked(data: bytes, pack: Pack, spec: JobSpec) -> bytes:
-    """The functions and parameters of a pack for another job."""
+    """A pack with the same functions and parameters, and another spec."""
     header = encode(Header(spec, pack.cloudpickle))
     return _HEAD.pack(data[: len(MAGIC)], len(header)) + header + data[pack.payload_offset :]
 
 
 async def read_spec(pack: bytes) -> JobSpec:
-    """What a new job is, from its pack. Raises BadPack for what is none."""
+    """The checked spec of a new job. Raises BadPack."""
 
     def read() -> JobSpec:
         spec = parse(pack).spec
@@ -297,9 +296,9 @@ def _header(data: bytes) -> Header:
 
 
 class _CountingReader:
-    """A header that ends early when it holds too much: a few bytes can stand for a gigabyte.
+    """Reads a header, and ends early after `ITEMS_MAX` reads: a few bytes can decode to a gigabyte.
 
-    It is read by code of Python's, so that other threads have their turns meanwhile.
+    Since it is Python code, other threads can run between its reads.
     """
 
     def __init__(self, data: bytes) -> None:
@@ -308,22 +307,20 @@ class _CountingReader:
         self.left = ITEMS_MAX
 
     def read(self, size: int) -> bytes:
-        """The next bytes."""
         self.left -= 1
         start, self._at = self._at, self._at + size
         return self._data[start : self._at] if self.left >= 0 else b""
 
     def readable(self) -> bool:
-        """It is."""
         return True
 
     def seekable(self) -> bool:
-        """No: then nothing is read ahead, and each item counts."""
+        """False, so that the decoder does not read ahead and every item is counted."""
         return False
 
 
 def payload(data: bytes, pack: Pack) -> Payload:
-    """The pickles of a parsed pack, still pickled. Raises BadPack when they are cut short."""
+    """The payload of a parsed pack, still pickled. Raises BadPack if it is truncated."""
     try:
         return decode(data[pack.payload_offset :], Payload)
     except BadMessage as error:
@@ -348,7 +345,7 @@ def _pickle_all(functions: Mapping[str, object]) -> bytes:
     except Exception:
         for name, function in _named_functions(functions):
             _pickle(name, function)
-        raise  # Each pickles by itself, and not together: as odd as it is rare.
+        raise  # Each can be pickled alone, but not all together. This is rare.
     hinted: list[object] = []
     required: Any = functions.get("required_modules", ())
     while missing := [
@@ -358,15 +355,15 @@ def _pickle_all(functions: Mapping[str, object]) -> bytes:
     ]:
         hinted += missing
         try:
-            # Modules come first, for `surroundings` need them when they are unpickled.
+            # Modules come first, because unpickling `surroundings` needs them.
             code = _dumps({HINTED: hinted, **functions}, seen)
         except Exception:
-            break  # what only a hint names may stay behind
+            break  # the job may run without these extras
     return code
 
 
 class _WholeModule:
-    """A module of the program with all in it that can travel."""
+    """Pickles a module of the program with all its variables that can be pickled."""
 
     def __init__(self, module: ModuleType) -> None:
         self._module = module
@@ -396,7 +393,7 @@ def _is_picklable(value: object) -> bool:
 
 
 def _named_functions(functions: Mapping[str, object], prefix: str = "") -> Iterator[Any]:
-    """The functions of a job, also those of a pipeline's stages, with their names for people."""
+    """The functions of a job, also those of a pipeline's stages, with their display names."""
     for name, value in functions.items():
         if isinstance(value, Mapping):
             yield from _named_functions(value, "" if name == STAGES else f"{prefix}{name}.")
@@ -405,7 +402,7 @@ def _named_functions(functions: Mapping[str, object], prefix: str = "") -> Itera
 
 
 def _hinted(definitions: Iterable[object]) -> Iterator[object]:
-    """Classes of the program that type hints name in a string: no code refers to them."""
+    """The program's classes that are named in string type hints, where no code uses them."""
     import cloudpickle
 
     own = {"__main__", *cloudpickle.list_registry_pickle_by_value()} & sys.modules.keys()
@@ -415,7 +412,7 @@ def _hinted(definitions: Iterable[object]) -> Iterator[object]:
             continue
         try:
             hints = [hint for hint in one.__annotations__.values() if isinstance(hint, str)]
-        except Exception:  # noqa: S112 - they are code since Python 3.14, of which any may fail
+        except Exception:  # noqa: S112 - since Python 3.14 they are evaluated, which may fail
             continue
         known = vars(sys.modules[module])
         for name in dict.fromkeys(IDENTIFIER.findall(" ".join(hints))):
@@ -460,7 +457,7 @@ def _dumps(value: object, seen: list[object] | None = None) -> bytes:
 
 
 def _is_thread(value: object) -> bool:
-    """Whether it is one, without loading what makes threads."""
+    """Whether a value is a thread, without importing `threading`."""
     return any((kind.__module__, kind.__name__) == THREAD_CLASS for kind in type(value).__mro__)
 
 
@@ -469,18 +466,18 @@ def _new_lock(make: Callable[[], object], _: object) -> tuple[Any, tuple[()]]:
 
 
 def _with_file_name(reduce: _Reduce, code: CodeType) -> tuple[Any, tuple[Any, ...]]:
-    """A code object as cloudpickle reduces it, but with its file: tracebacks shall show it."""
+    """Reduce a code object as cloudpickle does, but keep its file name for tracebacks."""
     rebuild, arguments = reduce(code)
     named = [code.co_filename if _is_placeholder_file_name(part) else part for part in arguments]
     return rebuild, tuple(named)
 
 
 def _with_cache(by_value: tuple[str, ...], function: Any) -> str | tuple[Any, tuple[Any, ...]]:
-    """A function with a cache, which cloudpickle would only name, though nodes may lack it."""
+    """Reduce an `lru_cache` function; cloudpickle would send a name that nodes may lack."""
     module, name = function.__module__, getattr(function, "__qualname__", "")
     is_own = f"{module}.".startswith(tuple(f"{own}." for own in by_value))
     try:
-        # What puts a cache before a library's function bears the name of that function.
+        # A cache around a library's function has that function's name, but is another object.
         is_named = not is_own and attrgetter(name)(sys.modules.get(module)) is function
     except AttributeError:
         is_named = False
@@ -507,7 +504,7 @@ def _explain(name: str, value: object, error: Exception) -> str:
 
 
 def _culprit(function: object) -> str:
-    """The closure or global variable that does not pickle, in the words of the program."""
+    """Describes the closure or global variable of a function that cannot be pickled."""
     code = getattr(function, "__code__", None)
     if code is None:
         return ""

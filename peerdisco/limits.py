@@ -1,8 +1,8 @@
 """Limits of a job's shape, which `docs/scale.md` lists. Pure.
 
 Stages and outputs are written to the job's log, where an entry has a limited size, and a label
-names a file. The limits are far above real use; they turn a job that would hang or take a node's
-memory into a message.
+names a file. The limits are far above real use. A job that would hang or exhaust a node's memory
+gets an error message instead.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ from collections.abc import Sequence
 STAGES_MAX = 10_000
 STAGE_NAME_CHARACTERS_MAX = 255
 PARTITIONS_MAX = (1 << 63) - 1
-"""Only those that get records cost anything, and these are outputs."""
+"""Only partitions that get records cost anything, and `OUTPUTS_MAX` limits those."""
 LABEL_DIGITS_MAX = 40
 """Enough for a hash of 128 bits."""
 OUTPUTS_MAX = 100_000
-"""Of one task: a file for each label, or each file that a worker in another language names."""
+"""Per task: a file for each label, or each file that a worker in another language names."""
 ZIP_ENTRIES_MAX = 100_000
-"""Of the zip in one of Disco's job packs, which every task unpacks."""
+"""In the zip of a Disco job pack, which every task unpacks."""
 SPEC_BYTES_MAX = 31 << 20
-"""Of all that a job's pack says of it, apart from its functions: that is one entry of its log."""
+"""The size of a job's spec, which is one entry of its log."""
 
 _LABEL_END = 10**LABEL_DIGITS_MAX
 

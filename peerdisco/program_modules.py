@@ -1,6 +1,6 @@
 """The modules of a user's program: which they are, and which of them a job's functions need.
 
-Nodes have what is installed on them. All other modules travel with the functions.
+Installed modules must be installed on the nodes, too. All others are sent with the functions.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ MODULES_REMEMBERED_MAX = 10_000
 
 @contextmanager
 def own_modules_by_value() -> Iterator[None]:
-    """While it lasts, cloudpickle sends the user's own modules along, as nodes lack them."""
+    """Within this context cloudpickle pickles the user's own modules by value."""
     import cloudpickle
 
     before = cloudpickle.list_registry_pickle_by_value()
@@ -50,7 +50,7 @@ def imported_modules(
 ) -> Iterator[ModuleType]:
     """The program's modules that these functions import when they run, and those that are required.
 
-    cloudpickle sends them along, too, while `own_modules_by_value` lasts.
+    They are registered to be pickled by value, until `own_modules_by_value` exits.
     """
     import cloudpickle
 
@@ -130,7 +130,7 @@ def _is_own(name: str, module: ModuleType, libraries: tuple[str, ...]) -> bool:
 @functools.lru_cache(MODULES_REMEMBERED_MAX)  # a program may submit many jobs
 def _is_installed(path: str, libraries: tuple[str, ...]) -> bool:
     if path.startswith(libraries):
-        return True  # nearly all modules end here, without a look at the disk
+        return True  # nearly all modules end here, without a disk access
     place = os.path.realpath(path)
     named = {"site-packages", "dist-packages"} & set(place.split(os.sep))
     return bool(named) or place.startswith(libraries)
@@ -138,7 +138,7 @@ def _is_installed(path: str, libraries: tuple[str, ...]) -> bool:
 
 @functools.cache
 def _library_directories() -> tuple[str, ...]:
-    """Where Python keeps its own and installed modules, as it says and as the disk says."""
+    """The directories of standard and installed modules, also with links resolved."""
     paths = [sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")]
     everywhere = dict.fromkeys([*paths, *map(os.path.realpath, paths)])
     return tuple(path.rstrip(os.sep) + os.sep for path in everywhere)

@@ -1,4 +1,4 @@
-"""Jobs from clients that cannot make a job pack of functions: this node makes it for them."""
+"""Builds job packs for clients that cannot: jobs of shell commands, and Disco job packs."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ from peerdisco_webui.rest.file_names import readable
 
 FILES_MAX = 10_000
 URLS_MAX = 5 * INPUTS_MAX
-"""Of all replicas of a job's inputs."""
+"""Counts all replicas of all inputs of a job."""
 WIRE = 2
-"""Nodes of the first release know no commands."""
+"""Nodes of the first release can run neither commands nor Disco job packs."""
 
 
 class CommandJob(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -40,9 +40,9 @@ class CommandJob(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
         input: Tags, URLs, or lists of the URLs of replicas.
         name: Prefix of the job's name.
         ok_exit: Exit codes that mean success.
-        partitions: How many reduce tasks there are at most.
-        files: Contents in base64 by the names that the commands find in their directory.
-        owner: For people.
+        partitions: Maximum number of reduce tasks.
+        files: Contents in base64, by their paths in the working directory of the commands.
+        owner: A display name. Default: the caller.
         save_results: Whether the results get the tag `disco:results:<job>`.
     """
 
@@ -58,7 +58,7 @@ class CommandJob(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class _Files(msgspec.Struct, frozen=True):
-    """The `files` of a job, still as JSON: decoding a million would hold up the node."""
+    """The `files` of a job, not yet decoded: decoding a million would block the node."""
 
     files: msgspec.Raw = msgspec.Raw()
 
@@ -80,9 +80,9 @@ class Submissions:
         self._entropy = entropy
 
     async def pack(self, body: bytes, caller: Caller) -> bytes:
-        """The job pack for the body of a submission, which may be one.
+        """The job pack for the body of a submission; a body that is not JSON is the pack itself.
 
-        Raises BadRequest, TooLarge, and the errors of tags that come with a token.
+        Raises BadRequest, TooLarge, and the errors of reading a tag with a token.
         """
         if not body.lstrip().startswith(b"{"):
             return body
@@ -91,7 +91,7 @@ class Submissions:
     def disco_job(
         self, pack: DiscoPack, inputs: Sequence[PackInput], options: RunOptions
     ) -> JobSpec:
-        """A new job for one of Disco's job packs. Raises BadRequest."""
+        """The spec of a new job for a Disco job pack. Raises BadRequest."""
         if not pack.stages:
             raise BadRequest("Invalid job pipeline: it has no stages")
         _check_count(len(inputs), sum(len(one.urls) for one in inputs))
@@ -166,7 +166,7 @@ class Submissions:
         return inputs, list(protected)
 
     async def _protected_entries(self, url: str, token: str) -> Iterator[Input] | None:
-        """What a tag and those in it list; None if it needs no token."""
+        """The entries of a tag and of its nested tags; None if it needs no token."""
         get_tag = partial(self._files.tags.get, caller=TagCaller(token))
         with translated(f"the input {url}"):
             if not (await get_tag(tag_name(url), brief=True)).read_protected:
@@ -187,7 +187,7 @@ class Submissions:
 
 
 def _check_count(inputs: int, urls: int) -> None:
-    """Raises BadRequest before work is done for each input, which would hold up the node."""
+    """Raises BadRequest for too many inputs, before the work for each would block the node."""
     if inputs > INPUTS_MAX or urls > URLS_MAX:
         raise BadRequest(
             f"too many inputs: a job can have at most {INPUTS_MAX}, with {URLS_MAX} URLs in all; "
@@ -196,7 +196,7 @@ def _check_count(inputs: int, urls: int) -> None:
 
 
 def _check_names(files: Iterable[str]) -> None:
-    """Raises BadRequest for a name that is not one of a file below a task's directory."""
+    """Raises BadRequest for a name that is not a path below a task's directory."""
     for name in files:
         parts = name.split("/")
         if "" in parts or ".." in parts or parts[-1] == "." or "\0" in name:

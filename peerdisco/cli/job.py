@@ -56,7 +56,7 @@ def _job_flags(command: Callable[..., None]) -> Callable[..., None]:
 @click.argument("inputs", nargs=-1, metavar="[INPUT]...")
 @click.option("-n", "--name", help="Prefix of the job's name.")
 @_job_flags
-@click.option("-S", "scheduler", type=(str, str), multiple=True, hidden=True)  # as Disco's
+@click.option("-S", "scheduler", type=(str, str), multiple=True, hidden=True)  # as in Disco
 @click.option(
     "-P",
     "settings",
@@ -80,11 +80,11 @@ def submit(
     """Run the job in a program.
 
     PROGRAM is FILE.py, FILE.py:CLASS or MODULE.CLASS. In a file without a Job class, the job is
-    made of the functions map and reduce, or of the pipeline. A job pack of Disco's runs, too, also
-    from standard input.
+    made of the functions map and reduce, or of the pipeline. PROGRAM may also be a Disco job pack,
+    from a file or from standard input.
 
-    INPUT is a file on this machine, a tag or a URL. Default: the `input` of the job, else what
-    standard input lists, one on each line, with URLs of replicas side by side; so does `-`.
+    INPUT is a file on this machine, a tag or a URL. Default: the `input` of the job. Without
+    that, or with `-`, standard input lists one input per line, with spaces between replicas.
     `peerdisco job results NAME --records` prints the results.
     """
     from peerdisco.cli.program import load, load_pack
@@ -97,7 +97,7 @@ def submit(
         output.value({"name": packed}, packed)
         return
     new, arguments = load(program, name, cluster)
-    if limit := dict(options.pop("scheduler")).get("max_cores"):  # all that had an effect
+    if limit := dict(options.pop("scheduler")).get("max_cores"):  # its only effective key
         arguments["max_cores"] = _value("max_cores", limit)
     arguments |= {key: _value(key, text) for key, text in settings}
     arguments |= {key: value for key, value in options.items() if value is not None}
@@ -351,7 +351,8 @@ def deref(
 ) -> None:
     """Print the URLs that inputs stand for.
 
-    Those in tags and indexes, and others as they are. Without INPUT, standard input lists them.
+    Tags and indexes are expanded; other URLs are printed as they are. Without INPUT, standard input
+    lists the inputs.
     """
     from peerdisco.client.indexes import expand_indexes, resolved
     from peerdisco.client.job import Job
@@ -368,7 +369,7 @@ def deref(
     _print_urls([resolved(cluster, urls) if resolve else urls for urls in entries], output)
 
 
-@job.command(hidden=True)  # as Disco's; `show` tells more
+@job.command(hidden=True)  # for Disco's users; `show` has more
 @click.argument("name")
 @client_command
 def jobdict(name: str, cluster: Cluster, output: Output) -> None:
@@ -416,7 +417,7 @@ def resolve_job(cluster: Cluster, name: str) -> str:
     """The full name of a job, where `@` is the newest, and `@?TEXT` the newest with that text."""
     if not name.startswith("@"):
         return name
-    if name == "@?":  # what `job purge "@?$UNSET"` becomes: it would end whatever is newest
+    if name == "@?":  # what `job purge "@?$UNSET"` becomes: it would purge the newest job
         raise click.UsageError(
             "add a part of the job's name, as in @?TEXT; @ alone is the newest job"
         )
@@ -436,9 +437,9 @@ def resolve_job(cluster: Cluster, name: str) -> str:
 
 
 def _listed_inputs() -> list[Any]:
-    """The inputs that standard input lists, if it is no terminal."""
+    """The inputs that standard input lists, unless it is a terminal."""
     lines = [] if sys.stdin.isatty() else [line.rstrip("\r\n") for line in sys.stdin]
-    # Blanks stand between replicas, or in the name of a file.
+    # Spaces separate replicas, unless the line is the name of a file.
     listed = [[line] if os.path.isfile(line) else line.split() for line in lines]
     return [urls[0] if len(urls) == 1 else urls for urls in listed if urls]
 

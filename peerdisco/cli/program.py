@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def load(program: str, name: str | None, cluster: Cluster) -> tuple[Job, dict[str, Any]]:
-    """The job of a program, not yet run, and what the program says that `run` shall get.
+    """The job of a program, not yet run, and the arguments for `run` that the program defines.
 
     A program is `FILE.py`, `FILE.py:CLASS` or `MODULE.CLASS`. Raises BadJob.
     """
@@ -60,7 +60,7 @@ def load(program: str, name: str | None, cluster: Cluster) -> tuple[Job, dict[st
 
 
 def load_pack(program: str) -> bytes | None:
-    """The content of a job pack of Disco's, `-` for standard input; None for any other file."""
+    """The content of a Disco job pack, `-` for standard input; None for any other file."""
     if program == "-":
         data = b"" if sys.stdin.isatty() else sys.stdin.buffer.read()
         if not is_disco_pack(data):
@@ -74,7 +74,7 @@ def load_pack(program: str) -> bytes | None:
 
 
 def load_function(text: str) -> Any:
-    """What `module:function` or `module.function` names, importable as from a script here."""
+    """What `module:function` or `module.function` names; the current directory is searched."""
     install()
     module, colon, name = text.partition(":")
     if not colon:
@@ -123,7 +123,7 @@ def _import_by_name(name: str, program: str) -> ModuleType:
 
 
 def _traceback_in(error: Exception, module: ModuleType) -> str:
-    """The traceback from the file on: how the file was found is of no interest."""
+    """The traceback from the module's first frame on, without the import machinery."""
     trace = error.__traceback__
     while trace is not None and trace.tb_frame.f_code.co_filename != module.__file__:
         trace = trace.tb_next

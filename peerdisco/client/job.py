@@ -1,8 +1,8 @@
 """`Job`: functions and inputs go in, result URLs come out.
 
-A job may be sent to any node and asked after at any other; the client names it, so repeating the
-submission is harmless. Parameters are given to `run`; those that Disco had may be attributes of a
-subclass.
+A job can be submitted to any node and queried at any other. The client names it, so repeating the
+submission is harmless. Its options are described in `peerdisco/job_options.py`. Next:
+`jobs/planning.py` and `jobs/packing.py`, which turn them into a job pack.
 """
 
 from __future__ import annotations
@@ -45,20 +45,20 @@ if TYPE_CHECKING:
     from peerdisco.client.jobs.inline import InlineJob
 
 POLL_S = 10.0
-"""Longest wait for one answer; a change is answered at once."""
+"""Maximum duration of one long poll; a node reports a change at once."""
 POLL_MAX_S = 30.0
-"""Nodes answer after this time at the latest: one that does not is dead."""
+"""Nodes respond to a long poll after this time at the latest, unless they are dead."""
 FIRST_TIMEOUT_MIN_S = 6.0
 """Minimum time for the first status request, also with `timeout=0`: long enough to fail over from a
 node that has disappeared."""
 FIRST_WAIT_S = 1.0
 """How long the first status request waits for the end: most small jobs need no second one."""
 TIMEOUT_MIN_S = 2.0
-"""What it has for an answer that is asked for when the time is nearly over."""
+"""Minimum timeout of a status request that is sent shortly before the deadline."""
 PAUSE_S = 0.05
-"""Between two looks at a job that changes all the time."""
+"""Pause between two status requests while progress is shown."""
 REFUSALS = range(400, 500)
-"""HTTP answers after which there is certainly no job; after any other there may be one."""
+"""HTTP statuses after which there is certainly no job; after any other there may be one."""
 NOT_FOUND = 404
 Streams = Callable[..., Any] | Sequence[Callable[..., Any]]
 
@@ -67,14 +67,14 @@ class Job(Future):
     """A MapReduce job, which is a future of its results.
 
     Args:
-        name: Of an existing job, or the prefix of a new one; the class's name when left out.
+        name: The name of an existing job, or the prefix of a new one. Default: the class's name.
         peer: `host:port` of any node, or a client string; see `connect`.
     """
 
     _inline: InlineJob | None = None
     """Set if the job ran in this process."""
     _arguments: dict[str, Any] | None = None
-    """Those of a job that this object has submitted."""
+    """The arguments of `run`, if this object has submitted the job."""
 
     def __init__(self, name: str | None = None, peer: Peer = None) -> None:
         self.name = name or type(self).__name__
@@ -133,7 +133,7 @@ class Job(Future):
         max_cores: int | None = None,
         priority: int | None = None,
     ) -> Self:
-        """Submit the job under a new unique name; returns when it is safe in the cluster.
+        """Submit the job under a new unique name; returns when the cluster has stored it durably.
 
         An option that Disco had is taken from the job's attribute of that name if it is not given.
 
@@ -162,7 +162,7 @@ class Job(Future):
             program: Speaks Disco's worker protocol.
             input: As in `run`.
             stages: The grouping of each stage by its name.
-            files: What the program finds in its directory.
+            files: Copied into the program's working directory.
             environment: Variables for the program.
             save_results: As in `run`.
 
@@ -176,7 +176,7 @@ class Job(Future):
         name = unique_job_name(self.name.partition("@")[0])
         self._inline = None
         if arguments.get("runner") == "inline":
-            from peerdisco.client.jobs.inline import InlineJob  # loads what runs tasks
+            from peerdisco.client.jobs.inline import InlineJob  # it loads the worker's code
 
             self._inline, self.name = InlineJob(self._peer, name, arguments), name
             return self
@@ -191,7 +191,7 @@ class Job(Future):
         except BaseException as error:
             refused = isinstance(error, Refused) and error.status in REFUSALS
             if pushed and (refused or not is_sent):
-                # No job will ever be purged that would take its files along.
+                # There is no job whose purge would delete these files.
                 with suppress(PeerdiscoError):
                     self.cluster.delete_tag(input_tag(name), now=True)
             raise
@@ -201,12 +201,12 @@ class Job(Future):
     def wait(
         self, show: Show = None, timeout: float | None = None, poll_interval: float = POLL_S
     ) -> ResultUrls:
-        """Wait for the end; the URLs of the results, for `result_iterator`.
+        """Wait until the job ends; the URLs of the results, for `result_iterator`.
 
         Args:
             show: Whether to show progress; `nocolor` for plain lines, `json` for JSON. Default: as
                 `PEERDISCO_SHOW` says.
-            timeout: Seconds to wait at most; 0 does not wait, None sets no limit.
+            timeout: Maximum time to wait, in seconds; 0 does not wait, None sets no limit.
             poll_interval: Seconds that a node may keep one status request open.
 
         Raises:
@@ -249,11 +249,11 @@ class Job(Future):
                 timeout_s = _request_timeout_s(deadline)
 
     def status(self) -> JobView:
-        """All that the cluster knows of the job now. Raises NotFound."""
+        """The current status of the job. Raises NotFound."""
         return self._host.job(self.name)
 
     def results(self) -> tuple[str, ResultUrls]:
-        """The state in Disco's words, and the result URLs so far."""
+        """The state, under Disco's name for it, and the result URLs so far."""
         job = self.status()
         return job.state.value, ResultUrls(job.results, self.cluster)
 
@@ -265,7 +265,7 @@ class Job(Future):
                 yield offset, (event.at, event.node, event.text)
 
     def jobinfo(self) -> dict[str, Any]:
-        """The status in the form that Disco gave it."""
+        """The status in Disco's format."""
         job = self.status()
         return {
             "timestamp": job.submitted_at,
@@ -323,16 +323,16 @@ class Job(Future):
     def debug(self, task: str = "", *, trusted: bool = False) -> Records:
         """Run one task again in this process, on the input that it had; the records that it makes.
 
-        What its functions raise comes from here, so a debugger stops there. The outputs that a
-        reduce reads stay for an hour after a job has failed.
+        Exceptions of its functions propagate from this call, so a debugger stops at them. The
+        outputs that a reduce reads stay for an hour after a job has failed.
 
         Args:
-            task: Such as `map:113`; when left out, the one that fails the job, for which it waits.
+            task: Such as `map:113`. Default: wait for the job, and take the task that failed it.
             trusted: Load the functions from the cluster, if another program has submitted the job.
 
-        Raises BadJob for what is no task, and NotFound when its input is gone.
+        Raises BadJob if there is no such task, and NotFound if its input is gone.
         """
-        from peerdisco.client.jobs.inline import run_again  # loads what runs tasks
+        from peerdisco.client.jobs.inline import run_again  # it loads the worker's code
 
         if not task:
             self.exception()
@@ -348,17 +348,16 @@ class Job(Future):
         self._host.purge(self.name)
 
     def __repr__(self) -> str:
-        """The job by its name."""
         return f"<{type(self).__name__} {self.name}>"
 
     def __getstate__(self) -> dict[str, Any]:
-        """A job travels when its methods are the job's functions; its connections stay here."""
+        """A job is pickled if its methods are its functions. Its connections are left out."""
         here = ("_peer", "_inline", "_arguments", "_end")
         return {**self.__dict__, **dict.fromkeys(here)}
 
     @contextmanager
     def _noting_interrupts(self) -> Iterator[None]:
-        """On Ctrl-C, say that the job continues."""
+        """On Ctrl-C, add a note that the job continues."""
         try:
             yield
         except KeyboardInterrupt as interrupt:
@@ -376,5 +375,5 @@ class Job(Future):
 
 
 def _request_timeout_s(deadline: float) -> float:
-    """How long an answer is waited for: until then, but long enough to get one at all."""
+    """The time until the deadline, but at least enough to get a response."""
     return max(deadline - time.monotonic(), TIMEOUT_MIN_S)

@@ -29,7 +29,7 @@ def main(arguments: list[str]) -> None:
     die_with_parent(signal.SIGKILL if is_task else signal.SIGTERM)
     root = Path.cwd()
     sys.path[:] = [path for path in sys.path if path not in ("", str(root))]  # data, not code
-    sys.path.append("lib")  # in the working directory of a task: files that its job requires
+    sys.path.append("lib")  # the job's required files, in the working directory of a task
     if is_task:
         frames, output = map(int, arguments[1:3])
         functions = FunctionCache(LocalFiles(root), Definitions)

@@ -26,7 +26,7 @@ from peerdisco_common.plural import plural
 PROFILE_KEY = "profile-{stage}-{task}"
 """The key of a task's profile among the side results, if the job asks for profiles."""
 PROFILED_MAX = 2000
-"""Functions in a profile: those that took longest."""
+"""Maximum number of functions in a profile; those that took longest are kept."""
 
 
 class TaskContext:
@@ -56,7 +56,6 @@ class TaskContext:
         )
 
     def add_inputs(self, inputs: Sequence[LocalInput]) -> None:
-        """More inputs have arrived."""
         known = (*self._facts.inputs, *(local.origin or local.url for local in inputs))
         self._facts = replace(self._facts, inputs=known)
 
@@ -118,7 +117,7 @@ class TaskContext:
 
 
 def _encoded(profile: cProfile.Profile) -> bytes:
-    """The figures of a profile, as `pstats` has them, without the code objects."""
+    """The statistics of a profile, as `pstats` has them, without the callers."""
     profile.create_stats()
     stats: Any = profile.stats
     longest = sorted(stats.items(), key=lambda item: item[1][3], reverse=True)[:PROFILED_MAX]

@@ -1,9 +1,9 @@
-"""A job's own functions and classes, loaded into modules where the rest of Python finds them.
+"""Loads a job's own functions and classes into modules, where the rest of Python finds them.
 
-cloudpickle sends what a program defines by value, and rebuilds it in namespaces that no name leads
-to. Here these are real modules again, `__main__` first of all: so `pickle`, `multiprocessing` and
+cloudpickle sends a program's definitions by value, and rebuilds them in anonymous namespaces. Here
+these become real modules again, above all `__main__`. So `pickle`, `multiprocessing` and
 `typing.get_type_hints` work in a task as they do in the program, and functions of one module share
-its globals. What a later cloudpickle may write in another way is loaded as it does by default.
+its globals. Anything that a later cloudpickle writes differently is loaded in the default way.
 """
 
 from __future__ import annotations
@@ -24,11 +24,7 @@ PROGRAM = "peerdisco.worker.process.main_shim"
 
 
 class Definitions:
-    """Loads the definitions of a job's program into new modules of this process.
-
-    Attributes:
-        functions: The functions that were loaded.
-    """
+    """Loads the definitions of a job's program into new modules of this process."""
 
     def __init__(self) -> None:
         self._modules: dict[str, ModuleType] = {}
@@ -78,7 +74,6 @@ class _Unpickler(pickle.Unpickler):
         self._own = own
 
     def find_class(self, module: str, name: str, /) -> Any:
-        """The global that a pickle names."""
         found = super().find_class(module, name)
         if module != "cloudpickle.cloudpickle":
             return found

@@ -1,4 +1,4 @@
-"""Turns an exception in a task into a TaskError: whose fault, where, at which record."""
+"""Turns an exception in a task into a TaskError: its kind, its traceback, and the record."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ EXCEPTION_BYTES_MAX = 16 << 10
 """A larger exception is reported as text only."""
 
 PERMANENT_OS_ERRORS = (FileNotFoundError, PermissionError, io.UnsupportedOperation)
-"""Errors of the system that another try does not change."""
+"""System errors that a retry does not change."""
 
 _OURS = str(Path(__file__).parents[1])
 _HIDDEN = (_OURS, str(Path(cloudpickle.__file__).parent))
@@ -47,8 +47,8 @@ def explain(
 ) -> TaskError:
     """The TaskError for an exception that ended a task.
 
-    `url` and `record` tell where the task was reading; `place` names the worker, in the last line
-    of the traceback; `retry_on` are further exceptions that may pass.
+    `url` and `record` are the task's position in its input. `place` names the worker, in the last
+    line of the traceback. `retry_on` are further exceptions that count as transient.
     """
     kind = _kind_of(error)
     out_of_memory = isinstance(error, MemoryError)
@@ -95,7 +95,7 @@ def _kind_of(error: BaseException) -> ErrorKind:
 
 
 def _needs_no_type_name(error: BaseException) -> bool:
-    """Whether the message says it all; a user's error needs the name of its type."""
+    """Whether the message is complete by itself; a user's error needs the name of its type."""
     ours = (
         CorruptRecords | InputError | UnreadableKind | BadRow | BadRecord | BadFunctions | BadPack
     )
@@ -109,7 +109,7 @@ def _line(error: BaseException) -> str:
     name = kind.__qualname__ if is_plain else f"{kind.__module__}.{kind.__qualname__}"
     try:
         lines = str(error).strip().splitlines()
-    except Exception:  # the type is the user's own, and so is what makes its text
+    except Exception:  # the user's own `__str__` may fail
         lines = []
     return f"{name}: {lines[0]}" if lines else name
 
@@ -130,7 +130,7 @@ def _user_traceback(error: BaseException) -> str:
         kept = [frame for frame in part.stack if not frame.filename.startswith(_HIDDEN)]
         part.stack = traceback.StackSummary.from_list(kept)
     if not any(part.stack for part in _chain(summary)):
-        return ""  # the message says it all
+        return ""  # no frame is the user's
     return "".join(summary.format())
 
 
@@ -143,14 +143,16 @@ def _chain(
 
 
 def as_data(error: BaseException) -> bytes:
-    """A pickle of (module, name, arguments, attributes); empty when there can be none.
+    """A pickle of (module, class name, arguments, attributes); empty if there can be none.
 
-    What cannot be sent, such as an open connection, is left out; the text of the error stays.
+    The client rebuilds the exception from it without running any code from a node
+    (`peerdisco/client/jobs/future.py`). What cannot be pickled, such as an open connection, is left
+    out; the text of the error stays.
     """
     kind = type(error)
     base: Any = next(one for one in kind.__mro__ if one.__module__ == "builtins")
     try:
-        # The class of the user may have a way of its own to be pickled, which is code.
+        # Bypass a `__reduce__` of the user's class, whose result would run code at the client.
         _, arguments, *rest = base.__reduce__(error)
         text = (str(error),)
     except Exception:
@@ -161,14 +163,14 @@ def as_data(error: BaseException) -> bytes:
         data = _LimitedBuffer()
         try:
             pickle.Pickler(data, 5).dump((kind.__module__, kind.__qualname__, *content))
-        except Exception:  # noqa: S112 - the next one holds less
+        except Exception:  # noqa: S112 - try again with less content
             continue
         return data.getvalue()
     return b""
 
 
 class _LimitedBuffer(io.BytesIO):
-    """Refuses what is too large, before all of it is copied: it may be most of the memory."""
+    """Refuses a large pickle before all of it is copied, since it may fill most of the memory."""
 
     def write(self, data: Buffer, /) -> int:
         if self.tell() + memoryview(data).nbytes > EXCEPTION_BYTES_MAX:

@@ -1,6 +1,6 @@
-"""A job's functions, unpickled: the one place in peerdisco where that happens.
+"""Unpickles a job's functions: the only place in peerdisco where that happens.
 
-Packs are cached for a job's next tasks, but unpickled again for every task: otherwise, changes that
+Packs are cached for a job's next tasks, but unpickled again for every task. Otherwise, changes that
 a function makes to its globals or classes would affect later tasks in this worker. Next:
 `tasks.py`, which calls the functions.
 """
@@ -27,23 +27,22 @@ MAP, REDUCE = "map", "reduce"
 
 Function = Callable[..., Any]
 
-# It has no other door. Where another version has none at all, equal classes may part.
+# There is no public interface. With a cloudpickle that lacks it, tasks may share classes.
 _CLASSES: dict[str, type] = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_ID", {})
-"""Classes of users' programs by an id that travels with them: who knows it gets the same class."""
+"""cloudpickle's registry of classes pickled by value: the same id unpickles to the same class."""
 
 
 class Loader(Protocol):
     """Unpickles what one task needs of a job."""
 
     def load(self, data: bytes, modules: tuple[str, ...], /) -> Any:
-        """Unpickle; `modules` names the program's own ones, which travelled along."""
+        """Unpickle; `modules` names the program's own modules, which were pickled by value."""
 
 
 class PlainLoader:
-    """Loads functions that stand for themselves, in no module."""
+    """Unpickles functions as cloudpickle does by default, without putting them into modules."""
 
     def load(self, data: bytes, modules: tuple[str, ...], /) -> Any:
-        """See Loader."""
         del modules
         return pickle.loads(data)  # noqa: S301 - the worker exists to run the user's code
 
@@ -53,11 +52,11 @@ class BadFunctions(ValueError):
 
 
 class MissingHere(BadFunctions):
-    """They cannot be loaded on this node, as of a missing library, which another node may have."""
+    """The functions cannot be loaded on this node, perhaps for a library that others have."""
 
 
 class WorkerFailed(BadFunctions):
-    """The job's own worker process failed at a task, which another attempt may achieve."""
+    """A worker in another language failed at a task; another attempt may succeed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,11 +156,7 @@ class Functions:
 
 
 class FunctionCache:
-    """The functions of the job packs used last.
-
-    Arguments:
-        loader: Makes a loader for each task.
-    """
+    """The most recently used job packs. `loader` makes a loader for each task."""
 
     def __init__(self, files: Files, loader: Callable[[], Loader] = PlainLoader) -> None:
         self._files = files
@@ -171,7 +166,7 @@ class FunctionCache:
         self._prepared: dict[tuple[str, str], Functions] = {}
 
     def prepare(self, pack_id: str, path: str) -> Functions | None:
-        """Load ahead what is asked for next; None when that fails, as it will when it is."""
+        """Load the functions for the next call of `load`. None on failure, which `load` raises."""
         try:
             functions = self.load(pack_id, path)
         except Exception:

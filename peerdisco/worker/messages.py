@@ -1,9 +1,10 @@
 """The messages between a node and its worker processes.
 
 The node sends a RunTask; the worker responds with any number of Progress and one Completed. The
-node answers each SideResultWanted with a SideResultFound, and each InputsWanted with InputsArrived. Frames are CBOR
-arrays like those of `peerdisco/messages.py`. Paths are relative to the node's data directory, which
-is the worker's working directory; only `file://` inputs have absolute ones.
+node responds to each SideResultWanted with a SideResultFound, and to each InputsWanted with an
+InputsArrived. Frames are CBOR arrays like those of `peerdisco/messages.py`. Paths are relative to
+the node's data directory, which is the worker's working directory; only `file://` inputs have
+absolute ones.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class LocalInput(Message, frozen=True, array_like=True):
         size: Bytes, 0 when unknown.
         replicas: Further files with the same content, for when `path` cannot be opened.
         data: The content itself, of a small input that has no file.
-        origin: The name that users know, such as that of a file; empty when that is its URL.
+        origin: Its display name, such as that of a file; empty if that is its URL.
     """
 
     url: str
@@ -50,12 +51,10 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
     """Run one attempt.
 
     Attributes:
-        assignment: The attempt.
-        pack_path: The job pack.
         inputs: The assignment's inputs, in its order.
-        output_directory: For outputs and spilled records; only of this attempt.
-        memory_bytes_max: What records in memory may take.
-        work_directory: The working directory of the user's code; only of this attempt.
+        output_directory: For outputs and spilled records; used by this attempt only.
+        memory_bytes_max: Maximum size of the records in memory.
+        work_directory: The working directory of the user's code; used by this attempt only.
         node: The node's name, for messages.
         client: Where clients in the task reach the cluster; empty if they need a client string.
     """
@@ -71,12 +70,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
 
 
 class Progress(Message, frozen=True, array_like=True, tag="progress"):
-    """The task is still running.
-
-    Attributes:
-        records_in: Entries read so far.
-        records_out: Records produced so far.
-    """
+    """The task is still running, and has read and produced these numbers of records."""
 
     records_in: int
     records_out: int
@@ -88,7 +82,7 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
     Attributes:
         outcome: Finished, whose output URLs are paths in the output directory, or Failed.
         again: Whether the process may run another task of the same job.
-        opaque: Outputs whose damage no reader would notice: no record streams, and in no index.
+        opaque: Outputs whose corruption no reader would detect: not record streams, not indexed.
     """
 
     outcome: Finished | Failed
@@ -97,7 +91,7 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
 
 
 class SideResultWanted(Message, frozen=True, array_like=True, tag="wanted"):
-    """The task's code requests a side result of the job; the node responds with a `SideResultFound`."""
+    """The task's code requests a side result of the job."""
 
     key: str
 
@@ -115,16 +109,16 @@ class SideResultFound(Message, frozen=True, array_like=True):
 
 
 class InputsWanted(Message, frozen=True, array_like=True, tag="inputs"):
-    """The task has read all inputs that it has, and more follow: its Assignment names `missing`."""
+    """The task has read all its inputs so far, and its Assignment says that more will follow."""
 
 
 class InputsArrived(Message, frozen=True, array_like=True):
-    """Inputs that came while the task ran.
+    """Inputs that became available while the task ran.
 
     Attributes:
-        inputs: As in RunTask; there may be none.
-        labels: Of each.
-        is_last: Whether none follow.
+        inputs: There may be none.
+        labels: One for each input.
+        is_last: Whether no more will follow.
     """
 
     inputs: tuple[LocalInput, ...]
@@ -133,7 +127,7 @@ class InputsArrived(Message, frozen=True, array_like=True):
 
 
 InterimResponse = Progress | SideResultWanted | InputsWanted
-"""A frame from a worker that goes on with its task."""
+"""A frame from a worker that continues with its task."""
 
 Response = InterimResponse | Completed
 """A frame from the worker."""

@@ -32,13 +32,12 @@ from peerdisco.worker.tasks import Task
 from peerdisco_common.codec import decode
 
 PROGRESS_SECONDS = 0.5
-"""A frame of progress is due after this long..."""
+"""Progress is reported after this time or after `PROGRESS_STEPS` steps, whichever is first."""
 
 PROGRESS_STEPS = 256
-"""...or after this many steps, whichever is first."""
 
 PIECE_BYTES = 1 << 18
-"""Outputs are read in such pieces for their checksums, which fit the processor's cache."""
+"""Read size for the checksums of outputs; it fits the processor's cache."""
 
 
 def _no_clock() -> float:
@@ -48,13 +47,11 @@ def _no_clock() -> float:
 class Service:
     """Runs tasks, one after another.
 
-    Arguments:
-        files: The node's files.
-        functions: The jobs' functions.
+    Args:
         name: The name of this worker in tracebacks.
-        clock: Seconds since any time, to limit reports of progress; without it, only steps count.
+        clock: Monotonic seconds, to limit progress reports; without it, only steps count.
         cpu_clock: CPU seconds that the process has used.
-        warnings: Warnings about this worker, for the users of all its tasks.
+        warnings: Warnings about this worker, which are reported with every task.
         foreign: Makes the tasks of workers in other languages.
     """
 
@@ -78,10 +75,11 @@ class Service:
         self._foreign = foreign
 
     def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
-        """Run the task of a request frame; the response frames, the last being Completed.
+        """Run the task of a request frame; yields the response frames, the last being Completed.
 
-        The first one is sent before any work: without it, the process had exited while it was idle.
-        The node's response to InputsWanted must be sent into the generator.
+        The first one is yielded before any work, so a node that gets none knows that the process
+        had exited while it was idle. The node's response to InputsWanted must be sent into the
+        generator.
         """
         try:
             request = decode_request(frame)
@@ -98,7 +96,7 @@ class Service:
                 response = responses.send(decode(sent, InputsArrived))
 
     def run(self, request: RunTask) -> Generator[Response, InputsArrived | None, None]:
-        """Run a task; the responses, as in `handle`. InputsWanted must be answered."""
+        """Like `handle`, with messages instead of frames."""
         yield Progress(0, 0)
         attempt = _Attempt(request, self._functions, self._files, self._foreign)
         cpu_start = self._cpu_clock()

@@ -47,7 +47,7 @@ def task_for(request: RunTask, functions: Functions, files: Files, foreign: Task
 
 
 def no_foreign_task(request: RunTask, functions: Functions, files: Files) -> Task:
-    """For who starts no programs."""
+    """The `TaskKind` of a process that cannot start programs."""
     del functions, files
     raise BadFunctions(f"job {request.assignment.job} needs a process that can start its worker")
 
@@ -63,7 +63,7 @@ class StageTask(Task):
         self._added_count = 0
 
     def run(self) -> Generator[None, None, list[Segment]]:
-        """See Task. It pauses between inputs."""
+        """Pauses between inputs."""
         interface = Interface(self._add)
         state = self._call("init", interface, self._params)
         if self._stage.combine or self._stage.input_hook:
@@ -155,11 +155,7 @@ class Interface:
 
 
 class LabelOutput:
-    """The records of one label.
-
-    Attributes:
-        add: `add(key, value)` writes a record.
-    """
+    """The records of one label; `add(key, value)` writes one."""
 
     def __init__(self, add: Callable[[Any, Any], None]) -> None:
         self.add = add

@@ -28,7 +28,7 @@ from peerdisco.worker.reduce_input import Reading, ReduceInput
 from peerdisco.worker.streams import OwnSegments, has_own_format, reader_of, unknown
 
 ENTRIES_PER_STEP = 1024
-"""A map task pauses after so many entries, even if its function yields hardly anything."""
+"""A map task pauses after this many entries, even if its function yields hardly anything."""
 
 
 class Task:
@@ -39,7 +39,6 @@ class Task:
         lacks_inputs: Whether more will arrive.
         is_waiting: Whether it pauses until they do.
         entries: Its input, with the current position.
-        records_out: Records produced so far.
         chunk_records: Number of records in the next chunk.
     """
 
@@ -82,7 +81,7 @@ class Task:
         raise BadFunctions(f"stage {self._assignment.stage_name!r} is neither map nor reduce")
 
     def add_inputs(self, arrived: InputsArrived) -> None:
-        """More inputs have arrived."""
+        """Take inputs that became available while the task ran."""
         self.arrived += zip(arrived.labels, arrived.inputs, strict=True)
         self.lacks_inputs, self.is_waiting = not arrived.is_last, False
 
@@ -123,7 +122,7 @@ class Task:
     def _reduce(self) -> Generator[None, None, list[Segment]]:
         function = _required(REDUCE, self._options.reduce)
         label = self._assignment.label
-        labels = lambda keys: [label] * len(keys)  # noqa: E731 - three words
+        labels = lambda keys: [label] * len(keys)  # noqa: E731 - too short for a def
         memory = self._request.memory_bytes_max
         collector = EitherCollector(
             RunCollector(self._segments(), labels, memory, ordered=True),
@@ -140,7 +139,7 @@ class Task:
         return collector.finish()
 
     def _grouped(self) -> ReduceInput:
-        """The current entries as a function gets them."""
+        """The current entries as a reduce or a `process` function gets them."""
         directory, memory = self._request.output_directory, self._request.memory_bytes_max
         ordered = self._sorted if self._stage.sort else None
         reading = Reading(self._read, ordered, self._files, directory, memory)

@@ -1,6 +1,6 @@
-"""What makes a `Job` a future: its end can be waited for, awaited, and told to others.
+"""What makes a `Job` a future: its end can be waited for, awaited, and reported to callbacks.
 
-A few threads watch all jobs that are waited for in this way. They end when there is none left.
+A few threads watch all jobs that have callbacks. They exit when no such job is left.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from peerdisco_webui.rest.jobs import EventView, JobState, JobView
 logger = logging.getLogger(__name__)
 
 THREADS_MAX = 32
-"""Of more jobs than these, each is asked after in turn."""
+"""With more jobs than this, each thread polls several in turn."""
 LONG_POLL_S = 10.0
-"""So long a node may keep a question open while all jobs have a thread."""
+"""Duration of a long poll while every job has a thread of its own."""
 PAUSE_S = 0.25
-"""Between two looks at a job that changes all the time, and after a failed one."""
+"""Pause between two status requests, and after a failed one."""
 
 OUTDATED_STREAM = (
     "the records that stream() has yielded are outdated: a lost task wrote other records when it "
@@ -47,7 +47,7 @@ OUTDATED_STREAM = (
 SLOTS = (GetSetDescriptorType, MemberDescriptorType)
 
 VERSION_NEVER = 1 << 53
-"""Larger than any version: asks for the end of a job only."""
+"""Larger than any version of a status, so that a long poll waits for the end of the job."""
 
 _NODE = re.compile(rf"^({JOB}(?:[^/@]*@)?)[^/]*")
 
@@ -77,7 +77,7 @@ class JobHost(Protocol):
 
 
 class Future:
-    """The end of a job, by the names that `concurrent.futures.Future` has."""
+    """The methods of `concurrent.futures.Future`, for a job."""
 
     name: str
     _end: _Completion | None = None
@@ -97,13 +97,13 @@ class Future:
         """Wait for the end; the records of the results.
 
         Args:
-            timeout: Seconds to wait at most; None sets no limit.
+            timeout: Maximum time to wait, in seconds; None sets no limit.
             show: Whether to show progress; see `wait`.
 
         Raises:
             Exception: The one that a function of the job raised, with its own type where this
                 program knows it. Its `__cause__` is the JobError that `wait` raises.
-            JobError: The job died of something else.
+            JobError: The job failed for another reason, or was killed.
             TimedOut: The job still runs.
         """
         try:
@@ -121,12 +121,12 @@ class Future:
         except JobError as error:
             if (own := original_exception(error)) is None:
                 return error
-            own.__cause__ = error  # it has the frames on the node
+            own.__cause__ = error  # it has the traceback from the node
             return own
         return None
 
     def done(self) -> bool:
-        """Whether the job has ended, in whatever way."""
+        """Whether the job has ended, successfully or not."""
         return self._host.job(self.name).state.is_final
 
     def running(self) -> bool:
@@ -134,7 +134,7 @@ class Future:
         return not self.done()
 
     def cancel(self) -> bool:
-        """Stop the job; whether it ended by that, and not before."""
+        """Stop the job. Returns False if it had already succeeded or failed."""
         self._host.kill(self.name)
         return self.cancelled()
 
@@ -157,7 +157,7 @@ class Future:
         return Records(self.cluster, self._ready_parts)
 
     def __await__(self) -> Generator[Any, None, Records]:
-        """Wait as `result` does. Ending the wait, as a timeout does, does not end the job."""
+        """Wait as `result` does. Cancelling the wait, as a timeout does, does not stop the job."""
         return self._awaited().__await__()
 
     # `wait` and `as_completed` of `concurrent.futures` lock the `_condition` of all futures, read
@@ -204,7 +204,7 @@ class Future:
                 time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
                 continue
             urls = self._ready_urls(job)
-            # Partitions with equal records are one blob, which counts as often as it is named.
+            # Partitions with equal records are one blob, so each occurrence of a URL counts.
             ready = Counter(map(_without_node, urls))
             # One that was yielded and is not listed any more may come back with other records.
             is_consistent, fresh = seen <= ready, ready - seen
@@ -251,12 +251,12 @@ def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]
 
 
 def _without_node(url: str) -> str:
-    """What names an output wherever it is: one that is lost is made again on another node."""
+    """The URL of an output without its node, since a lost output is recomputed on another one."""
     return _NODE.sub(r"\1", url, count=1)
 
 
 class _Completion:
-    """The lock of a future, its state as far as others have been told, and who waits for it."""
+    """A future's lock, its state as `concurrent.futures` has last seen it, and its waiters."""
 
     def __init__(self, future: Future) -> None:
         self.name = future.name
@@ -267,7 +267,7 @@ class _Completion:
         self._is_watched = False
 
     def acquire(self) -> None:
-        """Lock the state, after a look whether it has changed."""
+        """Lock the state, and bring it up to date."""
         self._lock.acquire()
         if self.state != FINISHED:
             with suppress(PeerdiscoError):
@@ -278,7 +278,6 @@ class _Completion:
             self._future.add_done_callback(lambda _: self._on_end())
 
     def release(self) -> None:
-        """Let the state change again."""
         self._lock.release()
 
     def __enter__(self) -> None:
@@ -313,9 +312,9 @@ class _Watched:
     is_known: bool = False
 
     def poll(self, wait_s: float) -> bool:
-        """Whether there is nothing to wait for: then a request for the result is answered at once.
+        """Whether waiting is over: the job has ended, or its status cannot be had.
 
-        A cluster that has answered before may come back.
+        A cluster that has responded before may come back, so it is waited for.
         """
         try:
             host = self.job._host  # noqa: SLF001 - the watcher is a part of the future
@@ -330,20 +329,20 @@ class _Watched:
 
 
 class _Watchers:
-    """Threads that ask after jobs until these have ended."""
+    """Threads that poll jobs until these have ended."""
 
     def __init__(self) -> None:
         self.renew()
         renew_in_children(self)
 
     def renew(self) -> None:
-        """Watch nothing: the threads are the parent's."""
+        """Forget all jobs; a forked child does not have its parent's threads."""
         self._lock = threading.Lock()
         self._waiting: deque[_Watched] = deque()
         self._jobs = self._threads = 0
 
     def watch(self, job: Future, notify: Callable[[], object]) -> None:
-        """Call `notify` when the job has ended, or when nothing can be known of it."""
+        """Call `notify` when the job has ended, or when its status cannot be had."""
         with self._lock:
             self._waiting.append(_Watched(job, notify))
             self._jobs += 1

@@ -201,7 +201,7 @@ def _first_inputs(cluster: Cluster, spec: JobSpec) -> Iterator[Input]:
 
 
 def _loaded(data: bytes, pack: Pack) -> dict[str, Any]:
-    """The functions in a job pack, which the caller trusts."""
+    """Unpickle the functions in a job pack, which the caller must trust."""
     pickled, loader = payload(data, pack), PlainLoader()
     functions: dict[str, Any] = loader.load(pickled.functions, pickled.modules)
     return functions | {"params": loader.load(pickled.params, pickled.modules)}

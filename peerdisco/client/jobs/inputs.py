@@ -33,21 +33,23 @@ Input = str | Path | Sequence[str]
 
 BAD_REQUEST = 400
 FILES_PER_SLOT = 4
-"""Of so many tables none is split."""
+"""With at least this many tables for each slot, they are not split."""
 HINT_SIMILARITY, TYPO_SIMILARITY = 0.6, 0.7
-"""How like a known scheme an unknown one must be for a hint, and to be a mistake for sure."""
+"""How similar to a known scheme an unknown one must be to get a hint, and to count as a typo."""
 
 Location = Path | tuple[str, ...]
 """A file of this machine, or the URLs of an input elsewhere."""
 OnProtectedTag = Callable[[str], object]
-"""Gets the name of each tag that is read with its token."""
+"""Called with the name of each tag that is read with its token."""
 
 
 @dataclass(frozen=True, slots=True)
 class PackInputs:
-    """The inputs of a job pack, and those of them that were uploaded for it.
+    """The inputs of a job pack.
 
-    `origins` are their display names, in the same order.
+    Attributes:
+        origins: Their display names, in the same order; empty if none has one.
+        pushed: The tag entries of the files that were uploaded for the job.
     """
 
     inputs: tuple[tuple[str, ...], ...]
@@ -73,7 +75,7 @@ def find_inputs(
 
 
 def count_inputs(found: Sequence[Location], *, split: bool) -> int:
-    """How many inputs a job will have at least; `split` is that of `push_inputs`."""
+    """The minimum number of inputs that the job will have; `split` is as in `push_inputs`."""
     empty = (split and isinstance(entry, Path) and not entry.stat().st_size for entry in found)
     return len(found) - sum(empty)
 
@@ -87,14 +89,14 @@ def push_inputs(
     rows: bool = False,
     encoding: str | None = None,
 ) -> PackInputs:
-    """Push what is on this machine, in the order of the inputs; no tag names it yet.
+    """Upload the local files, keeping the order of the inputs; no tag refers to them yet.
 
-    With `split` files are chunked by lines, or by `rows`, as `DDFS.chunk` does, one task for each
-    chunk; without, a reader of the user's own gets them whole. `encoding` is that of their text.
+    With `split`, files are chunked by lines, or by `rows`, as `DDFS.chunk` does, and each chunk is
+    one task. Otherwise the job's own reader gets them whole. `encoding` is that of their text.
     """
     paths = [entry for entry in found if isinstance(entry, Path)]
     if rows and len(paths) >= FILES_PER_SLOT * cluster.slots():
-        split = False  # there are enough tasks, and to look for the ends of rows takes a while
+        split = False  # there are enough tasks, and finding the ends of rows is slow
     blobs: Pushed = []
     if paths:
         blobs = (
@@ -115,7 +117,7 @@ def push_inputs(
 
 
 Pushed = list[list[tuple[BlobView, Part | None]]]
-"""Of each file its blobs, and what of it they hold; None for a file as it is."""
+"""For each file its blobs, each with the part of the file that it holds; None for a whole file."""
 
 
 def _whole(cluster: Cluster, job: str, paths: Sequence[Path]) -> Pushed:
@@ -131,7 +133,7 @@ def _whole(cluster: Cluster, job: str, paths: Sequence[Path]) -> Pushed:
 def _chunked(
     cluster: Cluster, job: str, paths: Sequence[Path], encoding: str | None, rows: bool
 ) -> Pushed:
-    from peerdisco.client.storage.chunk_contents import Chunking  # these load what compresses
+    from peerdisco.client.storage.chunk_contents import Chunking  # these load zstandard
     from peerdisco.client.storage.chunking import store
 
     total = sum(path.stat().st_size for path in paths)
@@ -147,11 +149,11 @@ def _chunked(
 
 
 def _check_schemes(urls: Mapping[str, str], own: tuple[str, ...]) -> None:
-    """Raises BadInput for a URL whose scheme nothing reads."""
+    """Raises BadInput for a URL whose scheme is not supported."""
     known, similarity = own, TYPO_SIMILARITY
     try:
         from fsspec import available_protocols
-    except ImportError:  # the nodes may have it: only what looks like a mistake is refused
+    except ImportError:  # the nodes may have it: refuse only what looks like a typo
         is_complete = False
     else:
         known, similarity, is_complete = (*own, *available_protocols()), HINT_SIMILARITY, True
@@ -208,18 +210,18 @@ def _find(cluster: Cluster, entry: Input, protected: OnProtectedTag) -> list[Loc
 
 
 def _readable_by_nodes(cluster: Cluster, url: str) -> str:
-    """The URL of an input as nodes take it; that of a blob stays, for it contains the file name."""
+    """An input's URL as nodes read it. A blob's is kept, since it contains the file name."""
     return url if blob_of(url) or url.startswith(BLOB) else over_http(cluster, url)
 
 
 def _matching(pattern: str) -> list[Location]:
-    """The files that a URL with asterisks means, as fsspec finds them."""
+    """The files that match a URL with asterisks, as fsspec lists them."""
     try:
         from fsspec.core import url_to_fs
 
         files, path = url_to_fs(pattern)
         found = sorted(files.glob(path))
-    except Exception as error:  # those of fsspec's file systems have no common base
+    except Exception as error:  # the errors of fsspec's file systems have no common base
         raise BadInput(f"cannot list {pattern}: {type(error).__name__}: {error}") from error
     if not found:
         raise BadInput(f"no file matches {pattern}")
@@ -227,7 +229,7 @@ def _matching(pattern: str) -> list[Location]:
 
 
 def _find_tag(cluster: Cluster, text: str, protected: OnProtectedTag) -> list[Location]:
-    """The tag; one that takes a token for reading is replaced by what is in it now.
+    """The tag's URL, or its current entries if reading it needs a token.
 
     So a token never enters a job, and the nodes need none.
     """

@@ -82,17 +82,17 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
 
 
 def _labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:
-    """Outputs that a job keeps have their labels in the next one, too; files have 0."""
+    """The label of each input: a job's kept outputs retain theirs, and files have 0."""
     labels = [0] * len(inputs)
     for number, urls in enumerate(inputs):
         if urls and urls[0].startswith(JOB):
-            with suppress(ValueError):  # the task that reads it says what is wrong
+            with suppress(ValueError):  # the task that reads it reports the bad URL
                 labels[number] = int(urls[0].rpartition("/")[2])
     return tuple(labels) if any(labels) else ()
 
 
 def _check(cluster: Cluster, pack: bytes, inputs: int) -> None:
-    """Raise BadJob or BadPack for what the nodes would refuse once all files are there."""
+    """Raises BadJob or BadPack for a job that the nodes would refuse after the uploads."""
     from peerdisco import jobpack
 
     if len(pack) > jobpack.PACK_BYTES_MAX:
@@ -119,7 +119,7 @@ def worker_pack(
     files: Iterable[str | Path],
     environment: Mapping[str, str],
 ) -> bytes:
-    """One of Disco's job packs with a program and the files that it needs. Raises BadJob."""
+    """A Disco job pack with a program and the files that it needs. Raises BadJob."""
     from peerdisco.foreign.packs import BadDiscoPack, build_disco, parse_disco
 
     paths = [Path(program), *map(Path, files)]

@@ -167,7 +167,7 @@ def _unused_options(values: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def _splits(arguments: Mapping[str, Any]) -> tuple[bool, bool]:
-    """Whether the files of a classic job may be cut between lines, or between rows of tables."""
+    """Whether the files of a classic job may be split, and whether they are tables."""
     from peerdisco.dataflow.reader_kinds import splits_of  # its package loads zstandard
 
     splits, rows = splits_of(arguments.get("map_reader"))
@@ -177,7 +177,7 @@ def _splits(arguments: Mapping[str, Any]) -> tuple[bool, bool]:
 
 def _with_commands(arguments: Mapping[str, Any]) -> Mapping[str, Any]:
     """The arguments with functions in place of commands."""
-    from peerdisco.functions.commands import command_functions  # it loads what compresses
+    from peerdisco.functions.commands import command_functions  # it loads zstandard
 
     functions = command_functions(arguments)
     for name in functions.keys() - {"map", "reduce", "sort"}:
@@ -187,7 +187,7 @@ def _with_commands(arguments: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def _check_signatures(mapper: Any, reducer: Any) -> None:
-    """Raises BadJob for a function that is sure to fail as tasks call it."""
+    """Raises BadJob for a function that cannot take the arguments that tasks pass."""
     if _is_plain(mapper) and not accepts(mapper, ("entry", "params")):
         raise BadJob(f"map must take (entry, params){_about_self(mapper)}")
     if _is_plain(reducer):
@@ -198,7 +198,7 @@ def _check_signatures(mapper: Any, reducer: Any) -> None:
 
 
 def _is_plain(function: Any) -> bool:
-    """Whether its signature is that of its code; other callables may take more than they say."""
+    """Whether its signature is that of its code; other callables may accept more."""
     function = getattr(function, "__func__", function)
     return isinstance(function, FunctionType) and not hasattr(function, "__signature__")
 

@@ -13,7 +13,7 @@ ProfileRow = tuple[str, int, str, int, int, float, float]
 
 
 class _Profile:
-    """What `pstats` takes for a profiler."""
+    """An object that `pstats.Stats` accepts as a profiler."""
 
     def __init__(self, data: bytes) -> None:
         self.stats: dict[Any, Any] = {
@@ -22,10 +22,10 @@ class _Profile:
         }
 
     def create_stats(self) -> None:
-        """They are there."""
+        """Does nothing: `stats` is complete."""
 
 
 def merged(profiles: Iterable[bytes]) -> pstats.Stats:
-    """All profiles together, those functions first that took longest with what they called."""
+    """The sum of all profiles, sorted by cumulative time."""
     found: Any = map(_Profile, profiles)
     return pstats.Stats(*found).strip_dirs().sort_stats("cumulative")

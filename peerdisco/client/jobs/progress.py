@@ -1,7 +1,7 @@
-"""Showing how a job gets on: bars in a terminal and a notebook, elsewhere a line for each change.
+"""Shows a job's progress: bars in a terminal or a notebook, elsewhere a line for each change.
 
-Everything goes to standard error, so that a program's output stays its own; only `json` writes to
-standard output, one job status a line.
+Everything goes to standard error, so that it does not mix with the program's output. Only `json`
+writes to standard output, one job status per line.
 """
 
 from __future__ import annotations
@@ -55,20 +55,18 @@ class JsonLines:
     """One JSON object for each status, on standard output."""
 
     def update(self, job: JobView) -> None:
-        """See Display."""
         sys.stdout.write(msgspec.json.encode(job).decode() + "\n")
         sys.stdout.flush()
 
 
 class Lines:
-    """One line for each change of what people care about."""
+    """One line for each change of the job's state or of its task counts."""
 
     def __init__(self) -> None:
         self._last = ""
         self._hint = ""
 
     def update(self, job: JobView) -> None:
-        """See Display."""
         if not self._last:
             sys.stderr.write(f"{job.name}\n")
         line = f"Status: {job.state.value}"
@@ -99,7 +97,6 @@ class Bars:
         self._hint = ""
 
     def update(self, job: JobView) -> None:
-        """See Display."""
         if not self._bars:
             self._progress.console.print(job.name, highlight=False, markup=False)
         if not self._hint and (hint := _hint(job)):
@@ -133,7 +130,6 @@ class Notebook:
         self._shown: Any = None
 
     def update(self, job: JobView) -> None:
-        """See Display."""
         from html import escape
 
         text = f"{job.name}: {job.state.value}"
@@ -149,7 +145,7 @@ class Notebook:
 
 
 def _row(stage: StageView) -> str:
-    """A stage in a table of HTML."""
+    """A stage as a row of an HTML table."""
     from html import escape
 
     counts = f"{stage.done}/{stage.total}" + f", {stage.running} running" * bool(stage.running)
@@ -175,7 +171,7 @@ def _hint(job: JobView) -> str:
 
 @contextmanager
 def _bars() -> Iterator[Bars]:
-    # rich costs a tenth of a second, so only a terminal that asks for bars pays it.
+    # Importing rich takes 0.1 s, so it is imported only when bars are shown.
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 

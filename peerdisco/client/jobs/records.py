@@ -1,4 +1,4 @@
-"""`Records`: what a job yields, to iterate over, to have as a table, or to save."""
+"""`Records`: the results of a job, to iterate over, to convert to a table, or to save."""
 
 from __future__ import annotations
 
@@ -19,24 +19,25 @@ if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
 
 FETCHED_RECORDS = 1024
-"""An asynchronous program gets so many from a thread at a time."""
+"""Batch size of `async for`, which reads in a thread, and of converting a table to rows."""
 COLUMNS = ("key", "value")
 
 Parts = Callable[[Reader | None], Iterator[Iterator[Any]]]
-"""Begins to read the records, one partition after another; see `result_iterator`."""
+"""Starts reading; yields an iterator of records for each partition. See `result_iterator`."""
 
 
 class Records:
     """What `Job.result` returns: (key, value) pairs, read from the cluster at each iteration.
 
-    `async for` works too. They are read without trust; `result_iterator` can do otherwise.
+    `async for` works too. Only values that hold plain data are unpickled; for other objects use
+    `result_iterator` with `trusted=True`.
 
-    In a table each pair is a row with the columns `key` and `value`. With other `columns`, what is
-    in keys and values that are tuples or lists gets columns of its own: of `("ada", (3, "Oslo"))`
-    there are three. A line, as commands write it, is split at its tabs.
+    In a table each pair is a row with the columns `key` and `value`. With other `columns`, keys and
+    values that are tuples or lists are spread over several columns: `("ada", (3, "Oslo"))` fills
+    three. A line, as commands write it, is split at its tabs.
 
-    Where functions have yielded `Columns`, a table is those, with the names that they have, or with
-    other `columns` from the first to the last; no row becomes an object.
+    If the functions have yielded `Columns`, the table consists of those, and no row becomes a
+    Python object. They keep their names, unless `columns` renames them in order.
     """
 
     def __init__(self, cluster: Cluster, parts: Parts) -> None:
@@ -45,7 +46,7 @@ class Records:
 
     @classmethod
     def at(cls, urls: ResultUrls, cluster: Cluster) -> Records:
-        """Those that these URLs name."""
+        """The records at these URLs."""
         return cls(cluster, lambda reader: iter([result_iterator(urls, reader=reader)]))
 
     def __iter__(self) -> Iterator[Any]:
@@ -83,16 +84,16 @@ class Records:
     def save(
         self,
         target: str | Path,
-        format: str | None = None,  # noqa: A002 - the word of the field
+        format: str | None = None,  # noqa: A002 - the usual name
         columns: Sequence[str] = COLUMNS,
     ) -> None:
-        """Write the records to a file, in place of what is there.
+        """Write the records to a file, replacing an existing one.
 
         Args:
             target: A path, a tag (`tag://name`) or any URL that fsspec can write, such as `s3://`.
             format: `text` (fields with a tab between them), `csv`, `jsonl` (JSON lines) or
-                `parquet`; when left out, as the name of the target ends. All but Parquet are
-                compressed if it ends with `.gz`.
+                `parquet`; by default the target's extension decides. All but Parquet are
+                compressed if the name ends with `.gz`.
             columns: Their names, as for a table.
 
         Raises BadInput for another format, and for records that do not fit the columns.

@@ -1,7 +1,6 @@
-"""Writes records to files of the usual formats, and these to wherever they shall be.
+"""Writes records as text, CSV, JSON lines or Parquet to a path, a tag or a URL.
 
-A file is written beside its target or in a temporary directory, and takes its place when it is
-complete.
+The file is written to a temporary directory, and replaces the target only when it is complete.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ EXTENSIONS = {
     "ndjson": "jsonl",
     "parquet": "parquet",
 }
-"""Of file names; in names of tags an @ stands for the dot."""
+"""The format of each file extension. In the name of a tag, @ stands for the dot."""
 _JSON = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
 
 
@@ -89,7 +88,7 @@ def save(cluster: Cluster, content: Content, target: str | Path, form: str | Non
 
 
 def _extension(name: str) -> tuple[str, bool]:
-    """How a name ends, and whether what has it is compressed."""
+    """A name's extension, not counting `.gz`, and whether it has `.gz`."""
     parts = re.split(r"[.@]", name.rpartition("/")[2].lower())
     is_compressed = parts[-1] == "gz"
     return parts[-2 if is_compressed and len(parts) > 1 else -1], is_compressed
@@ -97,9 +96,9 @@ def _extension(name: str) -> tuple[str, bool]:
 
 @contextmanager
 def _delivered(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
-    """A file to write, which gets to its target if nothing fails."""
+    """A path to write to. The file is moved or uploaded to its target if the block succeeds."""
     if not has_scheme(name):
-        target = Path(name).resolve()  # what a link names is replaced, not the link
+        target = Path(name).resolve()  # replace the file that a link points to
         if target.exists() and not target.is_file():  # a pipe, or the terminal
             yield target
             return
@@ -127,8 +126,8 @@ def _delivered(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
 
 
 def _store(cluster: Cluster, tag: str, path: Path) -> None:
-    """Make a file the only content of a tag; a text in chunks, each a task of a later job."""
-    from peerdisco.client.ddfs import DDFS  # this and the others load what compresses
+    """Make a file the only content of a tag. Text is chunked, for the tasks of later jobs."""
+    from peerdisco.client.ddfs import DDFS  # these load zstandard
     from peerdisco.client.storage.chunk_contents import Chunking
     from peerdisco.client.storage.chunking import store
 
@@ -163,7 +162,7 @@ def _csv(content: Content, file: TextIO) -> None:
 class _UnixLineEnds:
     r"""Ends the rows of a CSV writer with `\n`.
 
-    A writer that is told to do so itself leaves a `\r` in a field unquoted before Python 3.13.
+    With that as its `lineterminator` it leaves a `\r` in a field unquoted before Python 3.13.
     """
 
     def __init__(self, file: TextIO) -> None:
@@ -202,7 +201,7 @@ def _as_text(value: Any) -> str:
 
 
 def _as_json(value: Any) -> Any:
-    """The nearest that JSON has for a value: null for NaN and infinity, text if nothing else."""
+    """The closest JSON value: null for NaN and infinity, and text if nothing else fits."""
     if dataclasses.is_dataclass(value):
         value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     elif hasattr(value, "tolist"):  # arrays and numbers of numpy

@@ -1,4 +1,4 @@
-"""`Stage`: one step of a pipeline, and what a job pack says of all of them."""
+"""`Stage`: one step of a pipeline, and how a job pack describes the stages."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ FUNCTIONS = {
     "done": ("interface", "state"),
     "input_hook": ("state", "labels"),
 }
-"""With what they are called."""
+"""The parameters of each function of a stage."""
 SWITCHES = ("combine", "sort")
 STREAMS = {"input_chain": "input_stream", "output_chain": "output_stream"}
-"""What the workers call the chains of streams."""
+"""The names of the chains of streams in a job pack."""
 
 
 @dataclass(eq=False)
@@ -56,7 +56,7 @@ class Stage:
 
 Pipeline = Sequence[tuple[str, Stage] | tuple[str, Stage, bool]]
 """For each stage how the outputs of the one before are grouped into its tasks, the stage, and
-whether it is concurrent: its tasks begin while the stage before goes on."""
+whether it is concurrent: its tasks start while the previous stage still runs."""
 
 StageFunctions = dict[str, dict[str, Any]]
 """The functions and settings of each stage by name."""
@@ -124,11 +124,11 @@ def _functions(name: str, stage: Stage) -> dict[str, Any]:
 
 
 def accepts(function: Callable[..., Any], arguments: Sequence[str]) -> bool:
-    """Whether a function can be called with so many arguments, as far as it tells."""
+    """Whether a function can be called with these arguments; True if its signature is unknown."""
     try:
         signature(function, follow_wrapped=False).bind(*arguments)
     except TypeError:
         return False
-    except ValueError:  # some functions in C do not tell
+    except ValueError:  # some C functions have no signature
         pass
     return True

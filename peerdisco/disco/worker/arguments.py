@@ -22,7 +22,7 @@ from peerdisco.job_options import BYTES, BadOption, of_stage, stream_chain
 from peerdisco_common.urls import RAW, is_foreign
 
 ELSEWHERE = frozenset({"ext_params", "save_info", "scheduler"})
-"""Are taken into account here."""
+"""Disco's arguments that `adapted` translates."""
 WITHOUT_EFFECT = frozenset(
     {
         "map_shuffle",
@@ -33,16 +33,17 @@ WITHOUT_EFFECT = frozenset(
         "version",
     }
 )
-"""Changed how Disco worked, not what came out."""
+"""Disco's arguments that changed how it worked, but not the results."""
 RETRIES = 100
 
 
 def adapted(
     given: Mapping[str, Any], extra: Callable[[str], Any], environment: Mapping[str, str] = {}
 ) -> dict[str, Any]:
-    """The arguments of a native job that does the same. Raises BadJob.
+    """The arguments of an equivalent native job. Raises BadJob.
 
-    `extra` has those that are no native ones, `environment` the variables of the tasks.
+    `extra` looks up the arguments that native jobs do not have. `environment` has the environment
+    variables of the tasks.
     """
     if extra("save_info") not in (None, "ddfs"):
         raise BadJob(
@@ -89,7 +90,7 @@ def up_to_stage(arguments: Mapping[str, Any], number: int) -> dict[str, Any]:
 def _reading(arguments: Mapping[str, Any]) -> dict[str, Any]:
     """The arguments that give the job's streams and readers what they got in Disco."""
     changed: dict[str, Any] = {}
-    if arguments["encoding"] not in (None, BYTES):  # Disco had none: such a job reads natively
+    if arguments["encoding"] not in (None, BYTES):  # not a Disco option: such a job reads natively
         return changed
     chains = []
     for role in ("map", "reduce"):
@@ -119,7 +120,7 @@ def _chain(name: str, streams: Any) -> tuple[Callable[..., Any], ...]:
 
 
 def _is_literal_url(entry: Any) -> bool:
-    """Whether an input is a URL that is itself the only line."""
+    """Whether an input is a `url://` URL, which is itself the input's only line."""
     return isinstance(entry, str) and entry.startswith("url://")
 
 

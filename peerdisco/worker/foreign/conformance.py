@@ -1,7 +1,7 @@
-"""Holds a worker in any language against the protocol, without a cluster.
+"""Checks a worker in any language against the protocol, without a cluster.
 
-Each case is a task, as a node would give it, and what may become of it. A worker that breaks the
-protocol is told which frame was wrong, and what a node would do about it.
+Each case is a task as a node would assign it, with its acceptable outcomes. For a worker that
+breaks the protocol, the result says which frame was wrong and what a node would do about it.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Case:
     """A task.
 
     Attributes:
-        name: What a worker does that passes.
+        name: The behaviour that is expected.
         inputs: For each input, whether its http and its file replica can be read.
         may_finish: Whether DONE is right.
         may_fail: Whether ERROR or FATAL is right.
@@ -67,7 +67,7 @@ CONCURRENT = Case("waits for inputs that come later", ((True, True), (True, True
 
 @dataclass(frozen=True, slots=True)
 class CaseResult:
-    """What became of a case: `problem` is empty for a worker that passed."""
+    """The outcome of a case: `problem` is empty for a worker that passed."""
 
     case: Case
     problem: str
@@ -84,7 +84,7 @@ def check(
 ) -> Iterator[CaseResult]:
     """Run a worker, a command for the shell, through some cases.
 
-    `task` is what TASK answers, and `files` are what the worker finds in its directory.
+    `task` is the response to TASK, and `files` are put into the worker's directory.
     """
     stage = [task["stage"], task.get("grouping", "split"), False]
     jobdict = {"prefix": "check", "owner": "", "worker": command, "scheduler": {}}
@@ -111,7 +111,7 @@ class _CaseRun:
         self.transcript: list[str] = []
 
     def run(self, command: str, task: dict[str, object], text: bytes, timeout_s: float) -> str:
-        """What is wrong, if anything."""
+        """The problem that was found; empty if there is none."""
         self._home.mkdir(parents=True)
         for name, content in self._files.items():
             (self._home / name).write_bytes(content)
@@ -177,14 +177,14 @@ def _check_outputs(outputs: Sequence[ForeignOutput], places: OutputLocations) ->
 
 
 class _Recorded(Conversation):
-    """A conversation that is written down."""
+    """A conversation with a transcript."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self.transcript: list[str] = []
 
     def respond(self, frame: Frame) -> bytes:
-        """See Conversation."""
+
         text = frame.payload.decode(errors="backslashreplace")
         self._write("> ", f"{frame.name} {len(frame.payload)} {text}")
         reply = super().respond(frame)

@@ -2,7 +2,7 @@
 
 Workers expect one at the port that TASK names. It serves the files of one directory to whoever
 knows its secret path, whole or in part, and ends with the task. Only the users of this process and
-of the worker get answers.
+of the worker are served.
 """
 
 from __future__ import annotations
@@ -26,20 +26,18 @@ _RANGE = re.compile(r"bytes=([0-9]+)-([0-9]*)")
 
 
 def file_url(path: Path) -> str:
-    """The URL of a file, with as few codes in it as may be: workers find it by simple means."""
+    """The URL of a file, with as few escapes as possible, since many workers do not decode them."""
     return FILE + quote(str(path), safe="/@:+=,~")
 
 
 class InputServer(ThreadingHTTPServer):
-    """Serves the files of a directory.
+    """Serves the files of a directory on 127.0.0.1.
 
     Args:
-        directory: Has no others.
-        other_users: Users that get answers, beside this process's own.
+        other_users: Users that are served in addition to this process's own.
 
     Attributes:
-        port: On 127.0.0.1.
-        address: The URL below which the files are.
+        address: The base URL of the files.
     """
 
     daemon_threads = True
@@ -59,20 +57,19 @@ class InputServer(ThreadingHTTPServer):
         self.address = f"http://127.0.0.1:{self.port}{self.prefix}"
 
     def verify_request(self, request: Any, client_address: Any) -> bool:
-        """Whether a connection is this user's: all users see the URLs in a worker's command line.
+        """Whether an allowed user connects; all users can see URLs in a worker's command line.
 
-        Where the kernel does not tell, the secret path must do.
+        Where the kernel does not report a socket's owner, only the secret path protects the files.
         """
         ends = client_address, request.getsockname()
         return not self._is_known or self._socket_owners.from_own_user(*ends)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Print an error, unless the worker has read enough: what is printed becomes an event."""
+        """Print an error, unless the worker just stopped reading: printed lines become events."""
         if not isinstance(sys.exception(), ConnectionError):
             super().handle_error(request, client_address)
 
     def server_close(self) -> None:
-        """Stop listening."""
         super().server_close()
         self._socket_owners.close()
 
@@ -130,7 +127,7 @@ class _Handler(BaseHTTPRequestHandler):
                 for place in range(start, stop, READ_BYTES):
                     self.wfile.write(source.read(min(READ_BYTES, stop - place)))
 
-    do_HEAD = do_GET  # noqa: N815 - its name there
+    do_HEAD = do_GET  # noqa: N815 - the base class's name
 
-    def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - its name there
-        """Requests are no news."""
+    def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - the base class's name
+        """Requests are not logged."""

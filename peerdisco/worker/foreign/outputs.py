@@ -19,19 +19,19 @@ from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco_common.urls import DISCO, FILE, RAW, WEB
 
 FETCH_S = 60.0
-"""So long the host of an output elsewhere may be silent."""
+"""Read timeout for an output on another host."""
 
 
 @dataclass(frozen=True, slots=True)
 class OutputLocations:
-    """What the locations of one worker's outputs mean.
+    """Resolves the locations that one worker gives for its outputs.
 
     Attributes:
         data: The task's directory, with `inputs/`.
         home: The worker's directory, below it.
         host: The name of the node, as the worker knows it.
         master: `HOST:PORT` of Disco's REST.
-        inputs: The URL below which the inputs are served.
+        inputs: The base URL of the served inputs.
         user: Who runs the worker, if not the user of this process.
     """
 
@@ -74,7 +74,7 @@ class OutputLocations:
                 return urlopen(place, timeout=FETCH_S)  # noqa: S310 - http or https
         real = Path(os.path.realpath(place))
         if real.is_relative_to(self.data.resolve()) and os.path.isfile(real):
-            # The worker may exchange it for a pipe, or for a link to what it cannot read.
+            # The worker may replace it with a pipe, or with a link to a file that it cannot read.
             descriptor = os.open(real, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
             status = os.fstat(descriptor)
             is_own = self.user is None or self.user.user == status.st_uid

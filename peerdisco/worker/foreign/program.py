@@ -1,6 +1,6 @@
-"""The process of a foreign worker: its frames in, our replies out.
+"""The process of a foreign worker: reads its frames and writes our responses.
 
-Both of its output streams are one pipe, on which nothing but frames may come.
+Its standard output and error are one pipe, which must carry nothing but frames.
 """
 
 from __future__ import annotations
@@ -21,28 +21,28 @@ from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.process.subprocesses import OUTPUT_TAIL_BYTES, READ_BYTES, start_shell
 
 START_S = 30.0
-"""So long a worker may take to introduce itself."""
+"""Timeout for a worker to introduce itself."""
 FRAME_S = 30.0
-"""So long it may be silent amid a frame. Between frames there is no limit."""
+"""Timeout in the middle of a frame. Between frames there is none."""
 EXIT_S = 5.0
-"""So long it may take to exit after it has closed its output."""
+"""Timeout for a worker to exit after it has closed its output."""
 OUTPUT_TAIL_S = 2.0
-"""So long more output is collected after what is no frame, for the message."""
+"""How long further output is collected after an invalid frame, for the error message."""
 REPLY_BYTES = 1 << 20
-"""Of a reply that fits into the pipe at once: some workers read only once. A thousand inputs take a
-quarter of it."""
+"""The pipe's capacity. A response must fit, since some workers read only once; one with a thousand
+inputs takes a quarter of it."""
 PAUSE_S = 0.5
-"""So often the task shows that it goes on."""
+"""Interval at which the task yields, so that it can report progress."""
 
 
 class ForeignWorker:
     """A running worker.
 
     Args:
-        command: For the shell, in the present directory.
-        environment: All that it gets.
+        command: A shell command, run in the current directory.
+        environment: Its complete environment.
         user: Who runs it, if not the user of this process.
-        own_group: Whether what it starts ends with it. On a node that ends with the task.
+        own_group: Whether `end` also kills its children. On a node they end with the task anyway.
     """
 
     def __init__(
@@ -67,7 +67,7 @@ class ForeignWorker:
         self._started = self._last_output = time.monotonic()
 
     def converse(self, conversation: Conversation) -> Iterator[None]:
-        """Answer the worker until it is done, pausing now and then.
+        """Respond to the worker until it is done, yielding regularly.
 
         Raises WorkerError and WorkerFatal.
         """
@@ -86,7 +86,7 @@ class ForeignWorker:
     def end(self) -> None:
         """Kill it."""
         if self._own_group:
-            with suppress(ProcessLookupError, PermissionError):  # nobody is left in it
+            with suppress(ProcessLookupError, PermissionError):  # the group is empty
                 os.killpg(self._process.pid, signal.SIGKILL)
         self._process.kill()
         self._process.wait()
@@ -107,18 +107,18 @@ class ForeignWorker:
             raise WorkerError(f"{error}. Last words: {text}" if text else str(error)) from None
 
     def send(self, reply: bytes) -> None:
-        """A reply in one write, which workers of others rely on, unless the pipe is too small."""
+        """Send a response in one write if the pipe has space; third-party workers rely on that."""
         assert self._process.stdin
         while reply:
             if not select.select([], [self._process.stdin], [], FRAME_S)[1]:
                 raise WorkerError("Worker is behaving badly: it sends messages and ignores replies")
             try:
                 reply = reply[self._process.stdin.write(reply) or 0 :]
-            except BrokenPipeError:  # its end will say why
+            except BrokenPipeError:  # its exit is reported at the next read
                 return
 
     def _read(self, timeout_s: float) -> bytes | None:
-        """What it wrote; nothing when it has ended, and None when it was silent."""
+        """Its output; empty when it has ended, and None after the timeout."""
         assert self._process.stdout
         if not select.select([self._process.stdout], [], [], timeout_s)[0]:
             return None
@@ -144,7 +144,7 @@ class ForeignWorker:
         return f"{crash} Last words: {words}" if words else crash
 
     def _output_tail(self) -> str:
-        """What it wrote last, of which the invalid frame was the beginning."""
+        """Its output from the start of the invalid frame on."""
         end = time.monotonic() + OUTPUT_TAIL_S
         text = self._frames.rest()
         while (left := end - time.monotonic()) > 0 and len(text) < OUTPUT_TAIL_BYTES:

@@ -1,4 +1,4 @@
-"""A task of a job that came as one of Disco's job packs: its worker runs in a directory of its own.
+"""A task of a Disco job pack: its worker runs in a directory of its own.
 
     inputs/N                    copies of the inputs, which an HTTP server on loopback serves
     HOST/HH/JOB/                the worker's working directory, with the job's files and `jobfile`
@@ -47,7 +47,7 @@ from peerdisco.worker.process.subprocesses import environment
 from peerdisco.worker.tasks import Task
 
 HOME_BYTES_MAX = 8 << 30
-"""Of a job's files, unpacked."""
+"""Maximum size of a job's files after unpacking."""
 UNREADABLE = (
     zipfile.BadZipFile,
     zlib.error,
@@ -59,7 +59,7 @@ UNREADABLE = (
     IsADirectoryError,
     NotADirectoryError,
 )
-"""What unpacking raises for a zip that is of no use on any node."""
+"""The errors of a zip that cannot be unpacked on any node."""
 UNREAD = (
     "a worker was done before it had all its inputs, so the results may lack records: while the "
     'reply to INPUT begins with "more", it has to ask again'
@@ -91,7 +91,6 @@ class ForeignTask(Task):
         self._locations: OutputLocations
 
     def run(self) -> Generator[None, None, list[Segment]]:
-        """See Task."""
         if self._user is not None:
             self._data.chmod(0o700)
         command = unpack(self._pack.home, self._home, self._pack.worker)
@@ -136,14 +135,14 @@ class ForeignTask(Task):
         return sorted(segments, key=lambda segment: segment.label)
 
     def _announce_inputs(self, inputs: Inputs) -> Iterator[None]:
-        """Let the worker know of the inputs that have arrived."""
+        """Make the inputs that have arrived available to the worker."""
         for label, local in self.arrived:
             inputs.known.append(ForeignInput(label, self._replicas(local, len(inputs.known))))
             yield
         self.arrived, inputs.complete = [], not self.lacks_inputs
 
     def _replicas(self, local: LocalInput, id_: int) -> tuple[str, ...]:
-        """The URLs of an input. One that is data itself comes first: some workers read no other."""
+        """The URLs of an input. A `raw://` URL comes first: some workers read no other."""
         is_raw = local.kind is InputKind.TEXT
         if not (is_raw or local.path or local.data):  # of a scheme that only the worker knows
             return (local.url,)
@@ -163,7 +162,7 @@ class ForeignTask(Task):
             shutil.copyfileobj(source, copy)
 
     def _facts(self) -> dict[str, object]:
-        """The reply to TASK."""
+        """The response to TASK."""
         task = self._assignment
         grouping = next(one.grouping for one in self._pack.stages if one.name == task.stage_name)
         return {
@@ -177,7 +176,7 @@ class ForeignTask(Task):
         }
 
     def _master(self) -> str:
-        """The node, if it answers the worker there, else the server of its inputs."""
+        """The node's address if the worker may use it, else that of the input server."""
         is_reachable = self._user is None and self._request.client.startswith("127.")
         return self._request.client if is_reachable else f"127.0.0.1:{self._server.port}"
 
@@ -200,13 +199,13 @@ class ForeignTask(Task):
                 size = copy.tell()
         except (ConnectionError, TimeoutError, HTTPException) as error:
             raise _unreadable(output, error) from None
-        if missing := getattr(source, "length", 0):  # a server's answer that ended early
+        if missing := getattr(source, "length", 0):  # a truncated HTTP response
             raise _unreadable(output, f"{missing} bytes are missing")
         return Segment(output.label, path, size, 0, by_url="://" in output.location, opaque=True)
 
 
 def _print_as_events(message: str) -> None:
-    """Print a message in lines that become events whole; the last one may be cut."""
+    """Print a message in lines that are short enough for events; only the last one may be cut."""
     for line in message.split("\n"):
         rest = line
         for _ in range(MESSAGE_EVENTS_MAX - 1):
@@ -221,7 +220,7 @@ def _unreadable(output: ForeignOutput, reason: object) -> WorkerError:
 
 
 def common_task_fields(data: Path, home: Path, master: str) -> dict[str, object]:
-    """Of the reply to TASK, what is the same for all stages; `master` is `HOST:PORT`."""
+    """The fields of the response to TASK that all stages share; `master` is `HOST:PORT`."""
     port = int(master.rpartition(":")[2])
     return {
         "master": f"http://{master}",

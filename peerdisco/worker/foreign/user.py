@@ -1,9 +1,9 @@
-"""The user that runs foreign workers, where the node has set one apart (`--worker-user`).
+"""The user that runs foreign workers, if the node is configured with one (`--worker-user`).
 
 A worker owns its home, and can read its inputs. All else in the data directory is closed to it:
 
     spool/JOB/                  can be entered, but not listed; the files in it are the node's alone
-        work-N/inputs/          the worker's user can read its files, but not exchange them
+        work-N/inputs/          the worker's user can read its files, but not replace them
         work-N/HOST/HH/JOB/     the worker's home
 """
 
@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 VARIABLE = "PEERDISCO_WORKER_IDS"
-"""Tells task processes the numbers of the user and of its groups."""
+"""Passes the IDs of the user and of its groups to task processes."""
 ENTERED = 0o711
-"""Of a directory that others may pass."""
+"""The mode of a directory that others may enter, but not list."""
 
 
 class WorkerUser(NamedTuple):
@@ -33,9 +33,9 @@ class WorkerUser(NamedTuple):
         return {VARIABLE: " ".join(map(str, (self.user, self.group, *self.extra_groups)))}
 
     def grant_access(self, home: Path, inputs: Path) -> None:
-        """Hand over the files of a task, whose directory was closed while they were written.
+        """Give this user the files of a task, whose directory was closed while they were written.
 
-        Otherwise another worker of this user could exchange one for a link meanwhile.
+        Otherwise another worker of this user could have replaced one with a link meanwhile.
         """
         for directory, names, files in os.walk(home):
             for name in (*names, *files):
@@ -48,13 +48,13 @@ class WorkerUser(NamedTuple):
                 above.chmod(ENTERED)
 
     def grant_input(self, copy: Path) -> None:
-        """Hand over the copy of an input, in a directory that this user cannot change."""
+        """Give this user the copy of an input, in a directory that it cannot change."""
         os.chown(copy, self.user, self.group)
         copy.chmod(0o400)
 
     @contextmanager
     def connecting(self) -> Iterator[None]:
-        """Connections that are made meanwhile are this user's: the node does not trust them."""
+        """Within this context connections belong to this user, so the node does not trust them."""
         own = os.geteuid()
         os.seteuid(self.user)
         try:
@@ -64,6 +64,6 @@ class WorkerUser(NamedTuple):
 
 
 def chosen_user() -> WorkerUser | None:
-    """The user whom the node has set apart for foreign workers, if any."""
+    """The user that the node has configured for foreign workers, if any."""
     ids = [int(number) for number in os.environ.get(VARIABLE, "").split()]
     return WorkerUser(ids[0], ids[1], tuple(ids[2:])) if ids else None

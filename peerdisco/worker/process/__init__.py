@@ -5,9 +5,9 @@
                     └─ template of job B ─── task
 
 The parent has loaded only peerdisco. A template is forked from it and loads a job's functions and
-their imports; each task is forked from that, warm and alone: whatever it does to its process, from
-the time zone to threads, ends with it. Start reading in `parent.py`.
+their imports; each task is forked from that. Whatever a task does to its process, from the time
+zone to threads, ends with it. Start reading in `parent.py`.
 
 A task may start programs: shell commands (`subprocesses.py`), and workers in other languages, for
-which it plays the node (`../foreign/task.py`).
+which it acts as the node (`../foreign/task.py`).
 """

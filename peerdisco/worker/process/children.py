@@ -1,9 +1,10 @@
 """Child processes: the node learns when they end, and processes that they started end with them.
 
-A task may start programs in sessions of their own, which no signal to its group reaches. On Linux
-such a program falls to the nearest living *subreaper* above it once its parent is gone: to the task
-as long as that runs, then to the process that started the task. So every child here that was not
-started here is a left-over, and is killed. Elsewhere a session of its own escapes.
+A task may start programs in sessions of their own, which a signal to its group does not reach. On
+Linux, such a program is reparented to the nearest living *subreaper* once its parent is gone: to
+the task as long as that runs, then to the process that started the task. So every child of this
+process that it did not start is an orphan of a task, and is killed. On other systems, a program
+with its own session escapes.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from pathlib import Path
 from peerdisco.worker.process.handover import Descriptors, Request, receive, report_status
 
 REAP_INTERVAL_S = 1.0
-"""Ends are looked for this often, too: an import of the user's may have taken over SIGCHLD."""
+"""Children are also reaped at this interval, since a user's import may have taken over SIGCHLD."""
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
@@ -35,7 +36,7 @@ def die_with_parent(number: signal.Signals = signal.SIGKILL) -> bool:
 
 
 def adopt_orphans() -> bool:
-    """Become the parent of whatever our descendants leave behind."""
+    """Become the parent of all orphaned descendants."""
     return _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
@@ -46,7 +47,7 @@ def withhold_privileges() -> None:
 
 
 def children() -> list[int]:
-    """This process's children, as far as the system tells."""
+    """This process's children; empty where /proc does not list them."""
     try:
         threads = list(Path("/proc/self/task").iterdir())
         return [int(pid) for each in threads for pid in (each / "children").read_text().split()]
@@ -55,16 +56,12 @@ def children() -> list[int]:
 
 
 class Children:
-    """The processes that this one starts; there must be no threads.
-
-    Arguments:
-        control: Where requests come from.
-    """
+    """The processes that this one starts, on requests from `control`. There must be no threads."""
 
     def __init__(self, control: socket.socket) -> None:
         adopt_orphans()
         self._control = control
-        self._inherited = frozenset(children())  # what an import started belongs to us
+        self._inherited = frozenset(children())  # started by an import, so not orphans
         self._running: dict[int, int | None] = {}
         self._woken, self._waker = os.pipe()
         for end in (self._woken, self._waker):
@@ -73,9 +70,9 @@ class Children:
         signal.set_wakeup_fd(self._waker, warn_on_full_buffer=False)
 
     def requests(self, idle_s: float | None = None) -> Iterator[tuple[Request, Descriptors | None]]:
-        """Requests as they come, reaping meanwhile, until there are no more.
+        """Yields requests until the socket is closed, and reaps children meanwhile.
 
-        With `idle_s` it ends after so long without a request or a child, too.
+        With `idle_s` it also ends after that time without a request or a child.
         """
         poll = select.poll()
         poll.register(self._control, select.POLLIN)
@@ -95,7 +92,7 @@ class Children:
                 return
 
     def fork(self, status: int | None) -> int | None:
-        """Start a child: its number, or None in the child. `status` is where its end is status_pipe."""
+        """Start a child; its PID, or None in the child. Its end is reported to `status`."""
         sys.stdout.flush()
         sys.stderr.flush()
         parent = os.getpid()
@@ -109,14 +106,14 @@ class Children:
         return None
 
     def end(self) -> None:
-        """Kill all children, and whatever falls to us as they end."""
+        """Kill all children, and the orphans that are adopted as they end."""
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         while [pid for pid in children() or list(self._running) if _kill(pid)]:
             pid, _ = os.waitpid(-1, 0)
             self._running.pop(pid, None)
 
     def _become_child(self, parent: int) -> None:
-        """Let go of what belongs to the parent: its end must be seen, and so must ours."""
+        """Close the parent's descriptors, which would hide the end of processes from the node."""
         signal.set_wakeup_fd(-1)
         for number in (signal.SIGCHLD, signal.SIGTERM):
             signal.signal(number, signal.SIG_DFL)
@@ -148,7 +145,7 @@ class Children:
 
 
 def _kill(pid: int) -> bool:
-    """Whether it is ours to end; a task that ran `sudo` may leave a process that is not."""
+    """Whether the signal was sent; a task that ran `sudo` may leave a process of another user."""
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.kill(pid, signal.SIGKILL)
         return True
@@ -160,5 +157,5 @@ def _prctl(option: int, value: int) -> bool:
         return False
     try:
         return bool(ctypes.CDLL(None).prctl(option, value, 0, 0, 0) == 0)
-    except (OSError, AttributeError):  # a system that hides it does without
+    except (OSError, AttributeError):  # prctl is not available
         return False

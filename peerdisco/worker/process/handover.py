@@ -1,4 +1,4 @@
-"""How the node asks for processes: requests over a Unix socket that bring descriptors along.
+"""How the node asks for processes: requests over a Unix socket that carry descriptors.
 
 Each task process gets one end of a socket for frames and one of a pipe for all that it prints. The
 third descriptor stays with its parent process, which writes lines to it:
@@ -21,29 +21,29 @@ from peerdisco_common.codec import Message, decode, encode
 
 REQUEST_BYTES_MAX = 1 << 20
 OWNER_VARIABLE = "PEERDISCO_TASKS_OF"
-"""Marks all that tasks start, so that the node finds and ends it; see `host/task_processes.py`."""
+"""Marks the processes of tasks, so that the node can end them; see `host/task_processes.py`."""
 _LENGTH = struct.Struct(">I")
 
 
 class Descriptors(NamedTuple):
-    """What a request for a process brings along."""
+    """The file descriptors that are passed with a request for a process."""
 
     frames: int
     output: int
     status: int
 
     def close(self) -> None:
-        """Release them in this process."""
+        """Close them in this process."""
         for descriptor in self:
             os.close(descriptor)
 
 
 class Request(Message, frozen=True, array_like=True):
-    """Asks for a process that will run tasks of one job; without descriptors, for the job's end.
+    """Requests a process for tasks of one job. Without descriptors, it reports the job's end.
 
     Attributes:
         pack: Blob id of the job pack.
-        path: Where it lies, below the node's data directory.
+        path: The pack's file, below the node's data directory.
         fresh: Why the process must be a fresh interpreter; empty when it may be forked.
     """
 
@@ -62,7 +62,7 @@ def send(control: socket.socket, request: Request, descriptors: Descriptors | No
 
 def receive(control: socket.socket) -> tuple[Request, Descriptors | None] | None:
     """The next request; None when there will be no more."""
-    # Descriptors come with the first byte, and no further than to the end of the length.
+    # The descriptors arrive with the first byte; read no more than the length with them.
     head, descriptors, _, _ = socket.recv_fds(control, _LENGTH.size, len(Descriptors._fields))
     if not head:
         return None
@@ -73,7 +73,7 @@ def receive(control: socket.socket) -> tuple[Request, Descriptors | None] | None
 
 
 def report_status(status: int, line: str) -> None:
-    """Write a line about a process; its node may be gone."""
+    """Write a line to a status pipe, whose node may be gone."""
     try:
         os.write(status, f"{line}\n".encode())
     except BrokenPipeError:

@@ -1,7 +1,7 @@
 """The parent of a node's workers: it has loaded peerdisco, and nothing of any job.
 
 It forks the first task process of each job, and a template when the node asks for another, to which
-it passes all further requests. A process that may not be forked it starts as a fresh interpreter.
+it passes all further requests. If forking is unsafe, it starts a fresh interpreter instead.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ SLOW_LIBRARIES = (b"numpy", b"pandas", b"polars", b"pyarrow", b"peerdisco.datafl
 """Loading these takes longer than a fork: jobs that name them begin with a template."""
 
 SEARCHED_BYTES = 1 << 20
-"""Of a job pack; most are much smaller."""
+"""How much of a job pack is searched for `SLOW_LIBRARIES`; most packs are much smaller."""
 
 TASK_ROLE = "task"
 """The first argument of `python -m peerdisco.worker` in a fresh interpreter."""
@@ -57,12 +57,7 @@ class _Template:
 
 
 class Parent:
-    """Answers a node's requests for processes.
-
-    Arguments:
-        root: The node's data directory.
-        control: Where the requests come from.
-    """
+    """Serves a node's requests for processes. `root` is the node's data directory."""
 
     def __init__(self, root: Path, control: socket.socket) -> None:
         self._root = root
@@ -72,9 +67,9 @@ class Parent:
         """Jobs that have had a process, by their packs."""
 
     def run(self) -> None:
-        """Serve until the node is gone, and end with everything below."""
+        """Serve until the node is gone, then kill all descendants."""
         own = os.getpid()
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # the kernel tells of the node's end
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # sent when the node has ended
         try:
             _warm_up()
             self._serve()
@@ -107,7 +102,7 @@ class Parent:
         return any(name in searched for name in SLOW_LIBRARIES)
 
     def _forward(self, request: Request, descriptors: Descriptors) -> None:
-        """To the template of the job, a new one if the last has ended."""
+        """Send a request to the job's template, starting a new one if the last has ended."""
         for _ in range(2):
             template = self._templates.get(request.pack) or self._template(request, descriptors)
             try:
@@ -148,7 +143,7 @@ class Parent:
         os.execv(sys.executable, command)  # noqa: S606 - our own interpreter, without a shell
 
     def _end(self, pack: str) -> None:
-        """End a job's template and, as its death is theirs, its tasks."""
+        """Kill a job's template; its tasks die with it."""
         if (template := self._templates.pop(pack, None)) is not None:
             template.control.close()
             with suppress(ProcessLookupError):
@@ -156,7 +151,7 @@ class Parent:
 
 
 def _warm_up() -> None:
-    """Read and write each message once: what that prepares would else be prepared in every task."""
+    """Encode and decode each message once, so that tasks inherit the caches that this fills."""
     assignment = Assignment("", "", 0, "", 0, 0, 0, (Input(()),), 0, False)
     text = LocalInput("", InputKind.TEXT)
     decode_request(encode(RunTask(assignment, "", (text,), "", 0)))
@@ -166,4 +161,4 @@ def _warm_up() -> None:
     pack = jobpack.build(job, {})
     jobpack.payload(pack, jobpack.parse(pack))
     gc.collect()
-    gc.freeze()  # a collection in a child would copy every page that it looks at
+    gc.freeze()  # a collection in a child would copy every page that it scans

@@ -1,7 +1,7 @@
-"""Programs that a task runs: what they get to see, and bytes in and out of them.
+"""Programs that a task runs: their environment, and the pipes to and from them.
 
-They see nothing of the node's environment, which may hold tokens, and inherit no descriptor. They
-end with the task.
+They do not get the node's environment, which may hold tokens, and inherit no descriptor. They end
+with the task.
 """
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ from peerdisco.worker.process.handover import OWNER_VARIABLE
 
 READ_BYTES = 1 << 16
 OUTPUT_TAIL_BYTES = 400
-"""So much of what a program wrote to its standard error is in the message when it fails."""
+"""How much of a failed program's error output is included in the message."""
 INPUT_CHARACTERS_MAX = 4096
-"""Of an input's URL, which may be the whole text: the system limits each variable."""
+"""Limits an input's URL, which may contain its whole text; the system limits each variable."""
 INHERITED = ("PATH", "TZ", "LD_LIBRARY_PATH", OWNER_VARIABLE)
-"""All that programs get of the node's environment; by the last one it finds and ends them."""
+"""The only variables that programs get from the node. The last one lets it find and end them."""
 
 _HERE = re.compile(r"(?<![\w./])\./[\w./+@-]+")
 
 
 class ProgramFailed(BadFunctions):
-    """A program of the job failed; the message has its exit code and its last words."""
+    """A program of the job failed; the message has its exit code and last error output."""
 
 
 def basic_environment() -> dict[str, str]:
-    """What every program that starts in the present directory finds in its environment."""
+    """The environment of every program that starts in the current directory."""
     home = os.getcwd()
     return {
         **{name: os.environ[name] for name in INHERITED if name in os.environ},
@@ -48,7 +48,7 @@ def basic_environment() -> dict[str, str]:
 
 
 def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
-    """What a program of the present task finds in its environment."""
+    """The environment of a program of the current task."""
     return {
         **basic_environment(),
         "PEERDISCO_JOB": Task.jobname,
@@ -67,7 +67,7 @@ def start_shell(
     user: WorkerUser | None = None,
     own_group: bool = False,
 ) -> subprocess.Popen[bytes]:
-    """The shell with a command, and pipes to it. Raises ProgramFailed if the system refuses it."""
+    """Start a shell command with pipes to it. Raises ProgramFailed if it is too long."""
     try:
         return subprocess.Popen(  # noqa: S603 - the user's own command
             ["/bin/sh", "-c", line],
@@ -114,7 +114,7 @@ def pipe(line: str, source: Iterator[bytes], ok_exit: Sequence[int]) -> Iterator
                         is_over = not rest
                         try:
                             rest = rest[process.stdin.write(rest) or 0 :]
-                        except BrokenPipeError:  # it wants no more, as `head`
+                        except BrokenPipeError:  # it has stopped reading, as `head` does
                             is_over = True
                         if is_over:
                             pipes.unregister(process.stdin)
@@ -139,14 +139,14 @@ def pipe(line: str, source: Iterator[bytes], ok_exit: Sequence[int]) -> Iterator
 
 
 def _make_executable(line: str) -> None:
-    """Make the files executable that a command names as `./NAME`: they travel without modes."""
+    """Make the files executable that a command names as `./NAME`; file modes are not sent."""
     for name in _HERE.findall(line):
         if os.path.isfile(name) and ".." not in Path(name).parts:
             Path(name).chmod(Path(name).stat().st_mode | stat.S_IXUSR)
 
 
 def _failure_message(name: str, status: int, stderr_tail: bytes) -> str:
-    """A sentence about a program that ended like this."""
+    """Describes how a program ended."""
     how = f"exited with status {status}" if status >= 0 else f"was killed by {_signal(-status)}"
     detail = stderr_tail.decode(errors="backslashreplace").strip()
     if not detail:

@@ -1,7 +1,7 @@
-"""A task process: alone with one task, or with several short ones of the same job.
+"""A task process: it runs one task, or several short ones of the same job.
 
-It leads a session of its own, has the ordinary standard streams, and a working directory that goes
-with the task. The node ends it when it has what it wants; all that it started ends with it.
+It leads its own session, has the ordinary standard streams, and has a working directory for each
+task. The node ends it when it is no longer needed; everything that it started ends with it.
 """
 
 from __future__ import annotations
@@ -49,19 +49,18 @@ from peerdisco.worker.service import Service
 from peerdisco_common.codec import decode
 
 FRAME_BYTES_MAX = 64 << 20
-"""No longer frame is accepted."""
 
 SHORT_TASK_S = 0.01
-"""After a task that took no longer, its process may run another one of the job."""
+"""After a task that took less than this, its process may run another one of the job."""
 
 RANDOM_STATES = {"numpy.random": "seed", "torch": "seed"}
-"""Functions that give the random state of a library a seed of its own, by module."""
+"""The function that reseeds each library's random state, by module."""
 
 CLUSTER_VARIABLE = "PEERDISCO"
 """Names the cluster for clients: those in a task use the node that runs it."""
 
 OOM_SCORE = "500"
-"""As if a task held half of the machine's memory more than it does."""
+"""The kernel then treats a task as if it used an additional half of the machine's memory."""
 
 _LENGTH = struct.Struct(">I")
 
@@ -69,24 +68,24 @@ _LENGTH = struct.Struct(">I")
 def run_tasks(
     root: Path, functions: FunctionCache, frames: int, output: int, *warnings: str
 ) -> NoReturn:
-    """Answer the node's frames until it has had enough; all answers bear the warnings."""
+    """Serve the node's frames until it closes the socket; every task reports the warnings."""
     adopt_orphans()
     _raise_oom_score()
     redirect_output(output)
     _reseed_random_states()
-    # Where Disco's programs look for them, which import none of these. A template of such a program
-    # has others there.
+    # Disco's programs use these without importing them. The template of such a program has already
+    # installed its own versions.
     for name in ready.__all__:
         vars(builtins).setdefault(name, getattr(ready, name))
-    os.set_inheritable(frames, False)  # a program of the user's would keep the conversation open
+    os.set_inheritable(frames, False)  # a subprocess would keep the socket open
     with socket.socket(fileno=frames) as connection:
         _TaskProcess(root, functions, connection, warnings).run()
     os._exit(0)
 
 
 def _raise_oom_score() -> None:
-    """Where memory runs out, the system had better end a task than the node."""
-    with suppress(OSError):  # not every system can be asked
+    """When memory runs out, the kernel should kill a task and not the node."""
+    with suppress(OSError):  # Linux only
         Path("/proc/self/oom_score_adj").write_text(OOM_SCORE)
 
 
@@ -104,13 +103,13 @@ def redirect_output(output: int) -> None:
 
 
 def _stream(descriptor: int) -> io.TextIOWrapper:
-    """As Python makes them, but lines leave at once, and no character is refused."""
+    """A standard stream that is line-buffered and escapes characters that it cannot encode."""
     file = open(descriptor, "wb", closefd=False)  # noqa: SIM115 - it lasts as long as the process
     return io.TextIOWrapper(file, "utf-8", "backslashreplace", line_buffering=True)
 
 
 def _reseed_random_states() -> None:
-    """A fork has its parent's random states: all tasks would draw the same numbers."""
+    """A forked process inherits its parent's random states, so all tasks would draw the same."""
     random.seed()
     for module, function in RANDOM_STATES.items():
         if module in sys.modules:
@@ -126,7 +125,7 @@ def _limit_memory(allowed: int) -> None:
 
 
 class _TaskProcess:
-    """The conversation with the node."""
+    """The worker's side of the protocol with the node."""
 
     def __init__(
         self,
@@ -180,7 +179,7 @@ class _TaskProcess:
             is_fresh = False
 
     def _send(self, response: Response) -> None:
-        """What was printed goes first: the node has it when it has the answer."""
+        """Flush what was printed first, so that the node has it when it gets the response."""
         for stream in (sys.stdout, sys.stderr):
             with suppress(Exception):  # the user's code may have closed or replaced it
                 stream.flush()
@@ -188,7 +187,7 @@ class _TaskProcess:
         self._connection.sendall(_LENGTH.pack(len(frame)) + frame)
 
     def _ask(self, key: str) -> bytes | None:
-        """The node's answer to a question of the user's code."""
+        """Request a side result from the node, for `get`."""
         self._send(SideResultWanted(key))
         found = decode(_read_frame(self._source) or b"", SideResultFound)
         if found.error:
@@ -198,7 +197,7 @@ class _TaskProcess:
         return dict(read_records(BytesIO(found.records))).get(key)
 
     def _enter_directory(self, request: RunTask) -> None:
-        """Go to a working directory for this task alone."""
+        """Change to a working directory for this task alone."""
         home = f"{self._root}/{request.work_directory}"
         if self._home:
             os.rename(self._home, home)
@@ -207,7 +206,7 @@ class _TaskProcess:
             Path(home).mkdir(exist_ok=True)
         self._home = home
         os.chdir(home)
-        # Where children that `multiprocessing` does not fork begin, and what they load.
+        # For children that `multiprocessing` spawns: where they start, and what they load.
         multiprocessing.process.ORIGINAL_DIR = home  # type: ignore[attr-defined]
         os.environ[PACK_VARIABLE] = f"{self._root}/{request.pack_path}"
         if request.client:
@@ -230,11 +229,11 @@ class _ActiveClock:
 
     def __init__(self) -> None:
         self._file = -1
-        with suppress(OSError):  # not every system tells
+        with suppress(OSError):  # Linux only
             self._file = os.open("/proc/self/schedstat", os.O_RDONLY | os.O_CLOEXEC)
 
     def now(self) -> float:
-        """Seconds of any origin."""
+        """Seconds since an arbitrary time."""
         try:
             waited_ns = int(os.pread(self._file, 64, 0).split()[1])
         except (OSError, IndexError, ValueError):  # the task may have closed the file
@@ -243,7 +242,7 @@ class _ActiveClock:
 
 
 def _has_threads_or_children() -> bool:
-    """Whether the task's code left threads or children, which end with the process only."""
+    """Whether the task's code left threads or children, which end only with the process."""
     if threading.active_count() > 1:
         return True
     try:
@@ -254,7 +253,7 @@ def _has_threads_or_children() -> bool:
 
 
 def _read_frame(source: BinaryIO) -> bytes | None:
-    """The node's next frame; None when it wants no more."""
+    """The node's next frame; None when it has closed the socket."""
     head = source.read(_LENGTH.size)
     if len(head) < _LENGTH.size:
         return None

@@ -1,9 +1,10 @@
-"""The template of a job's tasks: a process with its functions and their imports, which it forks.
+"""The template of a job's tasks: a process that loads its functions once, and forks each task.
 
-The first task process of a job does without one, as most small jobs need no second process.
+The first task process of a job has no template, since most small jobs need no second process.
 
-Some imports cannot be forked: they have started threads, whose locks would stay taken in the child,
-or they hold a GPU. Then the template says so and ends; the job's tasks start in fresh interpreters.
+After some imports forking is unsafe: they have started threads, whose locks would stay held in the
+child, or they use a GPU. Then the template reports this and exits, and the job's tasks start in
+fresh interpreters.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from peerdisco.worker.process.handover import Descriptors, Request, receive, rep
 from peerdisco.worker.process.task import redirect_output, run_tasks
 
 IDLE_S = 20.0
-"""A template without tasks ends after this long; its job may have ended without a word."""
+"""A template without tasks exits after this time; its job may have ended without notice."""
 
 HARMLESS_THREADS = frozenset({"jemalloc_bg_thd", "polars-ooc-clea"})
 """Threads that pyarrow and polars start when they are imported, and that a child can do without.
@@ -58,7 +59,7 @@ def run_template(root: Path, control: socket.socket, request: Request) -> NoRetu
         report_status(first[1].status, f"fresh {reason}")
         os._exit(0)
     gc.collect()
-    gc.freeze()  # a collection in a child would copy every page that it looks at
+    gc.freeze()  # a collection in a child would copy every page that it scans
     tasks = Children(control)
     _start(root, tasks, functions, first[1])
     redirect_output(os.open(os.devnull, os.O_WRONLY))
@@ -104,21 +105,21 @@ def _preload_imports(functions: Iterable[FunctionType]) -> None:
 
 
 def reason_not_to_fork() -> str:
-    """What keeps this process from being forked, for people; empty when nothing does."""
+    """A human-readable reason why forking this process is unsafe; empty if it is safe."""
     if len(list(_threads())) > 1:
         return "a module that the job imports has started threads"
     for descriptor in os.listdir("/proc/self/fd"):
         try:
             target = os.readlink(f"/proc/self/fd/{descriptor}")
         except OSError:
-            continue  # it was that of the listing
+            continue  # it was the descriptor of the listing itself
         if target.startswith(ACCELERATORS):
             return "a module that the job imports uses a GPU"
     return ""
 
 
 def _threads() -> Iterator[str]:
-    """The names of the threads that no child has."""
+    """The names of this process's threads, except for the harmless ones."""
     for thread in Path("/proc/self/task").iterdir():
         with suppress(OSError):  # it has just ended
             name = (thread / "comm").read_text().strip()

@@ -1,8 +1,8 @@
-"""A job and its input, taken apart so that any cluster, or none, can run it.
+"""Loads a job and its input, so that a simulated cluster or the reference run can run it.
 
 The job is what `peerdisco job submit FILE` would accept: functions `map` and `reduce` with their
-arguments, or a `Job` subclass. Its input is read once, here, and cut into pieces as a client does;
-the simulated world has no files of this machine.
+options, or a `Job` subclass. Its input is read once, here, and split into pieces as a client would,
+because the simulated world cannot read this machine's files.
 """
 
 from __future__ import annotations
@@ -37,8 +37,7 @@ class Piece:
     """One input of a task.
 
     Attributes:
-        name: For messages.
-        data: The bytes; of a `raw://` input, the URL.
+        name: The file's name, for messages, or the `raw://` URL.
         is_raw: Whether it is a `raw://` URL, which needs no storage.
     """
 
@@ -64,15 +63,9 @@ class Program:
 def load_program(
     source: Source, inputs: Iterable[Input] | None = None, *, nodes: int = 1
 ) -> Program:
-    """Take a job apart.
+    """Load a job and read its input. Raises BadJob and BadInput.
 
-    Args:
-        source: Where the job is.
-        inputs: What it reads instead of its own `input`.
-        nodes: How many nodes should get tasks.
-
-    Raises:
-        BadJob, BadInput: With the reason.
+    `inputs` replace the job's own `input`. They are split so that `nodes` nodes get tasks.
     """
     arguments = _arguments(source)
     given = arguments.get("input") if inputs is None else inputs
@@ -94,7 +87,7 @@ def _arguments(source: Source) -> dict[str, Any]:
     job: Any
     given: dict[str, Any] = {}
     if isinstance(source, str | Path):
-        job, given = load(str(source), None, Cluster(Session(Target((LOCAL,)))))  # never asked
+        job, given = load(str(source), None, Cluster(Session(Target((LOCAL,)))))  # never contacted
     else:
         job = source() if isinstance(source, type) else source
     return {**collect_arguments(job, given), "name": job.name}

@@ -1,8 +1,8 @@
-"""The truth about a job: one process, one task after the other, no cluster.
+"""The reference run of a job: one process, one task after the other, no cluster.
 
-The functions run in the worker's own code, so readers, combiners and sorting mean what they mean on
-a cluster; grouping and everything distributed is replaced by a few lines here. What users get on
-one machine with no failures is what they must get from many with failures.
+The functions run in the worker's own code (`peerdisco/worker/local.py`), so readers, combiners and
+sorting behave as on a cluster. Grouping and everything distributed is replaced by a few lines here.
+A cluster with failures must produce the same records.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ from peerdisco_sim.userjob.load import Piece, Program
 
 PACK = "pack"
 PLAIN = frozenset((str, int, bytes, bool, type(None)))
-"""What most records are made of: these have a hash and are equal by value."""
+"""The types of most records. They are hashable and compare by value."""
 
 Records = collections.Counter[object]
-"""What came out, as a multiset: the order across partitions is undefined."""
+"""A job's results as a multiset, since the order across partitions is undefined."""
 
 
 def count_records(records: Iterable[object]) -> Records:
@@ -45,11 +45,10 @@ def count_records(records: Iterable[object]) -> Records:
 
 @dataclass(frozen=True, slots=True)
 class ByValue:
-    """Represents a value without a hash in a multiset, and has its `repr`.
+    """Stands for an unhashable value in a multiset, and has its `repr`.
 
     Attributes:
         key: Equal for equal values.
-        value: One of them.
     """
 
     key: object
@@ -60,9 +59,9 @@ class ByValue:
 
 
 def comparable(value: Any) -> object:
-    """Something with a hash that is equal when the values are, in whatever order they were built.
+    """A hashable object that is equal for equal values, in whatever order they were built.
 
-    What is not a number (NaN) counts as equal to itself: a job that yields it is not wrong.
+    NaN counts as equal to itself, so that a job that yields it is not reported as wrong.
     """
     kind: Any = type(value)
     if kind in PLAIN or (kind is tuple and PLAIN.issuperset(map(type, value))):
@@ -86,7 +85,7 @@ def comparable(value: Any) -> object:
 
 
 def _state(value: Any) -> object:
-    """What `pickle` keeps of an object that has no hash, or that equals nothing but itself."""
+    """The pickled state of an object that is unhashable or compares by identity."""
     if hasattr(value, "__qualname__"):  # a class or a function
         return value.__module__, value.__qualname__
     parts = value.__reduce_ex__(pickle.HIGHEST_PROTOCOL)

@@ -1,4 +1,4 @@
-"""A trial: one job, alone, then on a quiet cluster, then under the faults of many seeds."""
+"""A trial: a job's reference run, then a run without faults, then runs with faults by seed."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ STORM_S = 30.0
 QUIET_SEED = 0
 QUIET_S = 1.0
 CHECKERS = ("jobs",)
-"""The checkers beside the comparison of results."""
+"""The checkers that run in addition to the comparison of results."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,10 +49,10 @@ class Trial:
     def facts(self) -> dict[str, float]:
         """The cost of the failures.
 
-        `jobs` ended under faults, with `faults` faults; one took `job_s` seconds on average and
-        `job_s_max` at worst, against `quiet_s` without faults. Of `attempts`, `lost` did not end
-        well, and `repeated` were more than the tasks needed. `resubmitted` jobs failed because of
-        faults of their machines.
+        `jobs` jobs ended under `faults` faults. One took `job_s` seconds on average and `job_s_max`
+        at worst, against `quiet_s` without faults. Of `attempts`, `lost` did not succeed, and
+        `repeated` exceeded the number of tasks. `resubmitted` jobs failed because of faults of
+        their machines.
         """
         total = functools.partial(_total, self.stormy)
         jobs = max(1.0, total("jobs"))
@@ -73,7 +73,7 @@ class Trial:
         }
 
     def text(self) -> str:
-        """For people: the verdict first, then the cost."""
+        """A human-readable report: the verdict first, then the cost."""
         facts = self.facts()
         seeds = len(self.stormy)
         lines = []
@@ -102,7 +102,7 @@ class Trial:
         return "\n".join(lines)
 
     def json(self) -> str:
-        """The keys of all commands, about the run without faults too, and the facts."""
+        """The JSON summary that all `simulate` commands print, with `facts` added."""
         extra = {"exact": self.exact, "records": self.records, **self.facts()}
         return summary([self.quiet, *self.stormy], **{"seeds": len(self.stormy), **extra})
 
@@ -119,14 +119,9 @@ def try_job(
 ) -> Trial:
     """Run a job in one process, then on simulated clusters. Raises JobError if the former fails.
 
-    Args:
-        program: The job.
-        nodes: Size of the clusters.
-        seeds: Of the injector.
-        replay: The command or call that repeats a seed.
-        duration_s: Length of each fault phase, in virtual seconds.
-        processes: How many clusters at a time; one per processor when left out.
-        show: Called with each result.
+    `replay` returns the command or call that repeats a seed. Each fault phase lasts `duration_s`
+    virtual seconds. `processes` clusters run at a time, by default one per processor. `show` is
+    called with each result.
     """
     expected = run_alone(program)
     make = functools.partial(UserJob, program, expected)

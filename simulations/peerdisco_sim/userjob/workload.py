@@ -1,8 +1,8 @@
-"""The user's job as a workload of the arena: push, submit, wait, fetch, compare; again and again.
+"""The user's job as a workload of the arena: push, submit, wait, fetch and compare, repeatedly.
 
-The client does what `Job.run` and `result_iterator` do, over REST, and sees every job to its end.
-The cost of failures is measured at the nodes' runners: attempts begun and attempts that ended well,
-and how long it all took in virtual time.
+The client does over REST what `Job.run` and `result_iterator` do, and waits for the end of every
+job. The cost of failures is measured at the nodes' runners: attempts started, attempts that
+succeeded, and the virtual time that the jobs took.
 """
 
 from __future__ import annotations
@@ -43,9 +43,7 @@ class UserJob:
     """Submissions of one program, one after the other, until the fault phase is over.
 
     Args:
-        program: The job.
-        expected: What it must produce.
-        params: From the schedule: `rounds`, how many at most; 0 for as many as there is time for.
+        params: From the schedule: `rounds` is the maximum number of jobs, 0 for no limit.
 
     Attributes:
         operations: Jobs that have ended.
@@ -92,7 +90,7 @@ class UserJob:
         self.done = True
 
     def verify(self) -> None:
-        """Every result was compared when it came."""
+        """Does nothing: each result was compared when it arrived."""
 
     def _note(self, view: JobView, seconds: float) -> None:
         facts = self.facts
@@ -137,7 +135,7 @@ class _JobClient:
         return blob.url
 
     async def name(self, blobs: list[str]) -> None:
-        """Name them in a tag: clocks may jump by days, and unnamed blobs are deleted then."""
+        """Put blobs in a tag: clocks may jump by days, and untagged blobs are then collected."""
         await self._client.call(
             "POST",
             f"/api/v1/tags/{INPUTS}",
@@ -227,7 +225,7 @@ class _JobClient:
                 return
 
     async def _kept(self, job: str, url: str) -> bytes | None:
-        """A temporary result, however often it has to be made again; None if it is gone."""
+        """A temporary result, recomputed as often as necessary; None if it is gone."""
         began = self._arena.world.now
         while True:
             try:
@@ -257,7 +255,7 @@ class _JobClient:
 
 
 def difference(found: Records, expected: Records) -> str:
-    """The missing and the extra records, in words."""
+    """A description of the missing and the extra records."""
     missing, extra = expected - found, found - expected
     parts = [
         f"{many.total()} {word}, such as {list(many)[:DIFFERENCES_MAX]!r}"
