@@ -190,7 +190,7 @@ def _encoding(_name: str, value: Any) -> Any:
 
 def _text(name: str, value: Any) -> str:
     if not isinstance(value, str):
-        raise BadOption(f"{name} must be a text; got {value!r:.100}")
+        raise BadOption(f"{name} must be a string; got {value!r:.100}")
     return value
 
 

@@ -230,7 +230,9 @@ def tasks(
     headers = ("Task", "State", "Input", "Size", "Node", "Duration", "Attempts", "Records in")
     output.table((*headers, "Records out", "Output"), rows, page)
     if page.next >= 0:
-        click.echo(f"{many(page.total)} tasks in all; go on with --first {page.next}", err=True)
+        click.echo(
+            f"{many(page.total)} tasks in total; continue with --first {page.next}", err=True
+        )
 
 
 @job.command()

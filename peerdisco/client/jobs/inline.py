@@ -150,7 +150,7 @@ def run_again(
     if arguments is None and not trusted:
         raise BadJob(
             f"this program has not submitted {job}: pass trusted=True to load and run the "
-            "functions that the cluster has of it"
+            "functions in its job pack"
         )
     try:
         data = cluster.job_pack(job)
@@ -185,7 +185,7 @@ def _task_inputs(
         )
     if step.concurrent and len(groups) > 1:  # its tasks were numbered as their inputs arrived
         raise BadJob(
-            f"cannot tell what task {number} of the concurrent stage {step.name} "
+            f"cannot determine what task {number} of the concurrent stage {step.name} "
             "has read: debug a job in which that stage is not concurrent"
         )
     sources = {(part.producer, part.label): one for part, one in zip(parts, read, strict=True)}

@@ -187,9 +187,9 @@ class _Recorded(Conversation):
 
         text = frame.payload.decode(errors="backslashreplace")
         self._write("> ", f"{frame.name} {len(frame.payload)} {text}")
-        reply = super().respond(frame)
-        self._write("< ", reply.decode().rstrip("\n"))
-        return reply
+        response = super().respond(frame)
+        self._write("< ", response.decode().rstrip("\n"))
+        return response
 
     def _write(self, mark: str, text: str) -> None:
         if text:

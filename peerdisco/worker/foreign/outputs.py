@@ -61,7 +61,9 @@ class OutputLocations:
                 "begins with disco://, http://, https:// or raw://"
             )
         if location.startswith("/"):
-            raise ValueError(f"{location:.200} is an absolute path; name it from your directory on")
+            raise ValueError(
+                f"{location:.200} is an absolute path; make it relative to your directory"
+            )
         return self.home / location
 
     def open(self, location: str) -> Any:

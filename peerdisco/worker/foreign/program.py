@@ -28,7 +28,7 @@ EXIT_S = 5.0
 """Timeout for a worker to exit after it has closed its output."""
 OUTPUT_TAIL_S = 2.0
 """How long further output is collected after an invalid frame, for the error message."""
-REPLY_BYTES = 1 << 20
+RESPONSE_BYTES = 1 << 20
 """The pipe's capacity. A response must fit, since some workers read only once; one with a thousand
 inputs takes a quarter of it."""
 PAUSE_S = 0.5
@@ -63,7 +63,7 @@ class ForeignWorker:
         os.set_blocking(self._process.stdin.fileno(), False)
         if sys.platform == "linux":
             with suppress(OSError):  # the user may have used up its share of such memory
-                fcntl.fcntl(self._process.stdin, fcntl.F_SETPIPE_SZ, REPLY_BYTES)
+                fcntl.fcntl(self._process.stdin, fcntl.F_SETPIPE_SZ, RESPONSE_BYTES)
         self._started = self._last_output = time.monotonic()
 
     def converse(self, conversation: Conversation) -> Iterator[None]:
@@ -98,22 +98,22 @@ class ForeignWorker:
         self._frames.feed(data)
         try:
             while not conversation.done and (frame := self._frames.next()) is not None:
-                reply = conversation.respond(frame)
+                response = conversation.respond(frame)
                 if delay_s := conversation.delay_s(frame, time.monotonic()):
                     time.sleep(delay_s)  # noqa: TID251 - a task process has no event loop
-                self.send(reply)
+                self.send(response)
         except BadFrame as error:
             text = self._output_tail()
             raise WorkerError(f"{error}. Last words: {text}" if text else str(error)) from None
 
-    def send(self, reply: bytes) -> None:
+    def send(self, response: bytes) -> None:
         """Send a response in one write if the pipe has space; third-party workers rely on that."""
         assert self._process.stdin
-        while reply:
+        while response:
             if not select.select([], [self._process.stdin], [], FRAME_S)[1]:
                 raise WorkerError("Worker is behaving badly: it sends messages and ignores replies")
             try:
-                reply = reply[self._process.stdin.write(reply) or 0 :]
+                response = response[self._process.stdin.write(response) or 0 :]
             except BrokenPipeError:  # its exit is reported at the next read
                 return
 

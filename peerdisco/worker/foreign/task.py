@@ -62,7 +62,7 @@ UNREADABLE = (
 """The errors of a zip that cannot be unpacked on any node."""
 UNREAD = (
     "a worker was done before it had all its inputs, so the results may lack records: while the "
-    'reply to INPUT begins with "more", it has to ask again'
+    'response to INPUT begins with "more", it has to ask again'
 )
 EVENT_CHARACTERS_MAX = 200
 """The node cuts longer lines that a task prints."""

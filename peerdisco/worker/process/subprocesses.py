@@ -152,7 +152,9 @@ def _failure_message(name: str, status: int, stderr_tail: bytes) -> str:
     if not detail:
         detail = "it printed no error"
         if status > 0:
-            detail += f"; if that is no failure, pass --ok-exit 0,{status} or ok_exit=(0, {status})"
+            detail += (
+                f"; if that is not a failure, pass --ok-exit 0,{status} or ok_exit=(0, {status})"
+            )
     return f"`{name}` {how}: {detail}"
 
 

@@ -98,7 +98,9 @@ class Trial:
             f"{facts['lost']:.0f} lost, {facts['repeated']:.0f} repeated."
         )
         if facts["resubmitted"]:
-            lines.append(f"{facts['resubmitted']:.0f} jobs died of the faults and ran again.")
+            lines.append(
+                f"{facts['resubmitted']:.0f} jobs failed because of the faults and ran again."
+            )
         return "\n".join(lines)
 
     def json(self) -> str:

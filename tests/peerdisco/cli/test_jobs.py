@@ -20,7 +20,7 @@ def test_the_tasks_of_a_job_are_listed_and_it_runs_again(whole_node, run_there):
     assert 0 == run_there("job", "wait", name).exit_code
     shown = run_there("job", "tasks", name, "map", "--limit", "1")
     assert ["0", "done", "raw://a", "1 B", "node-a"] == shown.stdout.split("\t")[:5]
-    assert "2 tasks in all; go on with --first 1" in shown.stderr
+    assert "2 tasks in total; continue with --first 1" in shown.stderr
     page = json.loads(run_there("job", "tasks", name, "--first", "1", "--json").stdout)
     assert [2] == [task["bytes_in"] for task in page["tasks"]]
     assert "no stage 'reduce': use map" in run_there("job", "tasks", name, "reduce").output

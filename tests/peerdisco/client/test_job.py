@@ -525,7 +525,7 @@ def test_lines_of_bytes_are_not_converted_whatever_they_begin_with(cluster, tmp_
 
 
 def test_an_owner_that_is_no_text_is_refused(cluster):
-    with pytest.raises(BadJob, match="owner must be a text; got 1000"):
+    with pytest.raises(BadJob, match="owner must be a string; got 1000"):
         Job(peer=cluster).run(input=["raw://a"], map=lambda line, params: [], owner=1000)
 
 
