@@ -1,4 +1,4 @@
-"""Which function answers which method."""
+"""The handler of each method that this node serves."""
 
 from __future__ import annotations
 

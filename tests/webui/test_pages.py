@@ -222,16 +222,16 @@ async def test_the_first_page_works_without_a_response_about_jobs(jobs, web, who
 
     jobs.answers.clear()
     unknown = await first_page()
-    assert "Not all nodes have answered" in unknown
+    assert "Not all nodes have responded" in unknown
     assert "No jobs yet" not in unknown
     whole_node.do(jobs.answers.set)
     assert "No jobs yet" in await first_page()
     jobs.add("early", JobState.ACTIVE)
-    assert "Not all nodes have answered" not in await first_page()
+    assert "Not all nodes have responded" not in await first_page()
     jobs.answers.clear()
     known = await first_page()
     assert "early" in known
-    assert "Not all nodes have answered" in known
+    assert "Not all nodes have responded" in known
 
 
 async def test_jobs_without_a_response_are_listed_anyway(jobs, web, monkeypatch):

@@ -39,7 +39,7 @@ def test_a_pause_tells_what_the_node_runs_now(run_there, whole_node, monkeypatch
     other = next(name for name in before if name != whole_node.node.config.name)
     for node, answer in list(loads._reports.items()):  # as when somebody looked, long ago
         loads._reports[node] = answer._replace(use=NodeUse(slots_busy=7))
-    monkeypatch.setattr(loads, "_asked_at", -math.inf)
+    monkeypatch.setattr(loads, "_polled_at", -math.inf)
     assert run_there("nodes", "pause", other).output.endswith("; 0 still run\n")
     run_there("nodes", "resume", other)
 

@@ -70,7 +70,7 @@ def test_unreferenced_blobs_are_collected(run_there, tmp_path):
     assert f"{blob}\t1.0 MB\tmoved to the trash: {reason}\n" in output
     done = run_there("ddfs", "gc")
     assert done.exit_code == 0
-    assert "generation 2: done\n1 blobs referenced by " in done.output
+    assert "generation 2: done\n1 blob referenced by " in done.output
     assert " tags and other registers\n" in done.output
     assert "moved to the trash: 2 copies, 2.1 MB\n" in done.output
     assert done.output == run_there("ddfs", "gc", "--status").output
