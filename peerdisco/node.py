@@ -173,9 +173,7 @@ class Node:
         self.slots = Slots(config.slots, machine.disk, self.peers, self.membership, self._on_slots)
         self._clock = Clock(me, self.peers, self.membership, machine.wall_time)
         self.runner = self._make_runner()
-        coordination = self._with_overrides(
-            "coordination", CoordinationConfig(policy=Policy(config.policy))
-        )
+        coordination = self._coordination_config()
         self._wire = coordination.wire
         self.coordination = Coordination(self._coordination_ports(), coordination)
         self.runner.side_result = self.coordination.outputs.side_result
@@ -188,6 +186,10 @@ class Node:
         self._raft = Inspector(self.groups, self.peers, alive, damaged, rebuilders)
         self.loads = Loads(me, self.membership, datagrams, self.runner, self.storage, self._weakest)
         self.api = self._make_api()
+
+    def _coordination_config(self) -> CoordinationConfig:
+        defaults = CoordinationConfig(policy=Policy(self.config.policy))
+        return self._with_overrides("coordination", defaults)
 
     def _with_overrides(self, component: str, config: C) -> C:
         """The configuration of a component, with the settings of this machine."""
