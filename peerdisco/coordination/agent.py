@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -49,6 +48,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco_common.background import Spawn, background
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.calls import NOTHING, Nothing
 
@@ -124,7 +124,7 @@ class Agent:
         self._slot_queue = SlotQueue(ports.execution.slots, config.policy)
         self._shares = Shares(ports.execution.slots, config.policy)
         self._jobs: dict[str, _Job] = {}
-        self._over: OrderedDict[str, None] = OrderedDict()
+        self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
         self._spawn: Spawn | None = None
         ports.pauses.subscribe(self.adapt)
 
@@ -167,8 +167,6 @@ class Agent:
     def over(self, name: str) -> None:
         """A job is over: stop its attempts and delete their files."""
         self._over[name] = None
-        if len(self._over) > OVER_REMEMBERED_MAX:
-            self._over.popitem(last=False)
         self._forget(name)
 
     def _forget(self, name: str) -> None:

@@ -15,27 +15,31 @@ owner of the tag tells them apart: that of an archive is its job.
 from __future__ import annotations
 
 import functools
-from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import suppress
 
 import msgspec
 
-from peerdisco.coordination.inputs.resolving import BLOB
 from peerdisco.coordination.state.messages import ArchivedJob
 from peerdisco_common.background import each
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import decode, encode
+from peerdisco_common.urls import (
+    BLOB,
+    CLEANED_TAG,
+    DISCO_RESULTS_TAG,
+    INPUT_TAG,
+    JOB_TAG,
+    OOB_TAG,
+    RESULTS_TAG,
+    blob_id,
+    blob_url,
+)
 from peerdisco_dht import Blobs, Tags
 
-JOB_TAG = "disco:job:"
-RESULTS_TAG = "disco:results:"
-INPUT_TAG = "disco:input:"
-"""Where clients put the files that they push for a job."""
-CLEANED_TAG = "disco:cleaned:"
-"""Marks a job that Disco's REST no longer shows."""
-OOB = "oob:"
+OOB = OOB_TAG.removeprefix(JOB_TAG)
 """Goes before a job's name in the tag where `save_oob` of Disco's programs puts values."""
-AMBIGUOUS = (OOB, "results:")
+AMBIGUOUS = (OOB, DISCO_RESULTS_TAG.removeprefix(JOB_TAG))
 """A tag with one of these after `JOB_TAG` is a job's archive, or holds values beside a job."""
 RECORD_BYTES_MAX = 64 * 1024 * 1024
 TASKS_BYTES_MAX = 64 * 1024
@@ -55,9 +59,8 @@ class Archive:
     def __init__(self, blobs: Blobs, tags: Tags, records_cached_max: int) -> None:
         self._blobs = blobs
         self._tags = tags
-        self._cached_max = records_cached_max
-        self._cache: OrderedDict[str, ArchivedJob] = OrderedDict()
-        self._is_job: OrderedDict[str, bool] = OrderedDict()
+        self._cache: BoundedDict[str, ArchivedJob] = BoundedDict(records_cached_max)
+        self._is_job: BoundedDict[str, bool] = BoundedDict(KINDS_MAX)
 
     async def save_results(self, job: ArchivedJob) -> None:
         """List a ready job's results in a tag of their own. Idempotent."""
@@ -72,24 +75,21 @@ class Archive:
             job = msgspec.structs.replace(job, tasks=b"", tasks_blob=tasks.id)
         stored = await self._blobs.put_bytes(encode(job), owner=name, vital=True)
         side_results = [(one.url,) for one in job.status.side_results]
-        urls = [(BLOB + stored.id,), *results, *side_results]
+        urls = [(blob_url(stored.id),), *results, *side_results]
         if job.pack and not job.logged_pack:
-            urls.insert(1, (BLOB + job.pack,))
+            urls.insert(1, (blob_url(job.pack),))
         if job.tasks_blob:
-            urls.append((BLOB + job.tasks_blob,))
+            urls.append((blob_url(job.tasks_blob),))
         await self._tags.record(JOB_TAG + name, urls, owner=name)
 
     async def read(self, name: str) -> ArchivedJob:
         """An archived job. Raises LookupError when there is none of that name."""
-        if name in self._cache:
-            self._cache.move_to_end(name)
-            return self._cache[name]
+        if (cached := self._cache.use(name)) is not None:
+            return cached
         tag = await self._tags.get(JOB_TAG + name)
-        blob = tag.urls[0][0].removeprefix(BLOB)
+        blob = blob_id(tag.urls[0][0])
         data = await self._blobs.read(blob, limit_bytes=RECORD_BYTES_MAX)
         job = self._cache[name] = decode(data, ArchivedJob)
-        if len(self._cache) > self._cached_max:
-            self._cache.popitem(last=False)
         return job
 
     async def names(self, prefix: str) -> tuple[list[str], bool]:
@@ -117,8 +117,6 @@ class Archive:
                 kinds[name] = owner == name
                 if owner is not None:
                     self._is_job[name] = owner == name
-                if len(self._is_job) > KINDS_MAX:
-                    self._is_job.popitem(last=False)
 
         await each([name for name, kind in kinds.items() if kind is None], look_up)
         return [name for name in names if kinds.get(name, True)], None not in kinds.values()
@@ -148,7 +146,7 @@ class Archive:
             await self._forget_tag(pushed, name)
         with suppress(LookupError, PermissionError):  # it may have a token
             if await self._owner(OOB + name) != OOB + name:
-                await self._tags.delete(JOB_TAG + OOB + name, now=True)
+                await self._tags.delete(OOB_TAG + name, now=True)
         await self._forget_tag(JOB_TAG + name, name, last=1)
         with suppress(LookupError, PermissionError):
             await self._tags.delete(CLEANED_TAG + name, now=True)
@@ -171,7 +169,7 @@ class Archive:
 
     async def _release(self, entries: Sequence[Sequence[str]], owner: str) -> None:
         async def release(url: str) -> None:
-            await self._blobs.delete(url.removeprefix(BLOB), owner=owner)
+            await self._blobs.delete(blob_id(url), owner=owner)
 
         urls = (url for replicas in entries for url in replicas)
         await each([url for url in urls if url.startswith(BLOB)], release)

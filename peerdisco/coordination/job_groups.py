@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import enum
 import logging
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
@@ -40,6 +39,7 @@ from peerdisco.coordination.state.view import before_ready, job_status, job_summ
 from peerdisco.coordination.voterless import VoterlessJobs
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco_common.background import Bell, Spawn, background, each
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht.calls import A, Method, Nothing, Q
 from peerdisco_election import CorruptLog, Group
 
@@ -87,7 +87,7 @@ class JobGroups:
         self._waiting: dict[str, None] = {}
         """Groups in the store that are not reopened yet."""
         self._forming: dict[str, asyncio.Lock] = {}
-        self._over: OrderedDict[str, None] = OrderedDict()
+        self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
         self._spawn: Spawn | None = None
         self.on_over: Callable[[str], None] = lambda _job: None
 
@@ -165,8 +165,6 @@ class JobGroups:
     async def over(self, job: str) -> None:
         """Delete a job's group here, and through `on_over` its attempts and segments."""
         self._over[job] = None
-        if len(self._over) > OVER_REMEMBERED_MAX:
-            self._over.popitem(last=False)
         await self._leave(job)
         self.on_over(job)
 
@@ -187,12 +185,11 @@ class JobGroups:
             if await self._reopened(name):
                 del waiting[name]
 
-        pause = self._config.pause_min_s
+        backoff = self._config.backoff()
         while waiting:
             await each([*waiting], reopen)
             if waiting:
-                await asyncio.sleep(pause)
-                pause = min(2 * pause, self._config.pause_max_s)
+                await asyncio.sleep(backoff.next())
 
     async def _reopened(self, name: str) -> bool:
         """Whether a group of the store was handled: reopened or deleted."""

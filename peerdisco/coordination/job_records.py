@@ -11,7 +11,6 @@ decode the record.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
@@ -20,6 +19,7 @@ import msgspec
 from peerdisco.coordination.ports import STORAGE_ERRORS
 from peerdisco.coordination.state.messages import JobRecord, RecordState
 from peerdisco.messages import WIRE
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import Registers
 
@@ -46,15 +46,13 @@ class JobRecords:
     def __init__(self, registers: Registers, wire: int = WIRE) -> None:
         self._registers = registers
         self._wire = wire
-        self._created: OrderedDict[str, JobRecord] = OrderedDict()
+        self._created: BoundedDict[str, JobRecord] = BoundedDict(CREATED_REMEMBERED_MAX)
 
     async def create(self, job: str, record: JobRecord) -> JobRecord:
         """Create a record if the job has none; returns the record that the job has now."""
         standing = self._decoded(await self._registers.create(PREFIX + job, _encoded(record)))
         if standing == record:
             self._created[job] = record
-            if len(self._created) > CREATED_REMEMBERED_MAX:
-                self._created.popitem(last=False)
         return standing
 
     async def read(self, job: str) -> JobRecord | None:

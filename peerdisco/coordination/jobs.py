@@ -13,7 +13,6 @@ import bisect
 import contextlib
 import hashlib
 import logging
-from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -55,6 +54,7 @@ from peerdisco.coordination.voters import choose_voters
 from peerdisco.jobpack import PACK_BYTES_MAX
 from peerdisco.messages import LOGGED_BYTES_MAX, JobSpec
 from peerdisco_common.background import Spawn, background, both, each, outliving
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage
 from peerdisco_dht.calls import NOTHING
 
@@ -94,7 +94,7 @@ class Jobs:
         self._leader_client = LeaderClient(ports, config)
         self._job_records = host.job_records
         self._archive = Archive(ports.blobs, ports.tags, config.records_cached_max)
-        self._summaries: OrderedDict[str, JobSummary] = OrderedDict()
+        self._summaries: BoundedDict[str, JobSummary] = BoundedDict(config.summaries_cached_max)
         self._submissions = asyncio.Semaphore(config.submissions_max)
         self._spawn: Spawn | None = None
 
@@ -179,11 +179,10 @@ class Jobs:
         if record.state is RecordState.PURGED:
             raise JobRefused(f"job {name!r} was purged")
         founders = ours.voters if record == ours else await self._job_records.founders(name)
-        pause = self._config.pause_min_s
+        backoff = self._config.backoff()
         async with asyncio.timeout(self._config.submit_timeout_s):
             while founders and not await self._form(name, founders, record.wire):
-                await asyncio.sleep(pause)
-                pause = min(2 * pause, self._config.pause_max_s)
+                await asyncio.sleep(backoff.next())
                 record = await self._job_records.read(name) or record
                 founders = await self._job_records.founders(name)
         return record
@@ -196,7 +195,7 @@ class Jobs:
         what the others support.
         """
         members, me = self._ports.members, self._ports.me
-        pause = self._config.pause_min_s
+        backoff = self._config.backoff()
         while True:
             wires = members.wires()
             wire = wire_of_new_job(wires, spec.wire)
@@ -208,8 +207,7 @@ class Jobs:
             if wire == 1 or 2 * sum(node in able for node in voters) > len(voters):
                 now = self._ports.wall_time()
                 return JobRecord(RecordState.ACTIVE, voters, digest, (), wire, spec.owner, now)
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, self._config.pause_max_s)
+            await asyncio.sleep(backoff.next())
 
     async def _form(self, name: str, voters: tuple[str, ...], wire: int) -> bool:
         """Ask the voters to form the group; whether a majority has joined.
@@ -411,8 +409,6 @@ class Jobs:
             logger.debug("event=archived_job_unavailable job=%s error=%s", name, error)
             return None
         summary = self._summaries[name] = job_summary(job.status)
-        if len(self._summaries) > self._config.summaries_cached_max:
-            self._summaries.popitem(last=False)
         return summary
 
     # Ending.
@@ -465,15 +461,14 @@ class Jobs:
         """Wait until a job that has ended is archived."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._config.submit_timeout_s
-        pause = self._config.pause_min_s
+        backoff = self._config.backoff()
         request = StatusRequest(name)
         while loop.time() < deadline:
             try:
                 await self._leader_client.call(calls.STATUS, request, self._route(name))
             except JobOver:
                 return
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, self._config.pause_max_s)
+            await asyncio.sleep(backoff.next())
         raise JobUnreachable(f"job {name!r} has ended but is not archived yet; retry in a moment")
 
     # Helpers.

@@ -106,7 +106,7 @@ class LeaderClient:
     ) -> A:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
-        pause = self._config.pause_min_s
+        backoff = self._config.backoff()
         while True:
             if not route.voters:
                 await self._look_up(job, route)
@@ -114,10 +114,9 @@ class LeaderClient:
             if body is not None:
                 return unpack_body(body, method)
             await self._look_up(job, route)
-            if loop.time() + pause > deadline or self.is_lost(route.voters):
+            if loop.time() + backoff.pause_s > deadline or self.is_lost(route.voters):
                 raise self.unreachable(job, route)
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, self._config.pause_max_s)
+            await asyncio.sleep(backoff.next())
 
     def is_lost(self, voters: Sequence[str]) -> bool:
         """Whether most of these voters are lost."""

@@ -21,7 +21,6 @@ from peerdisco.coordination.leader_client import LeaderClient
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.kept_outputs import (
-    SCHEME,
     KeptOutput,
     KeptOutputs,
     OutputAddress,
@@ -42,6 +41,7 @@ from peerdisco.messages import (
     Outcome,
     TaskError,
 )
+from peerdisco_common.urls import JOB, blob_id
 
 STORED_BYTES_MAX = 3 * SIDE_BYTES_MAX // 2
 """Of a task's side results with their keys; a worker process accepts frames of that size."""
@@ -119,7 +119,7 @@ class OutputReader:
             return None
         for kept in reversed(status.side_results):
             if key in kept.keys and kept.stage <= assignment.stage:
-                blob = kept.url.removeprefix("blob:")
+                blob = blob_id(kept.url)
                 return await self._blobs.read(blob, limit_bytes=STORED_BYTES_MAX)
         return None
 
@@ -216,4 +216,4 @@ def _lost(job: str, what: str, why: str) -> LookupError:
 
 
 def _is_kept(one: Input) -> bool:
-    return bool(one.urls) and one.urls[0].startswith(SCHEME)
+    return bool(one.urls) and one.urls[0].startswith(JOB)

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from urllib.parse import quote, unquote
 
+from peerdisco_common.urls import SEGMENT
+
 SEGMENTS = "segments"
 SPOOL = "spool"
 
@@ -38,20 +40,20 @@ def work_directory(job: str, attempt: int, run: int) -> str:
     return f"{job_directory(SPOOL, job)}/work-{attempt}.{run}"
 
 
-def pack_name(blob_id: str) -> str:
+def pack_name(pack_id: str) -> str:
     """The file of a job pack in its job's spool directory."""
-    return f"pack-{quote(blob_id, safe='')}"
+    return f"pack-{quote(pack_id, safe='')}"
 
 
 def segment_url(node: str, path: str) -> str:
     """The URL by which peers read an intermediate output."""
-    return f"segment://{node}/{path}"
+    return f"{SEGMENT}{node}/{path}"
 
 
 def split_segment_url(url: str) -> tuple[str, str]:
     """Node and path of a segment URL. Raises ValueError for any other."""
-    node, _, path = url.removeprefix("segment://").partition("/")
-    if not url.startswith("segment://") or not node or not is_segment_path(path):
+    node, _, path = url.removeprefix(SEGMENT).partition("/")
+    if not url.startswith(SEGMENT) or not node or not is_segment_path(path):
         raise ValueError(f"{url} is not a segment URL")
     return node, path
 

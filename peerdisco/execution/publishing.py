@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from peerdisco.execution.paths import segment_url
 from peerdisco.machine import Disk
 from peerdisco.messages import Assignment, Finished, Output
+from peerdisco_common.urls import blob_url
 from peerdisco_dht import Blobs
 
 LOGGED_OUTPUTS_MAX = 16
@@ -53,7 +54,7 @@ class Publisher:
 
     async def _store(self, job: str, output: Output) -> Output:
         info = await self._blobs.adopt(output.url, output.size, owner=job)
-        return replace(output, url=f"blob:{info.id}")
+        return replace(output, url=blob_url(info.id))
 
     async def _logged(self, outcome: Finished) -> Finished:
         outputs, contents = [], []
@@ -62,6 +63,6 @@ class Publisher:
             if len(data) != output.size:
                 message = f"{output.url} has {len(data)} bytes instead of {output.size}"
                 raise OSError(errno.EIO, message)
-            outputs.append(replace(output, url=f"blob:{await self._blobs.admit(data)}"))
+            outputs.append(replace(output, url=blob_url(await self._blobs.admit(data))))
             contents.append(data)
         return replace(outcome, outputs=tuple(outputs), logged_results=tuple(contents))

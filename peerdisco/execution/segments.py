@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import math
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
@@ -30,6 +31,8 @@ from peerdisco.execution.spool import PIECE_BYTES, Spool, read_file
 from peerdisco.machine import Disk
 from peerdisco.output_index import CHECKSUM_BYTES, INDEX, Checksum, Contents, digest_of, find_in
 from peerdisco.peers import Peers
+from peerdisco_common.backoff import Backoff
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 GONE = "its node no longer has it"
@@ -98,7 +101,7 @@ class LocalSegments:
         self._indexes: OrderedDict[str, bytes] = OrderedDict()
         """By their digests, the least recently used first."""
         self._index_bytes = 0
-        self._checked: dict[str, int] = {}
+        self._checked: BoundedDict[str, int] = BoundedDict(CHECKED_MAX)
         """The sizes of segments that were intact, by their paths."""
 
     def serve(self, rpc: Peers) -> None:
@@ -210,8 +213,6 @@ class LocalSegments:
                     async for _ in pieces:
                         yield CHECKING
             self._checked[path] = size
-            if len(self._checked) > CHECKED_MAX:
-                del self._checked[next(iter(self._checked))]
             yield INTACT
 
 
@@ -279,13 +280,12 @@ class SegmentFetcher:
         return file.path
 
     async def _with_retries(self, fetch: Callable[[], Awaitable[None]]) -> None:
-        pause = self._config.fetch_pause_s
+        backoff = Backoff(self._config.fetch_pause_s, math.inf)
         for _ in range(self._config.fetch_tries - 1):
             try:
                 return await fetch()
             except ConnectionError:
-                await asyncio.sleep(pause)
-                pause *= 2
+                await asyncio.sleep(backoff.next())
         return await fetch()
 
     async def stream(self, node: str, request: SegmentRead) -> AsyncGenerator[bytes, None]:

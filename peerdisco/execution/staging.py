@@ -25,7 +25,7 @@ import msgspec
 
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.http import NoDocument, fetch_http
-from peerdisco.execution.paths import split_segment_url
+from peerdisco.execution.paths import segment_url, split_segment_url
 from peerdisco.execution.segments import (
     SMALL_BYTES_MAX,
     LocalSegments,
@@ -39,10 +39,11 @@ from peerdisco.machine import Disk
 from peerdisco.messages import Input
 from peerdisco.peers import Peers
 from peerdisco.worker.messages import InputKind, LocalInput
+from peerdisco_common.urls import BLOB, FILE, RAW, SEGMENT, WEB, blob_id, raw_text
 from peerdisco_dht import Blobs
 
-STAGED = ("blob", "segment", "http", "https", "raw")
-"""Schemes of URLs that this node reads itself."""
+STAGED = (BLOB, SEGMENT, *WEB, RAW)
+"""Prefixes of URLs that this node reads itself."""
 GONE = (SegmentMissing, NoDocument, LookupError, ValueError)
 """Errors that mean that the input does not exist. After any other, a retry may help."""
 
@@ -79,13 +80,13 @@ class Stager:
         self._local = LocalSegments(disk)
         self._local.serve(rpc)
 
-    async def blob(self, blob_id: str, spool: Spool, name: str) -> str:
+    async def blob(self, blob: str, spool: Spool, name: str) -> str:
         """The path of a blob's copy on this node. Raises whatever the blobs raise, and OSError."""
-        if (path := await self._blobs.local_path(blob_id)) is not None:
+        if (path := await self._blobs.local_path(blob)) is not None:
             return path
         file = await spool.create(name)
         try:
-            async with self._blobs.get(blob_id) as pieces:
+            async with self._blobs.get(blob) as pieces:
                 await file.write_all(pieces)
         finally:
             await file.close()
@@ -155,11 +156,11 @@ class Stager:
         return [*together.items(), *alone, ("", here)]
 
     def _is_here(self, url: str) -> bool:
-        return url.startswith((f"segment://{self._me}/", "raw:", "file:"))
+        return url.startswith(segment_url(self._me, "")) or _prefix(url) in (RAW, FILE)
 
     def _other_holder(self, one: Input) -> str:
         """The other node that holds an input as a segment; empty for any other input."""
-        if len(one.urls) != 1 or _scheme(one.urls[0]) != "segment":
+        if len(one.urls) != 1 or _prefix(one.urls[0]) != SEGMENT:
             return ""
         node = urlsplit(one.urls[0]).netloc
         return "" if node == self._me else node
@@ -196,34 +197,34 @@ class Stager:
 
     def _nearest_first(self, urls: tuple[str, ...]) -> Iterator[str]:
         """Local segments first; last what only the worker knows to be readable or not."""
-        ours = f"segment://{self._me}/"
+        ours = segment_url(self._me, "")
         return iter(
-            sorted(urls, key=lambda url: (not url.startswith(ours), _scheme(url) not in STAGED))
+            sorted(urls, key=lambda url: (not url.startswith(ours), _prefix(url) not in STAGED))
         )
 
     async def _open(self, url: str, one: Input, spool: Spool, name: str) -> LocalInput:
-        match _scheme(url):
-            case "raw":
-                return LocalInput(url, InputKind.TEXT, text=unquote(url.removeprefix("raw://")))
-            case "file":
-                others = [other for other in one.urls if _scheme(other) == "file" and other != url]
-                replicas = tuple(map(_file_path, others))
-                return LocalInput(
-                    url, InputKind.LINES, _file_path(url), size=one.size, replicas=replicas
-                )
-            case "blob":
-                path = await self.blob(url.removeprefix("blob:"), spool, name)
-                return LocalInput(url, InputKind.LINES, path, size=one.size)
-            case "segment":
-                path = await self._segment(url, one.digest, spool, name)
-                return LocalInput(url, InputKind.RECORDS, path, size=one.size)
-            case "http" | "https":
-                file = await spool.create(name)
-                try:
-                    await fetch_http(url, file, self._config)
-                finally:
-                    await file.close()
-                return LocalInput(url, InputKind.LINES, file.path, size=file.size)
+        prefix = _prefix(url)
+        if prefix == RAW:
+            return LocalInput(url, InputKind.TEXT, text=raw_text(url))
+        if prefix == FILE:
+            others = [other for other in one.urls if _prefix(other) == FILE and other != url]
+            replicas = tuple(map(_file_path, others))
+            return LocalInput(
+                url, InputKind.LINES, _file_path(url), size=one.size, replicas=replicas
+            )
+        if prefix == BLOB:
+            path = await self.blob(blob_id(url), spool, name)
+            return LocalInput(url, InputKind.LINES, path, size=one.size)
+        if prefix == SEGMENT:
+            path = await self._segment(url, one.digest, spool, name)
+            return LocalInput(url, InputKind.RECORDS, path, size=one.size)
+        if prefix in WEB:
+            file = await spool.create(name)
+            try:
+                await fetch_http(url, file, self._config)
+            finally:
+                await file.close()
+            return LocalInput(url, InputKind.LINES, file.path, size=file.size)
         if "://" in url:
             return LocalInput(url, InputKind.LINES, size=one.size)
         raise ValueError("unsupported URL scheme for an input")
@@ -240,6 +241,12 @@ class Stager:
 
 def _scheme(url: str) -> str:
     return url.partition(":")[0].lower()
+
+
+def _prefix(url: str) -> str:
+    """The prefix in `peerdisco_common.urls` that has the scheme of a URL, in whatever case."""
+    prefix = f"{_scheme(url)}:"
+    return prefix if prefix == BLOB else f"{prefix}//"
 
 
 def _file_path(url: str) -> str:

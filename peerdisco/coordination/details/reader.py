@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
-
 from peerdisco.coordination import calls
 from peerdisco.coordination.archive import RECORD_BYTES_MAX
 from peerdisco.coordination.details.messages import (
@@ -21,6 +19,7 @@ from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import JobRequest
 from peerdisco.coordination.state.task_blocks import BLOCK_TASKS
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import decode
 
 CACHED_MAX = 4
@@ -38,7 +37,7 @@ class DetailReader:
         self._timeout_s = config.status_timeout_s
         self._jobs = jobs
         self._leader_client = LeaderClient(ports, config)
-        self._cache: OrderedDict[str, TaskArchive] = OrderedDict()
+        self._cache: BoundedDict[str, TaskArchive] = BoundedDict(CACHED_MAX)
 
     async def survey(self, job: str) -> Survey:
         """A survey of all attempts of a job."""
@@ -71,9 +70,8 @@ class DetailReader:
 
     async def _archived(self, job: str) -> TaskArchive:
         """The archived details of an ended job; empty if an earlier release archived it."""
-        if job in self._cache:
-            self._cache.move_to_end(job)
-            return self._cache[job]
+        if (cached := self._cache.use(job)) is not None:
+            return cached
         record = await self._jobs.archived(job)
         data = record.tasks
         try:
@@ -84,6 +82,4 @@ class DetailReader:
         except STORAGE_ERRORS as error:
             raise JobUnreachable(f"cannot read the tasks of job {job!r}: {error}") from None
         self._cache[job] = archive
-        if len(self._cache) > CACHED_MAX:
-            self._cache.popitem(last=False)
         return archive

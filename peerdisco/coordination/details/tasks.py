@@ -14,8 +14,9 @@ from peerdisco.coordination.details.messages import (
 )
 from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import BY_NODE, READING_ALL, SEGMENT, Attempt, Task
+from peerdisco.coordination.state.tasks import BY_NODE, READING_ALL, Attempt, Task
 from peerdisco.messages import Grouping
+from peerdisco_common.urls import SEGMENT
 
 RESULTS_SHOWN_MAX = 10
 """URLs of results of one task."""

@@ -53,7 +53,7 @@ class InputLister:
         """List all inputs, as soon as the job's tags can be read; or say why the job must end."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._config.resolve_timeout_s
-        pause = self._config.pause_min_s
+        backoff = self._config.backoff()
         while True:
             try:
                 inputs = await resolve(named_inputs(spec), self._ports.tags.get)
@@ -66,8 +66,7 @@ class InputLister:
                 if loop.time() >= deadline:
                     return TaskError(ErrorKind.INPUT, f"reading tags failed: {error}")
                 logger.info("event=tags_unavailable job=%s error=%s", self._job, error)
-                await asyncio.sleep(pause)
-                pause = min(2 * pause, self._config.pause_max_s)
+                await asyncio.sleep(backoff.next())
         if self._wire < LISTING_WIRE:
             self.list_some(core, list(inputs), is_last=True)
             await commit()

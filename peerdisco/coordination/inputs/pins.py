@@ -12,14 +12,12 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 
-from peerdisco.coordination.inputs.resolving import BLOB
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.replica import JobReplica
 from peerdisco.messages import Input
+from peerdisco_common.urls import BLOB, PINNED_INPUTS_TAG
 
 logger = logging.getLogger(__name__)
-
-INPUTS_TAG = "disco:inputs:"
 
 
 class InputPins:
@@ -30,7 +28,7 @@ class InputPins:
 
     def __init__(self, job: str, ports: Ports, *, is_new: bool) -> None:
         self._job = job
-        self._name = INPUTS_TAG + job
+        self._name = PINNED_INPUTS_TAG + job
         self._tags = ports.tags
         self._may_exist = not is_new
         self._is_over = False

@@ -12,14 +12,12 @@ from itertools import chain, repeat
 from urllib.parse import urlsplit
 
 from peerdisco.coordination.ports import STORAGE_ERRORS
-from peerdisco.coordination.state.kept_outputs import SCHEME, node_of
-from peerdisco.coordination.state.tasks import SEGMENT
+from peerdisco.coordination.state.kept_outputs import node_of
 from peerdisco.messages import INPUTS_MAX, ErrorKind, Input, JobSpec, TaskError
-from peerdisco_common.urls import TAG, split_token
+from peerdisco_common.urls import BLOB, JOB, SEGMENT, TAG, WEB, blob_id, split_token, tag_name
 from peerdisco_dht import Tag
 from peerdisco_webui.rest.file_names import file_name, readable
 
-BLOB = "blob:"
 INPUTS_BYTES_MAX = 12 << 20
 """Of their URLs and origins together: a job's log names each twice, in entries of limited size."""
 RESOLVED_MAX = 5_000_000
@@ -147,7 +145,7 @@ async def _read(urls: Sequence[str], get_tag: GetTag) -> _Contents:
 
     async def read(url: str) -> None:
         shown, _ = split_token(url)  # an entry of a tag may have one, and errors are for everybody
-        name = shown.removeprefix(TAG)
+        name = tag_name(shown)
         async with semaphore:
             try:
                 tag = await get_tag(name)
@@ -190,8 +188,8 @@ def locator(replica_set: Callable[[str], Sequence[str]]) -> Callable[[Input], Se
         for url in item.urls:
             with suppress(ValueError):
                 if url.startswith(BLOB):
-                    nodes.update(dict.fromkeys(replica_set(url.removeprefix(BLOB).lstrip("/"))))
-                elif url.startswith((SEGMENT, SCHEME)):
+                    nodes.update(dict.fromkeys(replica_set(blob_id(url).lstrip("/"))))
+                elif url.startswith((SEGMENT, JOB)):
                     nodes[node_of(url)] = None
         return list(nodes)
 
@@ -215,7 +213,7 @@ def places(inputs: Sequence[Input], locate: Callable[[Input], Sequence[str]]) ->
 
 
 def _remote_host(item: Input) -> str:
-    if not item.urls or not item.urls[0].startswith(("http://", "https://")):
+    if not item.urls or not item.urls[0].startswith(WEB):
         return ""
     try:
         return urlsplit(item.urls[0]).hostname or ""

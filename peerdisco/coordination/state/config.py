@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from peerdisco.coordination.state.giving_up import RETRIES
 from peerdisco.coordination.state.scheduler import SchedulerConfig
 from peerdisco.messages import WIRE, RunOptions
+from peerdisco_common.backoff import Backoff
 
 
 class Policy(enum.StrEnum):
@@ -164,3 +165,7 @@ class CoordinationConfig:
     summaries_cached_max: int = 10_000
     listen_s: float = 1.0
     wire: int = WIRE
+
+    def backoff(self) -> Backoff:
+        """The pauses between the retries of one operation."""
+        return Backoff(self.pause_min_s, self.pause_max_s)

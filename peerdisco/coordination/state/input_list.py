@@ -7,11 +7,11 @@ input of it. So a million inputs take no more than their bytes in log, state and
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from typing import overload
 
 from peerdisco.messages import Input
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import decode
 
 PIECE_INPUTS = 1000
@@ -27,7 +27,7 @@ class InputList(Sequence[Input]):
         self.pieces: list[tuple[bytes, int]] = []
         self._starts: list[int] = []
         self._count = 0
-        self._decoded: OrderedDict[int, tuple[Input, ...]] = OrderedDict()
+        self._decoded: BoundedDict[int, tuple[Input, ...]] = BoundedDict(DECODED_MAX)
         for piece in pieces:
             self.add(*piece)
 
@@ -62,6 +62,4 @@ class InputList(Sequence[Input]):
         inputs = self._decoded.get(piece)
         if inputs is None:
             inputs = self._decoded[piece] = decode(self.pieces[piece][0], tuple[Input, ...])
-            if len(self._decoded) > DECODED_MAX:
-                self._decoded.popitem(last=False)
         return inputs[index - self._starts[piece]]

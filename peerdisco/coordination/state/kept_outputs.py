@@ -20,8 +20,7 @@ from urllib.parse import urlsplit
 from peerdisco.coordination.state.messages import JobRequest
 from peerdisco.messages import Output, TaskError
 from peerdisco_common.codec import Message
-
-SCHEME = "job://"
+from peerdisco_common.urls import JOB
 
 
 class OutputsRequest(JobRequest, frozen=True, array_like=True):
@@ -98,13 +97,13 @@ def output_url(node: str, address: OutputAddress) -> str:
     """The URL of an output that a node holds now."""
     job, stage, task, label, digest, file = address
     version = f"{digest}.{file}@" if file else f"{digest}@" if digest else ""
-    return f"{SCHEME}{version}{node}/{job}/{stage}/{task}/{label}"
+    return f"{JOB}{version}{node}/{job}/{stage}/{task}/{label}"
 
 
 def output_address(url: str) -> OutputAddress:
     """Parse the URL of a kept output. Raises ValueError for any other."""
-    parts = url.removeprefix(SCHEME).split("/")
-    if not url.startswith(SCHEME) or len(parts) != 5:
+    parts = url.removeprefix(JOB).split("/")
+    if not url.startswith(JOB) or len(parts) != 5:
         raise ValueError(f"{url} does not name an output of a job")
     place, job, stage, task, label = parts
     digest, _, file = place.rpartition("@")[0].partition(".")

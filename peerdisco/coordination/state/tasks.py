@@ -28,6 +28,7 @@ from peerdisco.messages import (
     SideResults,
     TaskError,
 )
+from peerdisco_common.urls import SEGMENT
 
 TaskKey = tuple[int, int]
 """A task's stage and its number within the stage."""
@@ -46,9 +47,6 @@ REASON_CHARACTERS_MAX = 300
 BY_NODE = (Grouping.GROUP_NODE, Grouping.GROUP_NODE_LABEL)
 READING_ALL = (Grouping.GROUP_LABEL, Grouping.GROUP_ALL)
 """Their tasks read from all tasks of the stage before."""
-
-SEGMENT = "segment:"
-"""Scheme of outputs that live on one node only and are lost with it."""
 
 
 class Attempt(msgspec.Struct, frozen=True, array_like=True):

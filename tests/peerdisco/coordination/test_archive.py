@@ -5,9 +5,10 @@ import asyncio
 import pytest
 
 from peerdisco.coordination import JobPhase, JobStatus
-from peerdisco.coordination.archive import JOB_TAG, NAMES_PER_PAGE, Archive, newest_first
+from peerdisco.coordination.archive import NAMES_PER_PAGE, Archive, newest_first
 from peerdisco.coordination.state.messages import ArchivedJob
 from peerdisco_common.background import AT_ONCE_MAX
+from peerdisco_common.urls import JOB_TAG
 from tests.peerdisco.coordination.conftest import FakeBlobs, FakeTags, World
 
 
