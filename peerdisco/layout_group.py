@@ -67,7 +67,7 @@ class Join(Message, frozen=True, array_like=True):
     floor: tuple[int, int] = (0, 0)
 
 
-class Verdict(Message, frozen=True, array_like=True):
+class ChangeResponse(Message, frozen=True, array_like=True):
     """The outcome of a requested change.
 
     Attributes:
@@ -102,7 +102,7 @@ class LayoutGroup:
         self._machine = LayoutMachine(storage.adopt)
         self._since: dict[str, tuple[bool, float]] = {}
         self._lost = LostNodes()
-        self._is_news = True
+        self._has_changes = True
         self._heard = asyncio.Event()
         self._leaderless_since: float | None = None
         self._unfit: dict[str, float] = {}
@@ -152,45 +152,45 @@ class LayoutGroup:
         reasons: list[str] = []
         for voter in dict.fromkeys([self._me.id, *self._storage.layout.voters]):
             try:
-                answer = await self._peers.call(
+                response = await self._peers.call(
                     voter, "layout/change", encode(command), timeout=PROPOSE_TIMEOUT_S
                 )
-                verdict = decode(answer, Verdict)
+                outcome = decode(response, ChangeResponse)
             except (OSError, BadMessage) as error:
                 reasons.append(f"{voter}: {error}")
                 continue
-            if verdict.leads:
-                return verdict.refused
-            reasons.append(f"{voter}: {verdict.refused or 'not the leader'}")
+            if outcome.leads:
+                return outcome.refused
+            reasons.append(f"{voter}: {outcome.refused or 'not the leader'}")
         raise ConnectionError(
             f"the layout's Raft group has no leader at the moment ({'; '.join(reasons)})"
         )
 
     async def _on_change(self, _: str, body: bytes) -> bytes:
         group = self._groups.get(GROUP)
-        if group is None or not group.is_leader or self._is_forsaken(group):
-            return encode(Verdict(leads=False))
+        if group is None or not group.is_leader or self._is_orphaned(group):
+            return encode(ChangeResponse(leads=False))
         command: LayoutCommand = decode(body, LayoutCommand)  # type: ignore[arg-type]  # mypy has no type of union types
         try:
             await self._resume(group)
             change = await group.propose(encode(command), timeout=PROPOSE_TIMEOUT_S)
         except NotLeader:
-            return encode(Verdict(leads=False))
+            return encode(ChangeResponse(leads=False))
         except (Dropped, Unknown) as error:
             reason = (
                 "lost leadership before the layout change was committed; it may still happen: "
                 f"{error}"
             )
-            return encode(Verdict(reason, leads=False))
+            return encode(ChangeResponse(reason, leads=False))
         assert isinstance(change, LayoutChange)
         logger.info("layout_asked epoch=%d command=%s", change.layout.epoch, command)
-        return encode(Verdict(refused=change.refused))
+        return encode(ChangeResponse(refused=change.refused))
 
     # -- learning of layouts
 
     def _on_member(self, change: MemberChanged) -> None:
         if change.member.state is not change.previous:
-            self._is_news = True
+            self._has_changes = True
         if self._epoch_of(change.member) > self._storage.layout.epoch:
             self._heard.set()
 
@@ -218,8 +218,8 @@ class LayoutGroup:
 
     async def _fetch(self, peer: str) -> None:
         try:
-            answer = await self._peers.call(peer, "layout/get", b"", timeout=CALL_TIMEOUT_S)
-            self._storage.adopt(decode(answer, Layout))
+            response = await self._peers.call(peer, "layout/get", b"", timeout=CALL_TIMEOUT_S)
+            self._storage.adopt(decode(response, Layout))
         except (OSError, BadMessage) as error:
             logger.info("layout_fetch_failed peer=%s error=%s", peer, error)
 
@@ -228,7 +228,7 @@ class LayoutGroup:
         group = self._groups.get(GROUP)
         if group is not None and group.is_leader:
             self._announce(layout)
-        self._is_news = True
+        self._has_changes = True
         self._heard.set()
 
     def _announce(self, layout: Layout) -> None:
@@ -284,31 +284,31 @@ class LayoutGroup:
 
     async def _lead(self) -> None:
         loop = asyncio.get_running_loop()
-        patient_until = loop.time() + LEADERLESS_S  # it has learnt of a newer layout by then
+        grace_until = loop.time() + LEADERLESS_S  # it has learnt of a newer layout by then
         while True:
             await asyncio.sleep(UPKEEP_INTERVAL_S)
             try:
                 await self._leave_when_out()
-                is_lost = self._groups.get(GROUP) is None and loop.time() >= patient_until
+                is_lost = self._groups.get(GROUP) is None and loop.time() >= grace_until
                 if is_lost and self._storage.layout.voters == (self._me.id,):
-                    await self.found_again(confirmed=True)
+                    await self.recreate_log(confirmed=True)
             except (Dropped, OSError) as error:
                 logger.info("layout_not_left error=%s", error)
             group = self._groups.get(GROUP)
             leads = group is not None and group.is_leader
-            if not (leads or self._is_news):
+            if not (leads or self._has_changes):
                 continue
             # Followers watch too: they may lead soon, and must know how long nodes were away.
-            if self._is_news:
-                self._is_news = False
+            if self._has_changes:
+                self._has_changes = False
                 self._announce(self._storage.layout)
             now = asyncio.get_running_loop().time()
             members = self._views(now)
             self._lost.watch(self._storage.layout, members, now)
-            if group is None or not leads or self._is_forsaken(group):
+            if group is None or not leads or self._is_orphaned(group):
                 continue
             try:
-                await self._keep_up(group, members)
+                await self._maintain(group, members)
             except (NotLeader, Dropped, Unknown, OSError) as error:
                 logger.info("layout_upkeep_delayed error=%s", error)
 
@@ -320,27 +320,27 @@ class LayoutGroup:
         """
         group, now = self._groups.get(GROUP), asyncio.get_running_loop().time()
         voters = self._storage.layout.voters
-        if group is None or not self._is_forsaken(group):
+        if group is None or not self._is_orphaned(group):
             self._leaderless_since = None
             return
         since = self._leaderless_since = self._leaderless_since or now
         if now - since < LEADERLESS_S:
             return
         is_out = await self._is_out(voters)
-        if is_out and self._leaderless_since == since and self._is_forsaken(group):
+        if is_out and self._leaderless_since == since and self._is_orphaned(group):
             logger.info("layout_left voters=%s", ",".join(voters))
             # First, since this node may be invited to a new log while the old one is deleted.
             self._machine = LayoutMachine(self._storage.adopt)
             await self._groups.dissolve(GROUP)
         self._leaderless_since = None
 
-    def _is_forsaken(self, group: Group) -> bool:
+    def _is_orphaned(self, group: Group) -> bool:
         """Whether the group has no leader, or the layout has moved on without it."""
         if self._me.id in self._storage.layout.voters:
             return False
         return group.leader is None or 0 < self._machine.layout.epoch < self._storage.layout.epoch
 
-    async def found_again(self, confirmed: bool) -> Recovery:
+    async def recreate_log(self, confirmed: bool) -> Recovery:
         """Start a new log on this node from the layout that it has; without `confirmed`, only plan.
 
         For when no log is left: the voters are lost for good, or their logs are corrupt. Every
@@ -376,7 +376,7 @@ class LayoutGroup:
                 logger.debug("layout_not_confirmed voter=%s error=%s", voter, error)
         return False
 
-    async def _keep_up(self, group: Group, members: Sequence[MemberView]) -> None:
+    async def _maintain(self, group: Group, members: Sequence[MemberView]) -> None:
         await self._complete(group, members)
         await self._resume(group)
         now = asyncio.get_running_loop().time()
@@ -413,8 +413,10 @@ class LayoutGroup:
                 return False
             return True
 
-        answers = await asyncio.gather(*map(takes_calls, nodes))
-        reached = tuple(node for node, answers_us in zip(nodes, answers, strict=True) if answers_us)
+        responses = await asyncio.gather(*map(takes_calls, nodes))
+        reached = tuple(
+            node for node, is_reachable in zip(nodes, responses, strict=True) if is_reachable
+        )
         return AddNodes(reached) if reached else None
 
     def _electable(self, members: Sequence[MemberView], now: float) -> list[MemberView]:

@@ -190,12 +190,12 @@ class MoreInputs(Message, frozen=True, array_like=True):
     Attributes:
         inputs: Those that it did not have yet.
         missing: As in the Assignment, from now on.
-        gives_way: The attempt must end, since tasks that it waits for need its slot.
+        must_yield: The attempt must end, since tasks that it waits for need its slot.
     """
 
     inputs: tuple[Input, ...]
     missing: tuple[int, ...] = ()
-    gives_way: bool = False
+    must_yield: bool = False
 
 
 class Output(Message, frozen=True, array_like=True):
@@ -240,7 +240,7 @@ class TaskError(Message, frozen=True, array_like=True):
         origin: What people call the input.
         out_of_memory: Whether the attempt ended because memory ran out.
         exception: The exception of the user's code as data, see `peerdisco/worker/failure.py`.
-        may_pass: Whether the failure may be over soon, as that of a server or of an input's node.
+        is_transient: Whether a retry may succeed, as after an outage of a server or of a node.
     """
 
     kind: ErrorKind
@@ -254,7 +254,7 @@ class TaskError(Message, frozen=True, array_like=True):
     origin: str = ""
     out_of_memory: bool = False
     exception: bytes = b""
-    may_pass: bool = False
+    is_transient: bool = False
 
 
 class SideResults(Message, frozen=True, array_like=True):
@@ -327,9 +327,9 @@ class InputsLost(Message, frozen=True, array_like=True, tag="inputs_lost"):
     unreached: tuple[int, ...] = ()
 
 
-MADE_AGAIN = InputsLost((), (-1,))
+RECOMPUTING = InputsLost((), (-1,))
 """An input is an output of another job, which makes it again."""
-GAVE_WAY = InputsLost((), (-2,))
+YIELDED = InputsLost((), (-2,))
 """The attempt waited for inputs, and something else needed its slot."""
 
 Outcome = Finished | Failed | InputsLost

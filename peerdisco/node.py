@@ -181,7 +181,7 @@ class Node:
         self.runner.logged_pack = self.coordination.jobs.logged_pack
         if is_loopback(config.http_host):
             self.runner.client = format_address(self.http_address)
-        rebuilders = {LAYOUT_GROUP: self.layout_group.found_again}
+        rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
         alive, damaged = self.membership.alive, partial(is_damaged, log)
         self._raft = Inspector(self.groups, self.peers, alive, damaged, rebuilders)
         self.loads = Loads(me, self.membership, datagrams, self.runner, self.storage, self._weakest)
@@ -289,7 +289,7 @@ class Node:
         """Start all components in the order of their dependencies, and keep them running."""
         routes = join_routes(self.identity.secret, self._machine.wall_time)
         me = self.identity.node_id
-        await self._tell_facts()
+        await self._announce_facts()
         await self.pauses.load()
         await self.slots.load()
         async with (
@@ -318,7 +318,7 @@ class Node:
                     on_ready(self)
                     await asyncio.get_running_loop().create_future()
             finally:
-                await self._say_goodbye()
+                await self._announce_stop()
                 for service in services:
                     service.cancel()
 
@@ -352,7 +352,7 @@ class Node:
         context = None if private else self._security.browser_context(self._hosts)
         return client_ports(self.api, self.config, self._hosts, self._access, logins, context)
 
-    async def _say_goodbye(self) -> None:
+    async def _announce_stop(self) -> None:
         """Announce that this node stops and will return."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STOP_GRACE_S):
@@ -392,7 +392,7 @@ class Node:
         """A fresh value for PEERDISCO."""
         return self._access.client_string(self.http_address)
 
-    async def _tell_facts(self) -> None:
+    async def _announce_facts(self) -> None:
         space = await self._machine.disk.space()
         facts = NodeFacts(
             name=self.config.name,
@@ -413,13 +413,13 @@ class Node:
     async def _on_slots(self) -> None:
         self.runner.resize(self.slots.count)
         self.coordination.agent.adapt()
-        await self._tell_facts()
+        await self._announce_facts()
 
     async def _on_moved(self) -> None:
         """Accept the new address in requests, and announce it."""
         if self._address[0] not in self._hosts:
             self._hosts.append(self._address[0])
-        await self._tell_facts()
+        await self._announce_facts()
 
     async def _watch_stores(self) -> None:
         """Stop the node once a store has failed: it can no longer guarantee durability."""

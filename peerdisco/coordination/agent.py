@@ -104,10 +104,10 @@ class _Job(Claim):
     heartbeats: asyncio.Future[None] | None = None
 
     @property
-    def has_news(self) -> bool:
+    def has_due_reports(self) -> bool:
         """Whether reports are due; those of short attempts wait for others while more run here."""
-        news = len(self.reports) - len(self.uncommitted)
-        return news > 0 and (not self.running or 2 * news >= self.width)
+        unreported = len(self.reports) - len(self.uncommitted)
+        return unreported > 0 and (not self.running or 2 * unreported >= self.width)
 
 
 class Agent:
@@ -153,16 +153,18 @@ class Agent:
                 found = await self._leader_client.call(
                     calls.INPUTS, request, job.route, call_timeout_s=call_timeout_s
                 )
-                if found.missing != missing or found.gives_way:
+                if found.missing != missing or found.must_yield:
                     return found
             except (JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
                 await asyncio.sleep(self._config.pause_max_s)  # heartbeats find out about the job
             if self._shares.has_others(job):
-                self._rest(job, self._config.inputs_wait_s)  # else its next task takes the slot
+                self._pause_job(
+                    job, self._config.inputs_wait_s
+                )  # else its next task takes the slot
                 break
             if not self._slot_queue.is_empty:
                 break
-        return MoreInputs((), missing, gives_way=True)
+        return MoreInputs((), missing, must_yield=True)
 
     def over(self, name: str) -> None:
         """A job is over: stop its attempts and delete their files."""
@@ -201,7 +203,7 @@ class Agent:
             return
         job = self._jobs.get(offer.job)
         if job is None:
-            if len(self._jobs) >= JOBS_MAX and not self._make_room():
+            if len(self._jobs) >= JOBS_MAX and not self._evict_idle_job():
                 return
             now = asyncio.get_running_loop().time()
             route = Route(offer.leader, offer.voters)
@@ -225,7 +227,7 @@ class Agent:
         job.wake.set()
         self._wake_next(job)
 
-    def _make_room(self) -> bool:
+    def _evict_idle_job(self) -> bool:
         """Drop an idle job, such as one that only keeps outputs: it is offered again with work."""
         for job in self._jobs.values():
             if not (job.running or job.reports or job.asking or job.has_work):
@@ -308,7 +310,7 @@ class Agent:
             slots = self._share(job)
             if (
                 self._collect_printed(job)
-                or job.has_news
+                or job.has_due_reports
                 or job.is_due
                 or (job.has_work and slots > 0)
             ):
@@ -376,7 +378,7 @@ class Agent:
             )
 
         try:
-            answer = await self._leader_client.heartbeat(job.name, request, job.route)
+            response = await self._leader_client.heartbeat(job.name, request, job.route)
         except (JobOver, NoSuchJob):
             self.over(job.name)
             return
@@ -387,14 +389,14 @@ class Agent:
             await asyncio.sleep(self._config.pause_max_s)
             job.is_due = True
             return
-        self._answered(job, slots, sent, answer)
+        self._process_response(job, slots, sent, response)
 
-    def _answered(
-        self, job: _Job, slots: int, sent: dict[int, _Ended], answer: HeartbeatResponse
+    def _process_response(
+        self, job: _Job, slots: int, sent: dict[int, _Ended], response: HeartbeatResponse
     ) -> None:
         job.heard_at, job.lost = asyncio.get_running_loop().time(), False
-        job.uncommitted = dict.fromkeys(sent) if answer.keep else {}
-        if not answer.keep:
+        job.uncommitted = dict.fromkeys(sent) if response.keep else {}
+        if not response.keep:
             for number in sent:
                 job.reports.pop(number, None)
             # Lines are only collected between heartbeats, so these are the ones that were sent.
@@ -403,17 +405,17 @@ class Agent:
                 for number, one in job.printed.items()
                 if number in job.running or number in job.reports
             }
-        if answer.over:
+        if response.over:
             self.over(job.name)
             return
-        for number in answer.unwanted:
+        for number in response.unwanted:
             if number in job.running:
                 job.running[number].cancel()
         if slots:
-            job.has_work = len(answer.assignments) == slots or job.is_due
+            job.has_work = len(response.assignments) == slots or job.is_due
         job.asking = 0
         assert self._spawn is not None
-        for assignment in answer.assignments:
+        for assignment in response.assignments:
             if assignment.stage > job.stage:  # whose tasks may take long
                 job.stage, job.width = assignment.stage, 1
             if assignment.attempt not in job.running:
@@ -465,16 +467,16 @@ class Agent:
         elif outcome.error.kind is ErrorKind.NODE:
             job.faults += 1
             pause_s = self._config.pause_min_s * 2.0 ** min(job.faults, 16)
-            self._rest(job, min(pause_s, self._config.rest_max_s))
+            self._pause_job(job, min(pause_s, self._config.rest_max_s))
 
-    def _rest(self, job: _Job, pause_s: float) -> None:
+    def _pause_job(self, job: _Job, pause_s: float) -> None:
         """Request no work of a job for a while, so that others get the free slots."""
         if not job.is_paused:
             assert self._spawn is not None
             job.is_paused = True
-            self._spawn(self._pause(job, pause_s))
+            self._spawn(self._resume_after(job, pause_s))
 
-    async def _pause(self, job: _Job, pause_s: float) -> None:
+    async def _resume_after(self, job: _Job, pause_s: float) -> None:
         await asyncio.sleep(pause_s)
         job.is_paused = False
         job.wake.set()

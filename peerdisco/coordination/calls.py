@@ -1,7 +1,7 @@
 """The methods that nodes call on each other about jobs, and how to call and serve one.
 
 Their names and bytes never change: a cluster may run several releases. Methods of a coordinator
-are called through `leader_client.py`, and their response is the body of a `Reply`.
+are called through `leader_client.py`, and their response is the body of a `Response`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from peerdisco.coordination.state.messages import (
     JobStatus,
     JobSummaries,
     Offer,
-    Reply,
+    Response,
     Start,
     StatusRequest,
 )
@@ -35,10 +35,10 @@ logger = logging.getLogger(__name__)
 J = TypeVar("J", bound=JobRequest)
 
 # Methods of any node.
-FORM = Method("job/form", Form, Reply)
-JOIN = Method("job/join", Form, Reply)
+FORM = Method("job/form", Form, Response)
+JOIN = Method("job/join", Form, Response)
 """`FORM` for jobs above wire version 1. The first release does not serve it, so it cannot join."""
-OVER = Method("job/over", JobRequest, Reply)
+OVER = Method("job/over", JobRequest, Response)
 LIST = Method("job/list", Nothing, JobSummaries)
 OFFER = Method("job/offer", Offer, Nothing)
 FAULT = Method(FAULT_METHOD, Fault, Nothing)
@@ -56,7 +56,7 @@ SURVEY = Method("job/survey", JobRequest, Survey)
 HEARTBEAT = Method("job/exchange", Heartbeat, HeartbeatResponse)
 
 
-def form_method(wire: int) -> Method[Form, Reply]:
+def form_method(wire: int) -> Method[Form, Response]:
     """The method that asks a node to join the group of a job of this wire version."""
     return FORM if wire == 1 else JOIN
 
@@ -85,10 +85,10 @@ def serve(rpc: Peers, method: Method[Q, A], handler: Callable[[str, Q], Awaitabl
 
 
 def pack_body(response: object) -> bytes:
-    """A coordinator's response as the body of a `Reply`; bytes are sent as they are."""
+    """A coordinator's response as the body of a `Response`; bytes are sent as they are."""
     return response if isinstance(response, bytes) else pack(response)
 
 
 def unpack_body(body: bytes, method: Method[Q, A]) -> A:
-    """A coordinator's response in the body of a `Reply`. Raises BadMessage."""
+    """A coordinator's response in the body of a `Response`. Raises BadMessage."""
     return cast("A", body) if method.response is bytes else unpack(body, method.response)

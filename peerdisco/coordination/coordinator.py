@@ -17,7 +17,7 @@ from dataclasses import dataclass
 import msgspec
 
 from peerdisco.coordination import calls
-from peerdisco.coordination.finalizer import Ending
+from peerdisco.coordination.finalizer import Finalizer
 from peerdisco.coordination.inputs.lister import InputLister
 from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.inputs.resolving import locator, named_inputs, names_tag
@@ -25,7 +25,7 @@ from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.ports import RAFT_ERRORS, Ports
 from peerdisco.coordination.replica import JobGroup, command
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.core import Answer, CoordinatorCore, Turn
+from peerdisco.coordination.state.core import CoordinatorCore, DueResponse, Turn
 from peerdisco.coordination.state.fitness import ALL_FIT, Fitness, judge_fitness
 from peerdisco.coordination.state.giving_up import abandoned
 from peerdisco.coordination.state.input_list import PIECE_INPUTS
@@ -78,7 +78,7 @@ class _Pending:
 
     session: str
     number: int
-    answer: asyncio.Future[HeartbeatResponse]
+    response: asyncio.Future[HeartbeatResponse]
 
 
 class Coordinator:
@@ -107,7 +107,7 @@ class Coordinator:
         self._core: CoordinatorCore | None = None
         self._work = asyncio.Event()
         self._changed = Bell()
-        self._ending = Ending(group, ports, job_records, config, self._changed.ring)
+        self._finalizer = Finalizer(group, ports, job_records, config, self._changed.ring)
         self._over = asyncio.Event()
         self._pending: dict[str, _Pending] = {}
         self._commits: list[asyncio.Future[None]] = []
@@ -160,18 +160,18 @@ class Coordinator:
 
         A job that has ended stays as it is, but its kept outputs are released.
         """
-        self._ending.released.set()
+        self._finalizer.released.set()
         core = await self._ready()
         core.end(JobPhase.KILLED, None, self._ports.wall_time())
         await self._committed()
         try:
-            await self._ending.kill()
+            await self._finalizer.kill()
         except RAFT_ERRORS:
             raise Deposed from None
         deadline = asyncio.get_running_loop().time() + self._config.settle_s
         await self._until(self._has_visibly_ended, deadline)
         if not self._has_visibly_ended():  # it was ready before, and still looks active
-            raise Deposed(self._ending.hindrance)
+            raise Deposed(self._finalizer.stall_reason)
         return NOTHING
 
     async def heartbeat(self, node: str, request: Heartbeat) -> HeartbeatResponse:
@@ -179,13 +179,13 @@ class Coordinator:
         core = await self._ready()
         if not core.heartbeat(node, request, asyncio.get_running_loop().time()):
             return HeartbeatResponse()
-        answer: asyncio.Future[HeartbeatResponse] = asyncio.get_running_loop().create_future()
+        response: asyncio.Future[HeartbeatResponse] = asyncio.get_running_loop().create_future()
         older = self._pending.get(node)
-        if older is not None and not older.answer.done():
-            older.answer.set_result(HeartbeatResponse())
-        self._pending[node] = _Pending(request.session, request.number, answer)
+        if older is not None and not older.response.done():
+            older.response.set_result(HeartbeatResponse())
+        self._pending[node] = _Pending(request.session, request.number, response)
         self._work.set()
-        return await answer
+        return await response
 
     async def outputs(self, request: OutputsRequest) -> KeptOutputs:
         """The outputs that a stage keeps; lost ones are recomputed. Raises Deposed."""
@@ -194,7 +194,7 @@ class Coordinator:
             await self._committed()
         state = self._replica.state
         if state.logged_results and state.is_final(request.stage):
-            is_readable = await self._ending.are_stored()
+            is_readable = await self._finalizer.are_stored()
             if not is_readable:
                 return KeptOutputs((), False)
         return state.kept_outputs(request.stage, request.tasks)
@@ -206,14 +206,16 @@ class Coordinator:
         wait_s = self._config.inputs_wait_s
         # Collect some, so that a thousand attempts do not ask at every commit.
         pace_s = min(wait_s, self._config.status_pace_s * len(state.attempts) / PACED_ATTEMPTS)
-        await self._until(lambda: not state.unmade(request), now + pace_s)
-        await self._until(lambda: state.unmade(request) < len(request.missing), now + wait_s)
+        await self._until(lambda: not state.unfinished_producers(request), now + pace_s)
+        await self._until(
+            lambda: state.unfinished_producers(request) < len(request.missing), now + wait_s
+        )
         await self._ready()  # it may have been deposed meanwhile
         found = state.more_inputs(request)
         if found.missing != request.missing:
             return found
         is_needed = core.needs_slot(node, request.stage, asyncio.get_running_loop().time())
-        return msgspec.structs.replace(found, gives_way=found.gives_way or is_needed)
+        return msgspec.structs.replace(found, must_yield=found.must_yield or is_needed)
 
     async def status(self, request: StatusRequest) -> JobStatus:
         """The committed status, once it is newer than the request's, or after its timeout.
@@ -226,7 +228,7 @@ class Coordinator:
         # A leader that has committed nothing yet may lack its predecessor's last commit.
         await self._until(self._knows_status, max(deadline, now + self._config.settle_s))
         if not self._knows_status():
-            raise Deposed(self._ending.hindrance)
+            raise Deposed(self._finalizer.stall_reason)
         await self._until(
             lambda: self._has_visibly_ended() or self._replica.state.version > since, deadline
         )
@@ -235,7 +237,7 @@ class Coordinator:
         pace_s = self._config.status_pace_s * max(1.0, tasks / PACED_TASKS)
         pace = asyncio.get_running_loop().time() + pace_s
         await self._until(self._has_visibly_ended, min(pace, deadline))
-        if not self._replica.state.ended or self._ending.is_saving:
+        if not self._replica.state.ended or self._finalizer.is_saving:
             await self._confirm()
         return self.view()
 
@@ -250,7 +252,7 @@ class Coordinator:
         """Whether clients may see that the job has ended."""
         state = self._replica.state
         is_kept = state.is_kept and not self._may_replace_results()
-        return is_kept or (state.ended and not self._ending.is_saving)
+        return is_kept or (state.ended and not self._finalizer.is_saving)
 
     def _may_replace_results(self) -> bool:
         """Whether temporary results of an older release lack a part, so that the job may restart.
@@ -264,7 +266,7 @@ class Coordinator:
         return (
             self._core is not None
             and self._replica.state.version > 0
-            and not self._ending.is_unknown
+            and not self._finalizer.is_unknown
         )
 
     async def _until(self, condition: Callable[[], bool], deadline: float) -> None:
@@ -277,7 +279,7 @@ class Coordinator:
 
     def view(self) -> JobStatus:
         """The committed status now; a job is ready when its results can be found."""
-        status = self._ending.shown(self._committed_status())
+        status = self._finalizer.shown(self._committed_status())
         if self._may_replace_results():
             return msgspec.structs.replace(status, status=JobPhase.ACTIVE, ended=0.0, results=())
         return status
@@ -342,7 +344,7 @@ class Coordinator:
             core.elected(self._elected())
         self._core = core
         self._changed.ring()
-        self._ending.take_over(spawn)
+        self._finalizer.take_over(spawn)
         spawn(self._list_inputs(core))
         pins = InputPins(self._job, self._ports, is_new=is_new)
         spawn(pins.keep(self._replica, self._config.keep_inputs_after_s))
@@ -397,7 +399,7 @@ class Coordinator:
             spawn(self._offer(node, self._group.voters, core))
         for node in turn.faulty:
             spawn(self._report_fault(node))
-        self._ending.begin_to_store(_logged_results(turn.events), spawn)
+        self._finalizer.begin_to_store(_logged_results(turn.events), spawn)
         if not await self._commit(turn):
             self._commits.extend(commits)
             return FAILED
@@ -407,8 +409,8 @@ class Coordinator:
             for committed in commits:
                 if not committed.done():
                     committed.set_result(None)
-        for answer in turn.answers:
-            self._answer(answer)
+        for response in turn.responses:
+            self._respond(response)
         return turn.again_at
 
     async def _offer(self, node: str, voters: tuple[str, ...], core: CoordinatorCore) -> None:
@@ -452,13 +454,16 @@ class Coordinator:
         except TimeoutError:
             pass
 
-    def _answer(self, answer: Answer) -> None:
-        pending = self._pending.get(answer.node)
-        if pending is None or (pending.session, pending.number) != (answer.session, answer.number):
+    def _respond(self, response: DueResponse) -> None:
+        pending = self._pending.get(response.node)
+        if pending is None or (pending.session, pending.number) != (
+            response.session,
+            response.number,
+        ):
             return
-        del self._pending[answer.node]
-        if not pending.answer.done():
-            pending.answer.set_result(answer.answer)
+        del self._pending[response.node]
+        if not pending.response.done():
+            pending.response.set_result(response.response)
 
     async def _ready(self) -> CoordinatorCore:
         """The core, once the log is known to be applied. Raises Deposed."""
@@ -482,8 +487,8 @@ class Coordinator:
             if not commit.done():
                 commit.set_exception(Deposed())
         for pending in self._pending.values():
-            if not pending.answer.done():
-                pending.answer.set_exception(Deposed())
+            if not pending.response.done():
+                pending.response.set_exception(Deposed())
         self._commits.clear()
         self._pending.clear()
 
@@ -512,7 +517,9 @@ class Coordinator:
     # The end.
 
     async def _close(self, pins: InputPins) -> None:
-        self._closed = await self._ending.close(self._committed_status, pins, is_new=self._is_new)
+        self._closed = await self._finalizer.close(
+            self._committed_status, pins, is_new=self._is_new
+        )
         if not self._closed:
             self.depose()
         self._work.set()

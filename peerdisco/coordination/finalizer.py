@@ -1,4 +1,4 @@
-"""`Ending`: what a coordinator leaves in DDFS: the results that are in the log, and the archive.
+"""`Finalizer`: what a coordinator leaves in DDFS: the results that are in the log, and the archive.
 
 Small results travel in the job's log, and become blobs while they are committed. A status says
 that a job is ready only when its results can be read, by their URLs and under their tag. Every step
@@ -34,12 +34,12 @@ from peerdisco_common.background import Spawn, each
 logger = logging.getLogger(__name__)
 
 
-class Ending:
+class Finalizer:
     """The end of one job. `on_saved` is called when more of its results can be read.
 
     Attributes:
         released: Set it when the job is killed or purged: outputs that it keeps can go.
-        hindrance: Why the results are not stored yet, once that has failed.
+        stall_reason: Why the results are not stored yet, once that has failed.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class Ending:
         self._stored: dict[bytes, None] = {}
         self._has_saved = False
         self._was_ready = False
-        self.hindrance = ""
+        self.stall_reason = ""
         self.released = asyncio.Event()
 
     @property
@@ -91,8 +91,8 @@ class Ending:
         if not self.is_saving or self._replica.state.is_withheld:
             return status
         shown = before_ready(status)
-        warning = Event(status.ended, "", f"WARNING: {self.hindrance}", status.events_total)
-        return replace(shown, events=(*shown.events, warning)) if self.hindrance else shown
+        warning = Event(status.ended, "", f"WARNING: {self.stall_reason}", status.events_total)
+        return replace(shown, events=(*shown.events, warning)) if self.stall_reason else shown
 
     def take_over(self, spawn: Spawn) -> None:
         """Continue what earlier coordinators have begun."""
@@ -149,7 +149,7 @@ class Ending:
                 return True
             except RAFT_OR_STORAGE_ERRORS as error:
                 logger.warning("event=archive_failed job=%s error=%s", self._job, error)
-                self.hindrance = f"the results cannot be stored yet, retrying: {error}"
+                self.stall_reason = f"the results cannot be stored yet, retrying: {error}"
             is_new = False
             if not await self._withhold():
                 return False
@@ -182,7 +182,7 @@ class Ending:
         is_unseen = self.is_saving and not self.is_unknown and not state.ready_at
         if is_unseen and not state.is_withheld and state.wire >= EXACT_WIRE:
             try:
-                await self._commit(ResultsWithheld(self.hindrance, self._ports.wall_time()))
+                await self._commit(ResultsWithheld(self.stall_reason, self._ports.wall_time()))
             except RAFT_ERRORS as error:
                 logger.info("event=commit_failed job=%s error=%s", self._job, error)
                 return False

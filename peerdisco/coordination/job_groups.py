@@ -32,8 +32,8 @@ from peerdisco.coordination.state.messages import (
     JobSummaries,
     JobSummary,
     RecordState,
-    Reply,
-    ReplyCode,
+    Response,
+    ResponseCode,
 )
 from peerdisco.coordination.state.view import before_ready, job_status, job_summary
 from peerdisco.coordination.voterless import VoterlessJobs
@@ -108,30 +108,33 @@ class JobGroups:
 
     # Joining and leaving groups.
 
-    async def form(self, request: Form) -> Reply:
+    async def form(self, request: Form) -> Response:
         """Join a group, unless it exists here already or its job is over."""
         job = request.job
         if job in self._over:
-            return Reply(ReplyCode.UNKNOWN)
+            return Response(ResponseCode.UNKNOWN)
         if request.wire > self._config.wire:
-            return Reply(
-                ReplyCode.DAMAGED, reason=f"this node does not support wire version {request.wire}"
+            return Response(
+                ResponseCode.DAMAGED,
+                reason=f"this node does not support wire version {request.wire}",
             )
         is_late = not (request.campaign or request.candidate or job in self._hosted)
         if is_late and await self.job_records.may_be_over(job):
-            return Reply(ReplyCode.UNKNOWN)  # this node may have deleted the group, and its votes
+            return Response(
+                ResponseCode.UNKNOWN
+            )  # this node may have deleted the group, and its votes
         try:
             async with self._forming.setdefault(job, asyncio.Lock()):
                 await self._join(request)
         except CorruptLog as error:
             # A voter with a new log would have forgotten its votes.
-            return Reply(ReplyCode.DAMAGED, reason=str(error))
+            return Response(ResponseCode.DAMAGED, reason=str(error))
         finally:
             self._forming.pop(job, None)
         if job in self._over:  # it ended while its group was being formed here
             await self._leave(job)
-            return Reply(ReplyCode.UNKNOWN)
-        return Reply(ReplyCode.OK)
+            return Response(ResponseCode.UNKNOWN)
+        return Response(ResponseCode.OK)
 
     async def _join(self, request: Form) -> None:
         job = request.job
@@ -374,9 +377,9 @@ class JobGroups:
         serve(calls.TASKS, lambda _leader, _, request: self._tasks(request))
         serve(calls.SURVEY, lambda _leader, _, request: self._survey(request))
 
-    async def _serve_over(self, _node: str, request: JobRequest) -> Reply:
+    async def _serve_over(self, _node: str, request: JobRequest) -> Response:
         await self.over(request.job)
-        return Reply(ReplyCode.OK)
+        return Response(ResponseCode.OK)
 
     async def _serve_list(self, _node: str, _request: Nothing) -> JobSummaries:
         shown = [self._shown(hosted) for hosted in self._hosted.values()]
@@ -411,22 +414,22 @@ class JobGroups:
     ) -> None:
         """Serve a method if the job's coordinator is here; otherwise respond with the leader."""
 
-        async def respond(node: str, request: J) -> Reply:
+        async def respond(node: str, request: J) -> Response:
             hosted = self._hosted.get(request.job)
             if hosted is None:
-                return Reply(ReplyCode.UNKNOWN)
+                return Response(ResponseCode.UNKNOWN)
             await self._settled(hosted)
             reason = ""
             if hosted.coordinator is not None:
                 try:
                     body = calls.pack_body(await handler(hosted.coordinator, node, request))
-                    return Reply(ReplyCode.OK, body, self._ports.me, hosted.group.voters)
+                    return Response(ResponseCode.OK, body, self._ports.me, hosted.group.voters)
                 except Deposed as deposed:
                     reason = str(deposed)
             leader = hosted.group.leader or ""
-            return Reply(ReplyCode.NOT_LEADER, b"", leader, hosted.group.voters, reason)
+            return Response(ResponseCode.NOT_LEADER, b"", leader, hosted.group.voters, reason)
 
-        calls.serve(self._ports.rpc, Method(method.name, method.request, Reply), respond)
+        calls.serve(self._ports.rpc, Method(method.name, method.request, Response), respond)
 
     async def _settled(self, hosted: _Hosted) -> None:
         """Wait a little for an election to end."""

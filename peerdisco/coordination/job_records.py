@@ -50,10 +50,10 @@ class JobRecords:
 
     async def create(self, job: str, record: JobRecord) -> JobRecord:
         """Create a record if the job has none; returns the record that the job has now."""
-        standing = self._decoded(await self._registers.create(PREFIX + job, _encoded(record)))
-        if standing == record:
+        current = self._decoded(await self._registers.create(PREFIX + job, _encoded(record)))
+        if current == record:
             self._created[job] = record
-        return standing
+        return current
 
     async def read(self, job: str) -> JobRecord | None:
         """The record of a job, or None."""

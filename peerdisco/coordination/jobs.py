@@ -39,7 +39,7 @@ from peerdisco.coordination.state.messages import (
     JobSummaries,
     JobSummary,
     RecordState,
-    ReplyCode,
+    ResponseCode,
     Start,
     StatusRequest,
 )
@@ -87,12 +87,12 @@ class Jobs:
     that is a JobLost when none is expected to.
     """
 
-    def __init__(self, ports: Ports, host: JobGroups, config: CoordinationConfig) -> None:
+    def __init__(self, ports: Ports, groups: JobGroups, config: CoordinationConfig) -> None:
         self._ports = ports
-        self._host = host
+        self._groups = groups
         self._config = config
         self._leader_client = LeaderClient(ports, config)
-        self._job_records = host.job_records
+        self._job_records = groups.job_records
         self._archive = Archive(ports.blobs, ports.tags, config.records_cached_max)
         self._summaries: BoundedDict[str, JobSummary] = BoundedDict(config.summaries_cached_max)
         self._submissions = asyncio.Semaphore(config.submissions_max)
@@ -130,11 +130,11 @@ class Jobs:
                 if start.logged_pack and record.wire < SMALL_JOBS_WIRE:
                     start = await self._with_pack(spec, pack, may_log=False)
                 if record.state is RecordState.DONE:
-                    return await self._taken_before(spec.name)
+                    return await self._handle_of_ended(spec.name)
                 route = Route(record.voters[0], record.voters)
                 await self._leader_client.call(calls.START, start, route)
         except JobOver:
-            return await self._taken_before(spec.name)
+            return await self._handle_of_ended(spec.name)
         except STORAGE_ERRORS as error:
             # The timeout above has no message.
             why = str(error) or f"timed out after {self._config.submit_timeout_s:.0f} s"
@@ -148,7 +148,7 @@ class Jobs:
             return Start(spec.name, spec, LOGGED + await blobs.admit(pack), pack)
         return Start(spec.name, spec, (await blobs.put_bytes(pack, owner=spec.name)).id)
 
-    async def _taken_before(self, name: str) -> JobHandle:
+    async def _handle_of_ended(self, name: str) -> JobHandle:
         """The handle of a job that has ended already, unless it was abandoned before acceptance.
 
         In that case no client was told that it was accepted.
@@ -172,7 +172,7 @@ class Jobs:
         """
         name = spec.name
         async with asyncio.timeout(self._config.submit_timeout_s):
-            ours = await self._founded(spec, digest)
+            ours = await self._new_record(spec, digest)
         record = await self._job_records.create(name, ours)
         if record.digest != digest:
             raise JobRefused(f"another job named {name!r} already exists")
@@ -187,7 +187,7 @@ class Jobs:
                 founders = await self._job_records.founders(name)
         return record
 
-    async def _founded(self, spec: JobSpec, digest: bytes) -> JobRecord:
+    async def _new_record(self, spec: JobSpec, digest: bytes) -> JobRecord:
         """The record of a new job: the voters of its group, and its wire version.
 
         Above wire version 1, a majority must have announced that it supports the version, or the
@@ -241,23 +241,23 @@ class Jobs:
             return 0
         assert self._spawn is not None
         settled = asyncio.Event()
-        answers: list[bool] = []
+        responses: list[bool] = []
 
         async def form(node: str) -> None:
-            answers.append(await self._form_on(node, request))
-            if sum(answers) >= enough or len(answers) == len(followers):
+            responses.append(await self._form_on(node, request))
+            if sum(responses) >= enough or len(responses) == len(followers):
                 settled.set()
 
         for node in followers:
             self._spawn(form(node))
         await settled.wait()
-        return sum(answers)
+        return sum(responses)
 
     async def _form_on(self, node: str, form: Form) -> bool:
         method, timeout_s = calls.form_method(form.wire), self._config.call_timeout_s
         try:
-            reply = await calls.call(self._ports.rpc, node, method, form, timeout_s)
-            return reply.code is ReplyCode.OK
+            response = await calls.call(self._ports.rpc, node, method, form, timeout_s)
+            return response.code is ResponseCode.OK
         except (OSError, BadMessage) as error:
             logger.info("event=form_failed job=%s node=%s error=%s", form.job, node, error)
             return False
@@ -367,11 +367,11 @@ class Jobs:
 
         nodes = self._ports.members.alive()
         await each(nodes, ask)
-        answers = [summaries.get(node, JobSummaries(whole=False)) for node in nodes]
-        found = [job for answer in answers for job in answer.jobs]
-        found.sort(key=_detail)
+        responses = [summaries.get(node, JobSummaries(whole=False)) for node in nodes]
+        found = [job for response in responses for job in response.jobs]
+        found.sort(key=_completeness)
         known = {job.name: job for job in found}.values()
-        is_whole = all(answer.whole for answer in answers) and all(
+        is_whole = all(response.whole for response in responses) and all(
             job.coordinator or job.submitted or job.is_voterless for job in known
         )
         return list(known), is_whole
@@ -434,7 +434,7 @@ class Jobs:
                 return
             if not self._leader_client.is_lost(record.voters):  # it has others by now
                 raise self._leader_client.unreachable(name, Route("", record.voters))
-            await self._host.voterless.kill(name, record)
+            await self._groups.voterless.kill(name, record)
         except STORAGE_ERRORS as error:
             raise JobUnreachable(
                 f"job {name!r} is lost, and cannot be ended yet: {error}; see `peerdisco status`"
@@ -485,10 +485,10 @@ class Jobs:
         return Route(founders[0], founders)
 
     def _route(self, name: str) -> Route:
-        known = self._host.route(name)
+        known = self._groups.route(name)
         return Route() if known is None else Route(*known)
 
 
-def _detail(job: JobSummary) -> tuple[bool, bool, bool]:
+def _completeness(job: JobSummary) -> tuple[bool, bool, bool]:
     """Sort key for the reports of one job: the best last."""
     return job.coordinator != "", job.tasks > 0, job.submitted > 0 or job.is_voterless

@@ -22,8 +22,8 @@ from peerdisco.coordination.state.messages import (
     Heartbeat,
     HeartbeatResponse,
     RecordState,
-    Reply,
-    ReplyCode,
+    Response,
+    ResponseCode,
 )
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.calls import A, Method
@@ -40,7 +40,7 @@ class Route:
 
     leader: str = ""
     voters: tuple[str, ...] = ()
-    hindrance: str = ""
+    reason: str = ""
 
     def targets(self) -> list[str]:
         """The nodes to call, best first, each once."""
@@ -129,16 +129,16 @@ class LeaderClient:
         if not away:
             return []
         # A node that has just started cannot know for how long others have been away.
-        can_tell = asyncio.get_running_loop().time() - self._started_at >= limit_s
-        awaited, removed = members.recent(limit_s) if can_tell else away, members.removed()
+        knows_absences = asyncio.get_running_loop().time() - self._started_at >= limit_s
+        awaited, removed = members.recent(limit_s) if knows_absences else away, members.removed()
         return [node for node in away if node in removed or node not in awaited]
 
     def unreachable(self, job: str, route: Route) -> JobUnreachable:
         """Why no coordinator responds, as far as this node knows."""
         if self.is_lost(route.voters):
             return JobLost(self._loss(job, route.voters))
-        if route.hindrance:
-            return JobUnreachable(f"job {job!r}: {route.hindrance}")
+        if route.reason:
+            return JobUnreachable(f"job {job!r}: {route.reason}")
         alive = self._ports.members.alive()
         away = sum(node not in alive for node in route.voters)
         if not route.voters:
@@ -157,14 +157,14 @@ class LeaderClient:
 
     def _loss(self, job: str, voters: Sequence[str]) -> str:
         members, lost = self._ports.members, self._lost(voters)
-        ways = "It continues if they are started again"
+        remedies = "It continues if they are started again"
         if left := [node for node in voters if node in members.alive()]:
             keep = members.name_of(left[0])
-            ways += f", or after `peerdisco raft recover {PREFIX}{job} --keep {keep}`"
+            remedies += f", or after `peerdisco raft recover {PREFIX}{job} --keep {keep}`"
         return (
             f"job {job!r} is lost: {len(lost)} of the {len(voters)} nodes that hold its log were "
             f"removed or have been down for {self._config.voters_lost_s:.0f} s: "
-            f"{', '.join(map(members.name_of, lost))}. {ways}. "
+            f"{', '.join(map(members.name_of, lost))}. {remedies}. "
             f"Otherwise remove it with `peerdisco job purge {job}`"
         )
 
@@ -177,27 +177,29 @@ class LeaderClient:
         hops = 0
         while targets:
             target = targets.pop(0)
-            reply = await self._call(target, method, request(), timeout_s)
-            if reply is None:
+            response = await self._call(target, method, request(), timeout_s)
+            if response is None:
                 continue
-            if reply.leader == target:
-                route.hindrance = reply.reason
-            if reply.code is ReplyCode.OK:
-                route.leader, route.voters = target, reply.voters or route.voters
-                return reply.body
-            if reply.code is ReplyCode.REFUSED:
-                raise JobRefused(reply.reason)
-            if reply.leader and reply.leader != target and hops < HOPS_MAX:
+            if response.leader == target:
+                route.reason = response.reason
+            if response.code is ResponseCode.OK:
+                route.leader, route.voters = target, response.voters or route.voters
+                return response.body
+            if response.code is ResponseCode.REFUSED:
+                raise JobRefused(response.reason)
+            if response.leader and response.leader != target and hops < HOPS_MAX:
                 hops += 1
-                route.leader, route.voters = reply.leader, reply.voters
-                targets = [reply.leader, *(node for node in targets if node != reply.leader)]
+                route.leader, route.voters = response.leader, response.voters
+                targets = [response.leader, *(node for node in targets if node != response.leader)]
         route.leader = ""
         return None
 
-    async def _call(self, target: str, method: str, body: bytes, timeout_s: float) -> Reply | None:
+    async def _call(
+        self, target: str, method: str, body: bytes, timeout_s: float
+    ) -> Response | None:
         try:
-            reply = await self._ports.rpc.call(target, method, body, timeout=timeout_s)
-            return decode(reply, Reply)
+            response = await self._ports.rpc.call(target, method, body, timeout=timeout_s)
+            return decode(response, Response)
         except (OSError, BadMessage) as error:
             logger.debug("event=call_failed method=%s node=%s error=%s", method, target, error)
             return None

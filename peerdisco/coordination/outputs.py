@@ -32,7 +32,7 @@ from peerdisco.coordination.state.kept_outputs import (
 from peerdisco.coordination.state.messages import StatusRequest
 from peerdisco.functions.task import SIDE_BYTES_MAX
 from peerdisco.messages import (
-    MADE_AGAIN,
+    RECOMPUTING,
     Assignment,
     ErrorKind,
     Failed,
@@ -69,7 +69,7 @@ class OutputReader:
     async def _run_on_kept(self, assignment: Assignment) -> Outcome:
         known = await self._places([one.urls[0] for one in assignment.inputs if _is_kept(one)])
         if known is None:
-            return MADE_AGAIN
+            return RECOMPUTING
         places: dict[str, list[Input]] = {}
         for url, place in known:
             places.setdefault(url, []).append(place)
@@ -84,7 +84,7 @@ class OutputReader:
             return outcome
         for number in outcome.producers:
             await self.report(*known[number], is_gone=number not in outcome.unreached)
-        return MADE_AGAIN
+        return RECOMPUTING
 
     async def locate(self, url: str) -> Input | None:
         """Where an output is now; None while it is being made again. Raises LookupError."""

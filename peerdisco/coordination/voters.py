@@ -22,7 +22,7 @@ from peerdisco.coordination import calls
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.ports import RAFT_OR_STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.messages import Form, ReplyCode
+from peerdisco.coordination.state.messages import Form, ResponseCode
 from peerdisco.coordination.state.wire_versions import supporting_nodes
 from peerdisco_common.codec import BadMessage
 from peerdisco_election import Group
@@ -232,6 +232,6 @@ class VoterUpkeep:
             code = (await calls.call(self._ports.rpc, node, method, form, timeout_s)).code
         except BadMessage:
             return False
-        if code is ReplyCode.DAMAGED:
+        if code is ResponseCode.DAMAGED:
             self._unfit[node] = None
-        return code is ReplyCode.OK
+        return code is ResponseCode.OK

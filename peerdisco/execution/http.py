@@ -11,18 +11,18 @@ from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.spool import PIECE_BYTES, SpoolFile
 from peerdisco.proxies import parsed, proxy_for, via_proxy
 
-PASSING = (407, 408, 425, 429)
+TRANSIENT = (407, 408, 425, 429)
 """Refusals that may be temporary, or caused by this node's proxy."""
 
 REDIRECTS = (301, 302, 303, 307, 308)
 REDIRECTS_MAX = 10
 
 
-class BadAnswer(OSError):
+class BadResponse(OSError):
     """The server did not return the document."""
 
 
-class NoDocument(BadAnswer):
+class NoDocument(BadResponse):
     """The URL has no document, so a retry is useless."""
 
 
@@ -38,13 +38,13 @@ async def fetch_http(url: str, file: SpoolFile, config: ExecutionConfig) -> None
                 elsewhere = await _fetch(session, place, proxy, file)
             except (aiohttp.InvalidURL, UnicodeError) as error:  # the latter for a host like a..b
                 raise NoDocument(f"{place} is not a valid URL") from error
-            except (BadAnswer, TimeoutError, aiohttp.ClientError, ValueError) as error:
-                kind = type(error) if isinstance(error, BadAnswer) else OSError
+            except (BadResponse, TimeoutError, aiohttp.ClientError, ValueError) as error:
+                kind = type(error) if isinstance(error, BadResponse) else OSError
                 raise kind(_reason(error, silence_s) + via_proxy(proxy)) from error
             if elsewhere is None:
                 return
             place = place.join(_parsed(elsewhere))
-    raise BadAnswer(f"more than {REDIRECTS_MAX} redirects")
+    raise BadResponse(f"more than {REDIRECTS_MAX} redirects")
 
 
 async def _fetch(
@@ -55,8 +55,8 @@ async def _fetch(
         if response.status in REDIRECTS and "Location" in response.headers:
             return response.headers["Location"]
         if response.status != 200:
-            is_refusal = 400 <= response.status < 500 and response.status not in PASSING
-            kind = NoDocument if is_refusal else BadAnswer
+            is_refusal = 400 <= response.status < 500 and response.status not in TRANSIENT
+            kind = NoDocument if is_refusal else BadResponse
             raise kind(f"the server returned {response.status} {response.reason}")
         async for piece in response.content.iter_chunked(PIECE_BYTES):
             await file.write(piece)

@@ -213,23 +213,23 @@ class Pool:
             async with asyncio.timeout(timeout_s or None) as limit:
                 try:
                     await process.send(frame, output)
-                    answer = await process.receive()
+                    received = await process.receive()
                 except ConnectionError:
-                    answer = None
-                if answer is None:
+                    received = None
+                if received is None:
                     return None
-                while answer is not None:
-                    response = decode_response(answer)
+                while received is not None:
+                    response = decode_response(received)
                     if isinstance(response, Completed):
                         return response
                     if isinstance(response, InputsWanted):
-                        reply = await _untimed(respond(response), limit)
+                        to_send = await _untimed(respond(response), limit)
                     else:
-                        reply = await respond(response)
+                        to_send = await respond(response)
                     with suppress(ConnectionError):  # it has ended meanwhile: `receive` says so
-                        if reply is not None:
-                            await process.send(reply, output)
-                    answer = await process.receive()
+                        if to_send is not None:
+                            await process.send(to_send, output)
+                    received = await process.receive()
         except BadMessage as error:
             raise WorkerLost(f"the worker process sent an invalid response: {error}") from error
         except TimeoutError:
@@ -298,9 +298,9 @@ async def _untimed(waiting: Awaitable[bytes | None], limit: asyncio.Timeout) -> 
     loop, end = asyncio.get_running_loop(), limit.when()
     began = loop.time()
     limit.reschedule(None)
-    reply = await waiting
+    to_send = await waiting
     limit.reschedule(None if end is None else end + loop.time() - began)
-    return reply
+    return to_send
 
 
 def _signal_name(number: int) -> str:

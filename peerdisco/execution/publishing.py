@@ -20,7 +20,7 @@ LOGGED_OUTPUTS_MAX = 16
 """Of one attempt: each becomes a blob of its own."""
 
 
-class Unpublished(Exception):
+class PublishFailed(Exception):
     """What an attempt made cannot be stored; the message is for the user."""
 
 
@@ -33,13 +33,13 @@ class Publisher:
         self._blobs = blobs
 
     async def publish(self, assignment: Assignment, outcome: Finished) -> Finished:
-        """The outcome with URLs instead of paths. Raises Unpublished."""
+        """The outcome with URLs instead of paths. Raises PublishFailed."""
         job, outputs = assignment.job, outcome.outputs
         if (side := outcome.side_results) is not None:
             try:
                 stored = await self._store(job, Output(0, side.url, side.size, 0))
             except Exception as error:  # the blobs' own errors
-                raise Unpublished(f"cannot store the side results: {error}") from error
+                raise PublishFailed(f"cannot store the side results: {error}") from error
             outcome = replace(outcome, side_results=replace(side, url=stored.url))
         if not assignment.final:
             kept = (replace(output, url=segment_url(self._me, output.url)) for output in outputs)
@@ -50,7 +50,7 @@ class Publisher:
                 return await self._logged(outcome)
             return replace(outcome, outputs=tuple([await self._store(job, one) for one in outputs]))
         except Exception as error:  # the blobs' own errors
-            raise Unpublished(f"cannot store the result: {error}") from error
+            raise PublishFailed(f"cannot store the result: {error}") from error
 
     async def _store(self, job: str, output: Output) -> Output:
         info = await self._blobs.adopt(output.url, output.size, owner=job)

@@ -27,12 +27,12 @@ from peerdisco.execution.paths import (
     work_directory,
 )
 from peerdisco.execution.pool import NoSlot, Pool, WorkerLost
-from peerdisco.execution.publishing import Publisher, Unpublished
+from peerdisco.execution.publishing import Publisher, PublishFailed
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.execution.staging import GONE, Stager, Unreadable
 from peerdisco.machine import Disk, Processes
 from peerdisco.messages import (
-    GAVE_WAY,
+    YIELDED,
     Assignment,
     ErrorKind,
     Failed,
@@ -63,18 +63,18 @@ TRACEBACK_CHARACTERS_MAX = 16_000
 """How much of a lost process's last output is reported as its traceback."""
 
 
-class Printed:
+class PrintBuffer:
     """Collects the output of a task.
 
     Arguments:
         lines_max: How many of the last lines are kept.
-        told_max: How many of them `take` returns at most...
+        taken_max: How many of them `take` returns at most...
         characters_max: ...each cut to this length.
     """
 
-    def __init__(self, lines_max: int, told_max: int, characters_max: int) -> None:
+    def __init__(self, lines_max: int, taken_max: int, characters_max: int) -> None:
         self._last: deque[str] = deque(maxlen=lines_max)
-        self._told_max = told_max
+        self._taken_max = taken_max
         self._characters_max = characters_max
         self._new = 0
         """Lines since the last `take`."""
@@ -97,7 +97,7 @@ class Printed:
         new, self._new = self._new, 0
         if not new:
             return ()
-        lines = list(self._last)[-min(new, self._told_max) :]
+        lines = list(self._last)[-min(new, self._taken_max) :]
         left_out = new - len(lines)
         return (
             (f"({left_out} more lines of output omitted here)", *lines)
@@ -134,7 +134,7 @@ class Running:
 
     assignment: Assignment
     started_at: float
-    printed: Printed
+    printed: PrintBuffer
     records_in: int = 0
     records_out: int = 0
     forgotten: bool = False
@@ -172,7 +172,7 @@ async def _no_side_result(_assignment: Assignment, _key: str) -> None:
 
 
 async def _no_more_inputs(_assignment: Assignment) -> MoreInputs:
-    return MoreInputs((), gives_way=True)
+    return MoreInputs((), must_yield=True)
 
 
 async def _no_logged_pack(_job: str, _pack_id: str) -> None:
@@ -185,7 +185,7 @@ def _as_stored(local: LocalInput) -> LocalInput:
     return msgspec.structs.replace(local, kind=InputKind.LINES) if is_segment else local
 
 
-class _Unfed(Exception):
+class _InputsUnavailable(Exception):
     """An attempt cannot get the inputs that it waits for; `args` has its outcome."""
 
 
@@ -277,12 +277,12 @@ class Runner:
             self._discard([*garbage, spool.directory] if spool.is_used else garbage)
 
     def _count(self, outcome: Outcome) -> None:
-        succeeded, passing, lasting = self.ended
+        succeeded, transient, permanent = self.ended
         if isinstance(outcome, Finished):
-            self.ended = (succeeded + 1, passing, lasting)
+            self.ended = (succeeded + 1, transient, permanent)
         elif isinstance(outcome, Failed):
-            is_lasting = outcome.error.kind is ErrorKind.USER and not outcome.error.may_pass
-            self.ended = (succeeded, passing + (not is_lasting), lasting + is_lasting)
+            is_permanent = outcome.error.kind is ErrorKind.USER and not outcome.error.is_transient
+            self.ended = (succeeded, transient + (not is_permanent), permanent + is_permanent)
 
     def running(self) -> list[Running]:
         """The attempts that run now, oldest first."""
@@ -349,10 +349,10 @@ class Runner:
             if isinstance(outcome, Finished):
                 outcome = await self._publisher.publish(assignment, outcome)
             return self._with_log(running, outcome)
-        except Unpublished as error:
+        except PublishFailed as error:
             return self._with_log(running, self._failed(ErrorKind.NODE, str(error)))
-        except _Unfed as unfed:
-            lost: Outcome = unfed.args[0]
+        except _InputsUnavailable as unavailable:
+            lost: Outcome = unavailable.args[0]
             return lost
         except SpoolFull as full:
             return self._failed(ErrorKind.NODE, full.strerror or str(full))
@@ -403,19 +403,19 @@ class Runner:
             running.report(response)
             return None
         if isinstance(response, InputsWanted):
-            return encode(await self._bring_more(running, spool))
+            return encode(await self._fetch_more(running, spool))
         try:
             found = SideResultFound(await self.side_result(running.assignment, response.key))
         except Exception as error:  # of coordination or storage
             found = SideResultFound(None, f"cannot read the side result {response.key!r}: {error}")
         return encode(found)
 
-    async def _bring_more(self, running: Running, spool: Spool) -> InputsArrived:
-        """Inputs that were made since the attempt began. Raises _Unfed."""
+    async def _fetch_more(self, running: Running, spool: Spool) -> InputsArrived:
+        """Inputs that were made since the attempt began. Raises _InputsUnavailable."""
         before = running.assignment
         more = await self.more_inputs(before)
-        if more.gives_way:
-            raise _Unfed(GAVE_WAY)
+        if more.must_yield:
+            raise _InputsUnavailable(YIELDED)
         known, labels = before.inputs, tuple(one.label for one in more.inputs)
         running.assignment = msgspec.structs.replace(
             before, inputs=(*known, *more.inputs), missing=more.missing
@@ -426,12 +426,12 @@ class Runner:
     async def _stage(
         self, assignment: Assignment, inputs: Sequence[Input], spool: Spool, first: int = 0
     ) -> list[LocalInput]:
-        """Bring inputs of an attempt to this node. Raises _Unfed and SpoolFull."""
+        """Bring inputs of an attempt to this node. Raises _InputsUnavailable and SpoolFull."""
         staged = await self._stager.inputs(inputs, spool, first)
         here = [one for one in staged if isinstance(one, LocalInput)]
         if len(here) < len(staged):
             missing = (one for one in staged if isinstance(one, Unreadable))
-            raise _Unfed(self._unreadable(assignment, missing))
+            raise _InputsUnavailable(self._unreadable(assignment, missing))
         return here if assignment.stage else list(map(_as_stored, here))
 
     def _with_log(self, running: Running, outcome: Outcome) -> Outcome:
@@ -465,7 +465,7 @@ class Runner:
             if one.input.producer < 0:
                 url = one.input.urls[0] if one.input.urls else ""
                 kind = ErrorKind.INPUT if one.is_gone else ErrorKind.NODE
-                error = TaskError(kind, str(one), input=url, may_pass=not one.is_gone)
+                error = TaskError(kind, str(one), input=url, is_transient=not one.is_gone)
                 return self._explain(assignment, error)
         producers = sorted({one.input.producer for one in missing})
         gone = {one.input.producer for one in missing if one.is_gone}
@@ -488,7 +488,7 @@ class Runner:
     def _begin(self, number: int, assignment: Assignment) -> Running:
         self._left[assignment.job] = None
         config = self._config
-        printed = Printed(
+        printed = PrintBuffer(
             config.log_lines_max, config.log_lines_told, config.log_line_characters_told
         )
         running = Running(assignment, asyncio.get_running_loop().time(), printed)

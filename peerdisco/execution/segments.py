@@ -106,9 +106,9 @@ class LocalSegments:
 
     def serve(self, rpc: Peers) -> None:
         """Let peers read segments, and nothing else."""
-        rpc.serve_fetch(METHOD, self._answer)
-        rpc.serve_fetch(CHECK_METHOD, self._answer_check)
-        rpc.serve(SMALL_METHOD, self._answer_small)
+        rpc.serve_fetch(METHOD, self._serve_read)
+        rpc.serve_fetch(CHECK_METHOD, self._serve_check)
+        rpc.serve(SMALL_METHOD, self._serve_small)
 
     async def check(self, path: str, digest: str) -> AsyncGenerator[None, None]:
         """Compare a segment with its index, pausing after each piece of a large one.
@@ -165,28 +165,30 @@ class LocalSegments:
             raise SegmentMissing(GONE)
         return size
 
-    async def _answer_small(self, _peer: str, body: bytes) -> bytes:
+    async def _serve_small(self, _peer: str, body: bytes) -> bytes:
         """The SmallSegments for a SmallRead, up to the size limit."""
-        request, room = decode(body, SmallRead), SMALL_BYTES_MAX
+        request, bytes_left = decode(body, SmallRead), SMALL_BYTES_MAX
         found: list[bytes | None] = []
         checksums: list[bytes] = []
         for path, digest in zip(request.paths, chain(request.digests, repeat("")), strict=False):
-            data, checksum = await self._read_small(path, digest, room)
-            room -= len(data or b"")
+            data, checksum = await self._read_small(path, digest, bytes_left)
+            bytes_left -= len(data or b"")
             found.append(data)
             checksums.append(checksum)
         return encode(SmallSegments(tuple(found), tuple(checksums)))
 
-    async def _read_small(self, path: str, digest: str, room: int) -> tuple[bytes | None, bytes]:
+    async def _read_small(
+        self, path: str, digest: str, bytes_left: int
+    ) -> tuple[bytes | None, bytes]:
         if is_segment_path(path):
             with suppress(OSError):
                 checksum = (await self._expected(path, digest)).checksum if digest else b""
-                data = await self._disk.read(path, 0, room + 1)
-                if len(data) <= room:
+                data = await self._disk.read(path, 0, bytes_left + 1)
+                if len(data) <= bytes_left:
                     return data, checksum
         return None, b""
 
-    async def _answer(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
+    async def _serve_read(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
         """The stream for a SegmentRead."""
         try:
             request = _request(body)
@@ -203,7 +205,7 @@ class LocalSegments:
             async for piece in pieces:
                 yield piece
 
-    async def _answer_check(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
+    async def _serve_check(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
         yield CHECKING
         with suppress(SegmentMissing):
             request = _request(body)
@@ -234,9 +236,9 @@ class SegmentFetcher:
     async def read_small(self, node: str, request: SmallRead) -> Sequence[bytes | None]:
         """Small segments of one node; None for those that need `fetch`. Raises OSError."""
         timeout = self._config.fetch_timeout_s
-        answer = await self._rpc.call(node, SMALL_METHOD, encode(request), timeout=timeout)
+        response = await self._rpc.call(node, SMALL_METHOD, encode(request), timeout=timeout)
         try:
-            found = decode(answer, SmallSegments)
+            found = decode(response, SmallSegments)
         except BadMessage as error:
             raise ConnectionError(str(error)) from None
         if len(found.segments) != len(request.paths):
@@ -254,8 +256,10 @@ class SegmentFetcher:
                 await anext(pieces)
             return
         last, timeout = b"", self._config.fetch_timeout_s
-        async with self._rpc.fetch(node, CHECK_METHOD, encode(request), timeout=timeout) as answer:
-            async for piece in answer:
+        async with self._rpc.fetch(
+            node, CHECK_METHOD, encode(request), timeout=timeout
+        ) as response:
+            async for piece in response:
                 last = piece or last
         if not last.endswith(INTACT):
             raise SegmentMissing(DAMAGED)

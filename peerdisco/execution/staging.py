@@ -111,8 +111,8 @@ class Stager:
         """
         staged: dict[int, LocalInput | Unreadable] = {}
         refused: BaseException | None = None
-        parts = self._parted(given)
-        waiting = iter(parts)
+        batches = self._batches(given)
+        waiting = iter(batches)
 
         async def stage_some() -> None:
             for node, numbers in waiting:
@@ -126,7 +126,7 @@ class Stager:
 
         try:
             async with asyncio.TaskGroup() as group:
-                for _ in range(min(self._config.fetches_max, len(parts)) - 1):
+                for _ in range(min(self._config.fetches_max, len(batches)) - 1):
                     group.create_task(stage_some())
                 await stage_some()
         except* SpoolFull as full:
@@ -135,7 +135,7 @@ class Stager:
             raise refused
         return [staged[number] for number in range(len(given))]
 
-    def _parted(self, inputs: Sequence[Input]) -> list[tuple[str, list[int]]]:
+    def _batches(self, inputs: Sequence[Input]) -> list[tuple[str, list[int]]]:
         """Numbers of the inputs to stage together: small segments by node, and local inputs.
 
         All others are staged alone.
@@ -143,11 +143,11 @@ class Stager:
         alone: list[tuple[str, list[int]]] = []
         here: list[int] = []
         together: dict[str, list[int]] = {}
-        room = SMALL_BYTES_MAX
+        bytes_left = SMALL_BYTES_MAX
         for number, one in enumerate(inputs):
-            node = self._other_holder(one) if 0 < one.size <= room else ""
+            node = self._other_holder(one) if 0 < one.size <= bytes_left else ""
             if node:
-                room -= one.size
+                bytes_left -= one.size
                 together.setdefault(node, []).append(number)
             elif all(map(self._is_here, one.urls)):
                 here.append(number)
@@ -250,10 +250,10 @@ def _prefix(url: str) -> str:
 
 
 def _file_path(url: str) -> str:
-    parts = urlsplit(url)
-    if parts.netloc not in ("", "localhost"):
-        raise ValueError(f"a file URL must not have a host; got {parts.netloc}")
-    path = unquote(url.partition(":")[2].removeprefix("//").removeprefix(parts.netloc))
+    batches = urlsplit(url)
+    if batches.netloc not in ("", "localhost"):
+        raise ValueError(f"a file URL must not have a host; got {batches.netloc}")
+    path = unquote(url.partition(":")[2].removeprefix("//").removeprefix(batches.netloc))
     if not path.startswith("/"):
         raise ValueError("a file URL must have an absolute path")
     return path

@@ -72,7 +72,7 @@ def explain(
         record,
         out_of_memory=out_of_memory,
         exception=as_data(error) if is_user_exception else b"",
-        may_pass=kind is ErrorKind.USER and _is_transient(error, retry_on),
+        is_transient=kind is ErrorKind.USER and _is_transient(error, retry_on),
     )
 
 

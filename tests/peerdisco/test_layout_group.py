@@ -273,7 +273,7 @@ def test_a_recovered_group_has_three_voters_again():
         for name in names:
             spread.cluster.restart(name)
         world.run_for(20.0)
-        begun = spread.node("n1").layout_group.found_again(confirmed=True)
+        begun = spread.node("n1").layout_group.recreate_log(confirmed=True)
         world.run_until_done(spread.cluster.node("n1").spawn(begun), 30.0)
         world.run_for(20.0)
         assert [len(spread.group(name).voters) for name in names] == [3, 3, 3]
@@ -305,7 +305,7 @@ def test_the_first_change_after_a_recovery_applies_to_the_layout():
         group = spread.node(kept).layout_group
 
         async def begin_anew():
-            await group.found_again(confirmed=True)
+            await group.recreate_log(confirmed=True)
             await spread.group(kept).wait_for_leader(timeout=5.0)
             return await group.change(SetState(lost, NodeState.GONE))
 

@@ -34,7 +34,7 @@ KNOWN_MIN = 3
 """of so many tasks at least."""
 
 BAD = (AttemptState.FAILED, AttemptState.LOST)
-GRAVITY = (
+SEVERITY = (
     AttemptState.DONE,
     AttemptState.STOPPED,
     AttemptState.RUNNING,
@@ -53,7 +53,7 @@ class _Success(NamedTuple):
     bytes_in: int
 
 
-class _Stage(NamedTuple):
+class _StageSummary(NamedTuple):
     """The survey of a stage."""
 
     survey: StageSurvey
@@ -63,12 +63,12 @@ class _Stage(NamedTuple):
 def survey(state: JobState, now: float) -> Generator[None, None, Survey]:
     """Visit all tasks; returns the survey. `now` is wall time."""
     spans: dict[str, list[Span]] = {}
-    stages: list[_Stage] = []
+    stages: list[_StageSummary] = []
     opened = list(state.stages)  # it may change between two steps
     is_whole = sum(len(stage.tasks) for stage in opened) <= TASKS_MAX
     for number, stage in enumerate(opened):
-        looked = _look(number, stage, spans, is_whole=is_whole)
-        stages.append(_judged(state, number, now, *(yield from looked)))
+        scan = _scan_stage(number, stage, spans, is_whole=is_whole)
+        stages.append(_summarize_stage(state, number, now, *(yield from scan)))
     for number, attempt in state.attempts.items():
         if attempt.stage >= len(opened):
             continue
@@ -86,7 +86,7 @@ def survey(state: JobState, now: float) -> Generator[None, None, Survey]:
     )
 
 
-def _look(
+def _scan_stage(
     number: int, stage: Stage, spans: dict[str, list[Span]], *, is_whole: bool
 ) -> Generator[None, None, tuple[Stage, list[_Success], list[int]]]:
     """The successes of a stage and its tasks with failures; spans go to those of their nodes."""
@@ -110,14 +110,14 @@ def _look(
     return stage, successes, failed
 
 
-def _judged(
+def _summarize_stage(
     state: JobState,
     number: int,
     now: float,
     stage: Stage,
     successes: list[_Success],
     failed: list[int],
-) -> _Stage:
+) -> _StageSummary:
     assert state.spec is not None
     median_s = _median([one.took_s for one in successes])
     slowest = heapq.nlargest(SLOWEST_MAX, successes)
@@ -131,14 +131,14 @@ def _judged(
         tuple(failed[:FAILED_MAX]),
     )
     if len(successes) < KNOWN_MIN:
-        return _Stage(found, [])
+        return _StageSummary(found, [])
     limit = max(SLOW_FACTOR * median_s, median_s + SLOW_S)
     slow = [
         SlowTask(number, one.task, one.node, one.took_s, bytes_in=one.bytes_in)
         for one in slowest
         if one.took_s > limit
     ]
-    return _Stage(found, slow + _slow_now(state, number, now, limit))
+    return _StageSummary(found, slow + _slow_now(state, number, now, limit))
 
 
 def _slow_now(state: JobState, stage: int, now: float, limit: float) -> list[SlowTask]:
@@ -230,7 +230,7 @@ def _joined(first: Span, second: Span) -> Span:
         second.until,
         first.stage,
         first.task,
-        max(first.state, second.state, key=GRAVITY.index),
+        max(first.state, second.state, key=SEVERITY.index),
         first.attempts + second.attempts,
         first.bad + second.bad,
         first.reason or second.reason,

@@ -46,7 +46,7 @@ def names_tag(urls: Sequence[str]) -> bool:
 def named_inputs(spec: JobSpec) -> list[Input]:
     """A job's inputs as submitted, with the names that users know as their origins."""
     origins, labels = chain(spec.origins, repeat("")), chain(spec.labels, repeat(0))
-    return _affordable(
+    return _within_size_limit(
         [
             Input(urls, label, origin=origin)
             for urls, label, origin in zip(spec.inputs, labels, origins, strict=False)
@@ -106,12 +106,12 @@ def _listed(urls: Sequence[str], tag: str) -> Input:
 
 def in_one_entry(inputs: Sequence[Input]) -> list[Input]:
     """The inputs of a job of wire 1, which go into one log entry. Raises Unresolvable."""
-    affordable = _affordable(list(inputs))
-    check_limits(affordable)
-    return affordable
+    limited = _within_size_limit(list(inputs))
+    check_limits(limited)
+    return limited
 
 
-def _affordable(inputs: list[Input]) -> list[Input]:
+def _within_size_limit(inputs: list[Input]) -> list[Input]:
     """The same, without origins if these are too long: they are only for display."""
     return (
         inputs

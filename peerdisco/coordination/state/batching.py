@@ -1,4 +1,4 @@
-"""`Gathering`: the events that a coordinator has decided, and when it commits them. Pure.
+"""`CommitBatcher`: the events that a coordinator has decided, and when it commits them. Pure.
 
 Most events are committed at once. Two kinds wait a moment, to share a commit with later ones:
 
@@ -31,7 +31,7 @@ AHEAD_MAX = 16
 skip these numbers: else the report of one could pass for that of another task."""
 
 
-class Gathering:
+class CommitBatcher:
     """The uncommitted events of a draft.
 
     Attributes:

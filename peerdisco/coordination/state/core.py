@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from peerdisco.coordination.state.batching import Gathering
+from peerdisco.coordination.state.batching import CommitBatcher
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.fitness import ALL_FIT, Fitness
 from peerdisco.coordination.state.giving_up import NodeFaults, is_fault_of_node
@@ -49,7 +49,7 @@ from peerdisco.coordination.state.tasks import BY_NODE, Attempt, TaskKey
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.coordination.state.wire_versions import EXACT_WIRE, PRINTING_WIRE
 from peerdisco.messages import (
-    GAVE_WAY,
+    YIELDED,
     Assignment,
     ErrorKind,
     Failed,
@@ -64,13 +64,13 @@ from peerdisco_common.codec import encode
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class DueResponse:
     """The response to one heartbeat, to be sent when the turn's events are committed."""
 
     node: str
     session: str
     number: int
-    answer: HeartbeatResponse
+    response: HeartbeatResponse
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class Turn:
 
     Attributes:
         events: To commit in this order; empty when there is nothing to commit.
-        answers: To send after that; they promise nothing that waits for a later commit.
+        responses: To send after that; they promise nothing that waits for a later commit.
         offers: Nodes to send an offer to.
         again_at: When the next turn is due even if nothing arrives; None for never.
         faulty: Nodes that failed a task which then succeeded on another one, each once.
@@ -87,7 +87,7 @@ class Turn:
     """
 
     events: tuple[LogEvent, ...]
-    answers: tuple[Answer, ...]
+    responses: tuple[DueResponse, ...]
     offers: tuple[str, ...]
     again_at: float | None
     faulty: tuple[str, ...] = ()
@@ -95,7 +95,7 @@ class Turn:
 
 
 @dataclass(slots=True)
-class _Pull:
+class _Request:
     """A heartbeat that is being processed."""
 
     node: str
@@ -122,7 +122,7 @@ class CoordinatorCore:
         self._peers: dict[str, Peer] = {}
         self._begin_to_schedule()
         self._heartbeats: dict[str, Heartbeat] = {}
-        self._gathering = Gathering(draft, config)
+        self._batcher = CommitBatcher(draft, config)
         self._began_at = now
         self._seen: dict[str, None] = {}
         self._present: dict[str, None] = {}
@@ -151,7 +151,7 @@ class CoordinatorCore:
         self._scheduler = Scheduler(self._config.scheduler, self._locate)
         self._offers = Offers(self._job, self._draft, self._peers, self._scheduler, self._config)
         self._faults = NodeFaults()
-        self._unfed: dict[int, None] = {}
+        self._awaiting_inputs: dict[int, None] = {}
         """Stages with attempts that lack inputs."""
 
     @property
@@ -200,7 +200,7 @@ class CoordinatorCore:
 
     def elected(self, event: CoordinatorElected) -> None:
         """This node leads a new group; that is committed with the job, or soon without it."""
-        self._gathering.is_first = True
+        self._batcher.is_first = True
         self._record(event)
 
     def start(
@@ -283,15 +283,15 @@ class CoordinatorCore:
         self._advance(now)
         self._assign([pull for pull in pulls if pull.node not in fitness.unfit], able, now)
         offers, again_at = self._offers.choose(alive, able, now)
-        events = self._gathering.take_due(now)
+        events = self._batcher.take_due(now)
         if self._heartbeats:
             again_at = now
         elif not self._draft.ended:
-            dues = (again_at, retry_at, self._check_dead_at, self._gathering.due_at)
+            dues = (again_at, retry_at, self._check_dead_at, self._batcher.due_at)
             again_at = min(due for due in dues if due is not None)
         faulty = tuple(self._faulty)[known_faulty:]
-        answers = tuple(map(self._answer, pulls))
-        return Turn(events, answers, offers, again_at, faulty, self._gathering.is_first)
+        responses = tuple(map(self._respond, pulls))
+        return Turn(events, responses, offers, again_at, faulty, self._batcher.is_first)
 
     def _check_faults(self, able: Collection[str], fitness: Fitness, now: float) -> None:
         """End a job that all nodes keep failing, unless another node or an attempt may succeed."""
@@ -323,13 +323,13 @@ class CoordinatorCore:
             self._begin_to_schedule()
         return now + self._config.offer_interval_s
 
-    def _take_heartbeats(self) -> list[_Pull]:
+    def _take_heartbeats(self) -> list[_Request]:
         """The heartbeats of this turn, oldest first."""
         pulls, attempts = [], 0
         while self._heartbeats and attempts < self._config.turn_attempts_max:
             node = next(iter(self._heartbeats))
             request = self._heartbeats.pop(node)
-            pulls.append(_Pull(node, request))
+            pulls.append(_Request(node, request))
             attempts += len(request.reports) + request.slots
         return pulls
 
@@ -343,7 +343,7 @@ class CoordinatorCore:
 
     def _record(self, event: LogEvent) -> None:
         apply(self._draft, event)
-        self._gathering.events.append(event)
+        self._batcher.events.append(event)
 
     def _remove_dead(self, alive: Sequence[str], fitness: Fitness, now: float) -> None:
         """Record the loss of dead nodes that have attempts or segments of the job.
@@ -375,7 +375,7 @@ class CoordinatorCore:
         heard_at = self._began_at if peer is None else max(peer.heard_at, self._began_at)
         return now - heard_at >= self._config.unseen_grace_s
 
-    def _reconcile(self, pull: _Pull, fitness: Fitness, now: float) -> None:
+    def _reconcile(self, pull: _Request, fitness: Fitness, now: float) -> None:
         """Process a node's reports, and record as lost the attempts that it does not know."""
         request = pull.request
         self._take_lines(request.printed, now)
@@ -416,15 +416,15 @@ class CoordinatorCore:
 
     def _take_lines(self, printed: Sequence[Printed], now: float) -> None:
         """Commit new lines, but no more in a second than are kept; the others are counted."""
-        draft, news = self._draft, []
+        draft, new_lines = self._draft, []
         if now >= self._lines_left_until:
             self._lines_left, self._lines_left_until = PRINTED_MAX, now + 1.0
-        for one in filter(draft.is_news, printed if draft.wire >= PRINTING_WIRE else ()):
+        for one in filter(draft.has_new_lines, printed if draft.wire >= PRINTING_WIRE else ()):
             lines = one.lines[max(0, len(one.lines) - self._lines_left) :]
             self._lines_left -= len(lines)
-            news.append(Printed(one.attempt, one.first + len(one.lines) - len(lines), lines))
-        if news:
-            self._record(LinesPrinted(tuple(news), self._wall))
+            new_lines.append(Printed(one.attempt, one.first + len(one.lines) - len(lines), lines))
+        if new_lines:
+            self._record(LinesPrinted(tuple(new_lines), self._wall))
 
     def _check_memory(self, attempt: Attempt, outcome: Outcome) -> None:
         """End the job when a task needs more memory than any node has."""
@@ -441,7 +441,7 @@ class CoordinatorCore:
         """
         if not isinstance(outcome, InputsLost) or not outcome.unreached or not attempt.stage:
             return outcome
-        if outcome == GAVE_WAY:
+        if outcome == YIELDED:
             return outcome
         before = self._draft.stages[attempt.stage - 1].tasks
         task = self._draft.task((attempt.stage, attempt.task))
@@ -458,16 +458,16 @@ class CoordinatorCore:
     def _began(self, attempt: int, stage: int, now: float) -> None:
         """An attempt runs. It can only be slow once it has all its inputs."""
         if self._draft.gains_inputs(stage):
-            self._unfed[stage] = None
+            self._awaiting_inputs[stage] = None
         else:
             self._scheduler.started(attempt, now)
 
     def _advance(self, now: float) -> None:
         """Open the stages that can be opened, and end the job if it is complete or has failed."""
         draft = self._draft
-        for fed in [one for one in self._unfed if not draft.gains_inputs(one)]:
-            del self._unfed[fed]
-            self._scheduler.fed(draft, fed, now)
+        for number in [one for one in self._awaiting_inputs if not draft.gains_inputs(one)]:
+            del self._awaiting_inputs[number]
+            self._scheduler.inputs_complete(draft, number, now)
         if draft.ended:
             return
         while draft.fatal_error is None and (stage := draft.next_stage) is not None:
@@ -477,7 +477,7 @@ class CoordinatorCore:
         elif draft.complete and not draft.keeps_results:
             self._record(JobEnded(JobPhase.READY, draft.final_results(), None, self._wall))
 
-    def _assign(self, pulls: Sequence[_Pull], alive: Collection[str], now: float) -> None:
+    def _assign(self, pulls: Sequence[_Request], alive: Collection[str], now: float) -> None:
         """Assign tasks to the nodes that request some, one to each per round.
 
         A node that is dead by gossip gets none, since they would count as lost at once; it is
@@ -507,7 +507,7 @@ class CoordinatorCore:
                     served.append(pull)
             asking = served
 
-    def _has_enough(self, pull: _Pull, stage: int) -> bool:
+    def _has_enough(self, pull: _Request, stage: int) -> bool:
         """Whether a node has a task for each slot, of a stage whose tasks may not be short."""
         width, running = max(1, pull.request.width), len(pull.request.running)
         if self._draft.gains_inputs(stage):  # they wait in their slots, and others behind them
@@ -519,7 +519,7 @@ class CoordinatorCore:
         draft = self._draft
         assert draft.spec is not None
         stage, task = key
-        number = self._gathering.next_attempt
+        number = self._batcher.next_attempt
         given = draft.first_inputs(key)
         self._record(Assigned(stage, task, number, node, self._wall, choice.backup))
         self._began(number, stage, now)
@@ -542,17 +542,17 @@ class CoordinatorCore:
             indexed=draft.wire >= EXACT_WIRE and not draft.is_final(stage),
         )
 
-    def _answer(self, pull: _Pull) -> Answer:
+    def _respond(self, pull: _Request) -> DueResponse:
         draft = self._draft
         unwanted = [
             number
             for number in pull.request.running
             if number not in draft.attempts and number not in draft.lost_attempts
         ]
-        keep = bool(self._gathering.events and (pull.request.reports or pull.request.printed))
+        keep = bool(self._batcher.events and (pull.request.reports or pull.request.printed))
         is_over = draft.ended and not draft.keeps_stages
-        answer = HeartbeatResponse(tuple(pull.assignments), tuple(unwanted), is_over, keep)
-        return Answer(pull.node, pull.request.session, pull.request.number, answer)
+        response = HeartbeatResponse(tuple(pull.assignments), tuple(unwanted), is_over, keep)
+        return DueResponse(pull.node, pull.request.session, pull.request.number, response)
 
 
 def _may_fail_all(outcome: Outcome) -> bool:

@@ -66,10 +66,10 @@ class NodeFaults:
 
 def is_fault_of_node(error: TaskError) -> bool:
     """Whether the node would have failed any other task of the job, too."""
-    return error.kind is ErrorKind.NODE and not (error.may_pass or error.out_of_memory)
+    return error.kind is ErrorKind.NODE and not (error.is_transient or error.out_of_memory)
 
 
-def is_hopeless(task: Task, error: TaskError, spec: JobSpec, wire: int) -> bool:
+def is_permanent(task: Task, error: TaskError, spec: JobSpec, wire: int) -> bool:
     """Whether a task that just failed with this error should not be retried."""
     count = task.failures[error.kind]
     if error.kind is ErrorKind.NODE:
@@ -79,7 +79,7 @@ def is_hopeless(task: Task, error: TaskError, spec: JobSpec, wire: int) -> bool:
     ):  # workers do not report which errors are transient; a repeated one is not
         is_known = error.kind is ErrorKind.USER and error.message in task.user_errors
         return is_known or count >= spec.attempts_max
-    if error.kind is ErrorKind.USER and not error.may_pass:
+    if error.kind is ErrorKind.USER and not error.is_transient:
         return True
     retries = RETRIES if spec.options.retries is None else spec.options.retries
     return sum(task.failures.values()) - task.failures.get(ErrorKind.NODE, 0) > retries

@@ -35,7 +35,7 @@ class Part(msgspec.Struct, frozen=True, gc=False):
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class InputGroup:
     """The inputs of one task of the next stage.
 
     Attributes:
@@ -49,7 +49,7 @@ class Group:
     sources: tuple[tuple[int, int], ...]
 
 
-def group(grouping: Grouping, parts: Sequence[Part], *, predecessors: int) -> list[Group]:
+def group(grouping: Grouping, parts: Sequence[Part], *, predecessors: int) -> list[InputGroup]:
     """The groups of a stage.
 
     Args:
@@ -102,35 +102,35 @@ def grow(
     return changed
 
 
-def split(parts: Sequence[Part]) -> list[Group]:
+def split(parts: Sequence[Part]) -> list[InputGroup]:
     """One group for each part, in the order of the parts."""
-    return [Group(part.label, part.node, ((part.producer, part.label),)) for part in parts]
+    return [InputGroup(part.label, part.node, ((part.producer, part.label),)) for part in parts]
 
 
-def group_label(parts: Sequence[Part]) -> list[Group]:
+def group_label(parts: Sequence[Part]) -> list[InputGroup]:
     """One group for each label, in label order."""
     return _gather(parts, lambda part: (part.label, ""))
 
 
-def group_node(parts: Sequence[Part]) -> list[Group]:
+def group_node(parts: Sequence[Part]) -> list[InputGroup]:
     """One group for each node, in node order; its label is 0."""
     return _gather(parts, lambda part: (0, part.node))
 
 
-def group_node_label(parts: Sequence[Part]) -> list[Group]:
+def group_node_label(parts: Sequence[Part]) -> list[InputGroup]:
     """One group for each pair of label and node, in that order."""
     return _gather(parts, lambda part: (part.label, part.node))
 
 
-def group_all(parts: Sequence[Part], *, predecessors: int) -> list[Group]:
+def group_all(parts: Sequence[Part], *, predecessors: int) -> list[InputGroup]:
     """A single group of all parts: even of none, if the stage before had a task at all."""
     if predecessors == 0:
         return []
-    return [Group(0, "", tuple((part.producer, part.label) for part in parts))]
+    return [InputGroup(0, "", tuple((part.producer, part.label) for part in parts))]
 
 
-def _gather(parts: Sequence[Part], key: Callable[[Part], tuple[int, str]]) -> list[Group]:
+def _gather(parts: Sequence[Part], key: Callable[[Part], tuple[int, str]]) -> list[InputGroup]:
     groups: dict[tuple[int, str], list[tuple[int, int]]] = {}
     for part in parts:
         groups.setdefault(key(part), []).append((part.producer, part.label))
-    return [Group(label, node, tuple(groups[label, node])) for label, node in sorted(groups)]
+    return [InputGroup(label, node, tuple(groups[label, node])) for label, node in sorted(groups)]

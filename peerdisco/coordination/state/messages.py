@@ -233,7 +233,7 @@ class JobRecord(Message, frozen=True, array_like=True):
     submitted: float = 0.0
 
 
-class ReplyCode(enum.StrEnum):
+class ResponseCode(enum.StrEnum):
     """The result of a call that only a job's coordinator can serve."""
 
     OK = "ok"
@@ -243,7 +243,7 @@ class ReplyCode(enum.StrEnum):
     DAMAGED = "damaged"
 
 
-class Reply(Message, frozen=True, array_like=True):
+class Response(Message, frozen=True, array_like=True):
     """The envelope of every response.
 
     Attributes:
@@ -255,7 +255,7 @@ class Reply(Message, frozen=True, array_like=True):
         reason: Why the request was refused or cannot be served yet, as a message for users.
     """
 
-    code: ReplyCode
+    code: ResponseCode
     body: bytes = b""
     leader: str = ""
     voters: tuple[str, ...] = ()

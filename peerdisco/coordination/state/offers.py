@@ -139,7 +139,7 @@ class Offers:
         work = sum(map(len, self._draft.idle))
         holders = self._draft.attempts_on
         interval = self._config.offer_interval_s
-        room = work + SPARE_OFFERS - len(offers)
+        offers_left = work + SPARE_OFFERS - len(offers)
         useful: list[str] = []
         for node in alive:
             peer = self._peers.get(node) or Peer()
@@ -153,13 +153,13 @@ class Offers:
                 continue
             if due > now:
                 again.append(due)
-                room -= node not in holders and peer.offered_at > peer.heard_at
+                offers_left -= node not in holders and peer.offered_at > peer.heard_at
             elif node in holders:
                 offers[node] = None
             else:
                 useful.append(node)
-        if len(useful) > room:
-            useful = self._best_first(useful, able, now)[:room] if room > 0 else []
+        if len(useful) > offers_left:
+            useful = self._best_first(useful, able, now)[:offers_left] if offers_left > 0 else []
         offers.update(dict.fromkeys(useful))
 
     def _best_first(self, nodes: Sequence[str], alive: Collection[str], now: float) -> list[str]:

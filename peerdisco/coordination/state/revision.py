@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 
-from peerdisco.coordination.state.grouping import Group, Part, group
+from peerdisco.coordination.state.grouping import InputGroup, Part, group
 from peerdisco.coordination.state.tasks import READING_ALL, Stage, Task
 from peerdisco.messages import Grouping
 
@@ -29,9 +29,9 @@ class Revision:
         order: The numbers of all tasks but the void ones, in the order of their groups.
     """
 
-    outdated: dict[int, Group] = field(default_factory=dict)
+    outdated: dict[int, InputGroup] = field(default_factory=dict)
     void: list[int] = field(default_factory=list)
-    added: list[Group] = field(default_factory=list)
+    added: list[InputGroup] = field(default_factory=list)
     order: list[int] = field(default_factory=list)
 
 
@@ -53,7 +53,7 @@ def revise(grouping: Grouping, before: Stage, stage: Stage) -> Revision:
     return revision
 
 
-def _groups(grouping: Grouping, before: Stage, stage: Stage) -> list[Group]:
+def _groups(grouping: Grouping, before: Stage, stage: Stage) -> list[InputGroup]:
     """The groups of a stage. A task that ran again elsewhere stays in the group of its first node.
 
     Otherwise the task of its new node would have to run again, too.
@@ -68,12 +68,12 @@ def _groups(grouping: Grouping, before: Stage, stage: Stage) -> list[Group]:
     return group(grouping, parts, predecessors=len(producers))
 
 
-def _key(grouping: Grouping, one: Task | Group) -> Hashable:
+def _key(grouping: Grouping, one: Task | InputGroup) -> Hashable:
     """What a task and its group have in common."""
     return one.sources if grouping is Grouping.SPLIT else (one.label, one.node)
 
 
-def _is_outdated(grouping: Grouping, task: Task, found: Group, changed: set[int]) -> bool:
+def _is_outdated(grouping: Grouping, task: Task, found: InputGroup, changed: set[int]) -> bool:
     if task.is_void:
         return True
     if grouping in READING_ALL:

@@ -208,7 +208,7 @@ class Scheduler:
         if key == self._probe and state.ready(key):
             self._wait(state, key, now)  # its pause begins now, not when a resting node asks again
 
-    def fed(self, state: JobState, stage: int, now: float) -> None:
+    def inputs_complete(self, state: JobState, stage: int, now: float) -> None:
         """All inputs of a stage are there: attempts that waited for them begin now."""
         for number, attempt in state.attempts.items():
             if attempt.stage == stage:

@@ -239,7 +239,7 @@ class JobState:
             return MoreInputs(self.inputs_of(key))
         return self._made_by(key, range(len(self.stages[key[0] - 1].tasks)))
 
-    def unmade(self, request: InputsRequest) -> int:
+    def unfinished_producers(self, request: InputsRequest) -> int:
         """How many tasks of the stage before a task's are not done."""
         if not self.has_task(request.stage - 1, 0):
             return 0
@@ -257,9 +257,9 @@ class JobState:
         if request.attempt and not (
             request.attempt in self.attempts or request.attempt in self.lost_attempts
         ):
-            return MoreInputs((), missing, gives_way=True)
+            return MoreInputs((), missing, must_yield=True)
         if not self.has_task(*key) or not all(self.has_task(key[0] - 1, one) for one in missing):
-            return MoreInputs((), missing, gives_way=True)
+            return MoreInputs((), missing, must_yield=True)
         return self._made_by(key, missing)
 
     def _made_by(self, key: TaskKey, numbers: Sequence[int]) -> MoreInputs:
@@ -360,7 +360,7 @@ class JobState:
         """Nodes that run attempts or may hold segments, each once."""
         return list({**self.attempts_on, **self.segments_on})
 
-    def is_news(self, printed: Printed) -> bool:
+    def has_new_lines(self, printed: Printed) -> bool:
         """Whether some of these lines are new, and their attempt is known."""
         attempt = self.attempts.get(printed.attempt) or self.lost_attempts.get(printed.attempt)
         return attempt is not None and printed.first + len(printed.lines) > attempt.printed

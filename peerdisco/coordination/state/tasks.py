@@ -15,7 +15,7 @@ import msgspec
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import AttemptState, Event, TaskAttempt
 from peerdisco.messages import (
-    GAVE_WAY,
+    YIELDED,
     ErrorKind,
     Failed,
     Finished,
@@ -71,11 +71,11 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True):
     printed: int = 0
 
     def ended(
-        self, number: int, until: float, ending: AttemptState, why: str = "", *, since: float
+        self, number: int, until: float, end_state: AttemptState, why: str = "", *, since: float
     ) -> TaskAttempt:
         """The details of this attempt for users; `since` is its actual start, if known."""
         began, why = since or self.at, why[:REASON_CHARACTERS_MAX]
-        return TaskAttempt(number, self.node, began, until, ending, why, self.backup)
+        return TaskAttempt(number, self.node, began, until, end_state, why, self.backup)
 
 
 class Task(msgspec.Struct, frozen=True, array_like=True):
@@ -283,9 +283,9 @@ def input_task(number: int) -> Task:
     return Task(0, "", ((number, 0),))
 
 
-def ending_of(outcome: Outcome) -> tuple[AttemptState, str]:
+def end_state_of(outcome: Outcome) -> tuple[AttemptState, str]:
     """How an attempt with this outcome ended, and why."""
-    if outcome == GAVE_WAY:
+    if outcome == YIELDED:
         return AttemptState.STOPPED, "it waited for inputs, and others needed its slot"
     match outcome:
         case Finished():

@@ -15,8 +15,8 @@ from typing import assert_never
 
 import msgspec
 
-from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_hopeless, lacks_too_many
-from peerdisco.coordination.state.grouping import Group, Part, group, grow
+from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_permanent, lacks_too_many
+from peerdisco.coordination.state.grouping import InputGroup, Part, group, grow
 from peerdisco.coordination.state.input_list import InputList
 from peerdisco.coordination.state.log_events import (
     Assigned,
@@ -48,14 +48,14 @@ from peerdisco.coordination.state.tasks import (
     Stage,
     Task,
     TaskKey,
-    ending_of,
+    end_state_of,
     holds_segments,
     input_task,
 )
 from peerdisco.coordination.state.wire_versions import EXACT_WIRE, RETRYING_WIRE
 from peerdisco.messages import (
-    GAVE_WAY,
-    MADE_AGAIN,
+    RECOMPUTING,
+    YIELDED,
     ErrorKind,
     Failed,
     Finished,
@@ -275,16 +275,16 @@ def _assigned(state: JobState, event: Assigned) -> None:
 
 
 def _attempt_ended(state: JobState, event: AttemptEnded) -> None:
-    ending, reason = ending_of(event.outcome)
+    end_state, reason = end_state_of(event.outcome)
     until = event.until or event.at
-    attempt = _retire(state, event.attempt, until, ending, reason, since=event.since)
+    attempt = _retire(state, event.attempt, until, end_state, reason, since=event.since)
     lost = state.lost_attempts.pop(event.attempt, None)
     if attempt is None:
         if lost is None or not isinstance(event.outcome, Finished):
             return
         attempt = lost
         if not state.task((lost.stage, lost.task)).done:
-            ended = lost.ended(event.attempt, until, ending, since=event.since)
+            ended = lost.ended(event.attempt, until, end_state, since=event.since)
             state.change_task(lost.stage, lost.task, past=_past(state, lost, ended))
     if isinstance(event.outcome, Finished | Failed):
         if event.outcome.log:
@@ -427,7 +427,7 @@ def _make_void(state: JobState, key: TaskKey, at: float) -> None:
     state.stages[key[0]].done += 1
 
 
-def _append(state: JobState, stage: int, groups: Sequence[Group]) -> None:
+def _append(state: JobState, stage: int, groups: Sequence[InputGroup]) -> None:
     """Add tasks to a stage. For the next one, their outputs are a change from none at all."""
     tasks = state.stages[stage].tasks
     state.blocks.grows(stage, len(tasks))
@@ -476,7 +476,7 @@ def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> N
     if error.kind is ErrorKind.USER and state.wire < RETRYING_WIRE:
         errors = (*task.user_errors, error.message)
         state.change_task(attempt.stage, attempt.task, user_errors=errors)
-    if is_hopeless(task, error, state.spec, state.wire):
+    if is_permanent(task, error, state.spec, state.wire):
         _give_up(state, attempt, error, at)
 
 
@@ -514,11 +514,11 @@ def _avoid(state: JobState, attempt: Attempt) -> None:
 
 def _inputs_lost(state: JobState, attempt: Attempt, lost: InputsLost, at: float) -> None:
     name, producers = state.task_name(attempt.stage, attempt.task), lost.producers
-    if attempt.stage == 0 and lost != MADE_AGAIN:
+    if attempt.stage == 0 and lost != RECOMPUTING:
         error = TaskError(ErrorKind.INPUT, f"no replica of an input of {name} can be read")
         _failed(state, attempt, error, at)
         return
-    if lost == GAVE_WAY:
+    if lost == YIELDED:
         state.history.add_event(at, attempt.node, "[%s] waits until all its inputs are there", name)
         _count_loss(state, attempt, "others needed its slot", at, starved=True)
         return
@@ -547,7 +547,7 @@ def _attempt_lost(state: JobState, event: AttemptLost) -> None:
 
 
 def _printed(state: JobState, event: LinesPrinted) -> None:
-    for one in filter(state.is_news, event.printed):
+    for one in filter(state.has_new_lines, event.printed):
         where = state.attempts if one.attempt in state.attempts else state.lost_attempts
         attempt = where[one.attempt]
         state.history.omit(max(0, one.first - attempt.printed))
@@ -696,7 +696,7 @@ def _retire(
     state: JobState,
     number: int,
     at: float,
-    ending: AttemptState,
+    end_state: AttemptState,
     reason: str,
     *,
     since: float = 0.0,
@@ -714,7 +714,7 @@ def _retire(
         attempt.stage,
         attempt.task,
         running=tuple(one for one in running if one != number),
-        past=_past(state, attempt, attempt.ended(number, at, ending, reason, since=since)),
+        past=_past(state, attempt, attempt.ended(number, at, end_state, reason, since=since)),
     )
     if not task.running and not task.done:
         state.idle[attempt.stage].put_back(attempt.task)

@@ -233,7 +233,7 @@ class JobChecker:
     def _waits(self, assignment: Assignment) -> taps.Observer:
         def got(more: MoreInputs) -> None:
             self.marks["job.fed"] += bool(more.inputs)
-            self.marks["job.gave_way"] += more.gives_way
+            self.marks["job.gave_way"] += more.must_yield
             records = sum(each.records for each in more.inputs)
             self._followed[assignment.job, assignment.attempt] += records
 

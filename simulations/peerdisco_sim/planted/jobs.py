@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from peerdisco.coordination.coordinator import Coordinator
-from peerdisco.coordination.finalizer import Ending
+from peerdisco.coordination.finalizer import Finalizer
 from peerdisco.coordination.state import transitions
 from peerdisco.coordination.state.core import Turn
 from peerdisco.coordination.state.log_events import JobPhase
@@ -38,8 +38,8 @@ def no_fencing() -> None:
     original = Coordinator._commit
 
     async def commit(self: Coordinator, turn: Turn) -> bool:
-        for answer in turn.answers:
-            self._answer(answer)
+        for response in turn.responses:
+            self._respond(response)
         return await original(self, turn)
 
     put(Coordinator, "_commit", commit)
@@ -86,7 +86,7 @@ def double_output() -> None:
 @bug("J9", "J1 result not there", schedule=with_work("small_jobs"))
 def ready_before_stored() -> None:
     """A job is ready as soon as its log says so, while its small results are still being stored."""
-    put(Ending, "is_saving", property(lambda _: False))
+    put(Finalizer, "is_saving", property(lambda _: False))
 
 
 @bug("J6 kill not committed", "R7", schedule=with_work("small_jobs"))
@@ -94,7 +94,7 @@ def early_kill() -> None:
     """A kill is acknowledged before it is committed."""
 
     async def kill(self: Coordinator) -> Nothing:
-        self._ending.released.set()
+        self._finalizer.released.set()
         (await self._ready()).end(JobPhase.KILLED, None, self._ports.wall_time())
         self._work.set()
         return NOTHING

@@ -27,9 +27,9 @@ from peerdisco.coordination import (
 )
 from peerdisco.coordination.state.scheduler import SchedulerConfig
 from peerdisco.messages import (
-    GAVE_WAY,
     LOGGED_BYTES_MAX,
     WIRE,
+    YIELDED,
     Assignment,
     ErrorKind,
     Failed,
@@ -523,8 +523,8 @@ class FakeExecution:
                 return outcome
         while assignment.missing:
             more = await self.world.nodes[self.me].room.agent.more_inputs(assignment)
-            if more.gives_way:
-                return GAVE_WAY
+            if more.must_yield:
+                return YIELDED
             inputs = (*assignment.inputs, *more.inputs)
             assignment = msgspec.structs.replace(assignment, inputs=inputs, missing=more.missing)
         counts: Counter[str] = Counter()

@@ -13,8 +13,8 @@ from peerdisco.coordination.state.messages import (
     JobRecord,
     Offer,
     RecordState,
-    Reply,
-    ReplyCode,
+    Response,
+    ResponseCode,
 )
 from peerdisco.messages import WIRE, Assignment, ErrorKind, Failed, Input
 from peerdisco_common.codec import decode, encode
@@ -49,8 +49,10 @@ class Play:
         if self.silent:
             await asyncio.get_running_loop().create_future()
         if self.leader:
-            return encode(Reply(ReplyCode.NOT_LEADER, b"", self.leader, (self.leader,)))
-        return encode(Reply(ReplyCode.OK, encode(self.answer(request)), self.node, (self.node,)))
+            return encode(Response(ResponseCode.NOT_LEADER, b"", self.leader, (self.leader,)))
+        return encode(
+            Response(ResponseCode.OK, encode(self.answer(request)), self.node, (self.node,))
+        )
 
     async def offer(self, to, job, submitted=1.0, wire=WIRE):
         record = JobRecord(RecordState.ACTIVE, (self.node,), b"")

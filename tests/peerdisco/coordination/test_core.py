@@ -99,7 +99,7 @@ def names(*events):
 
 
 def attempts(turn):
-    return {a.node: [given.attempt for given in a.answer.assignments] for a in turn.answers}
+    return {a.node: [given.attempt for given in a.response.assignments] for a in turn.responses}
 
 
 def test_a_new_job_is_submitted_resolved_opened_and_assigned_in_one_commit():
@@ -226,7 +226,7 @@ def test_the_last_report_of_a_stage_brings_the_next_stage_and_its_first_assignme
     lead.ask("n0", 2, done=(1, 2))
     turn = lead.turn()
     assert kinds(turn) == names(AttemptEnded, AttemptEnded, StageOpened, Assigned)
-    (assignment,) = turn.answers[0].answer.assignments
+    (assignment,) = turn.responses[0].response.assignments
     assert assignment.stage_name == "reduce"
     assert assignment.final
     assert [item.urls for item in assignment.inputs] == [("segment://n0/1",), ("segment://n0/2",)]
@@ -241,7 +241,7 @@ def test_the_last_report_ends_the_job_in_its_own_commit():
     lead.ask("n0", 1, done=(3,))
     turn = lead.turn()
     assert kinds(turn) == names(AttemptEnded, JobEnded)
-    assert turn.answers[0].answer == HeartbeatResponse(over=True)
+    assert turn.responses[0].response == HeartbeatResponse(over=True)
     assert lead.state.phase is JobPhase.READY
     assert lead.state.results == (("segment://n0/3",),)
 
@@ -254,14 +254,14 @@ def test_a_success_from_which_nothing_follows_is_kept_by_its_node_until_it_is_co
     lead.ask("n0", 0, done=(1,))
     turn = lead.turn()
     assert not turn.events
-    assert turn.answers[0].answer == HeartbeatResponse(keep=True)
+    assert turn.responses[0].response == HeartbeatResponse(keep=True)
     assert turn.again_at == lead.now + CONFIG.gather_s
     lead.now += CONFIG.gather_s
     assert kinds(lead.turn()) == names(AttemptEnded)
     lead.ask("n0", 0, done=(1,))
     turn = lead.turn()
     assert not turn.events
-    assert turn.answers[0].answer == HeartbeatResponse()
+    assert turn.responses[0].response == HeartbeatResponse()
 
 
 def test_a_success_that_waits_is_committed_with_whatever_comes_next():
@@ -274,7 +274,7 @@ def test_a_success_that_waits_is_committed_with_whatever_comes_next():
     lead.ask("n1", 0, done=(2,))
     turn = lead.turn()
     assert kinds(turn) == names(AttemptEnded, AttemptEnded, StageOpened)
-    assert turn.answers[0].answer == HeartbeatResponse()
+    assert turn.responses[0].response == HeartbeatResponse()
 
 
 def test_a_success_that_was_never_committed_is_taken_by_the_next_leader():
@@ -351,7 +351,7 @@ def test_an_older_exchange_of_the_same_session_is_ignored():
 def test_attempts_that_somebody_else_finished_are_unwanted():
     lead = Lead()
     lead.ask("n0", 0, running=(7,))
-    assert lead.turn().answers[0].answer == HeartbeatResponse(unwanted=(7,))
+    assert lead.turn().responses[0].response == HeartbeatResponse(unwanted=(7,))
 
 
 def test_a_hungry_node_is_offered_what_a_dead_one_leaves():
@@ -423,7 +423,7 @@ def test_a_killed_job_answers_that_it_is_over():
     lead.core.end(JobPhase.KILLED, None, 101.0)
     lead.ask("n0", 2)
     turn = lead.turn()
-    assert turn.answers[0].answer == HeartbeatResponse(over=True)
+    assert turn.responses[0].response == HeartbeatResponse(over=True)
     assert turn.again_at is None
 
 

@@ -10,7 +10,7 @@ from peerdisco.messages import ErrorKind, Failed, RunOptions, TaskError
 NODES = ("n0", "n1", "n2")
 MANY = 5000
 FULL = TaskError(ErrorKind.NODE, "the disk is full")
-UNREACHABLE = TaskError(ErrorKind.NODE, "the server does not respond", may_pass=True)
+UNREACHABLE = TaskError(ErrorKind.NODE, "the server does not respond", is_transient=True)
 REASONS = (
     FULL,
     TaskError(ErrorKind.NODE, "this node runs Python 3.0"),

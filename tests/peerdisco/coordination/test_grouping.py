@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.coordination.state.grouping import Group, Part, group
+from peerdisco.coordination.state.grouping import InputGroup, Part, group
 from peerdisco.messages import Grouping
 
 PARTS = st.lists(
@@ -27,29 +27,29 @@ EXAMPLE = [Part(0, 0, "b"), Part(0, 1, "b"), Part(1, 1, "a"), Part(2, 0, "b")]
         (
             Grouping.SPLIT,
             [
-                Group(0, "b", ((0, 0),)),
-                Group(1, "b", ((0, 1),)),
-                Group(1, "a", ((1, 1),)),
-                Group(0, "b", ((2, 0),)),
+                InputGroup(0, "b", ((0, 0),)),
+                InputGroup(1, "b", ((0, 1),)),
+                InputGroup(1, "a", ((1, 1),)),
+                InputGroup(0, "b", ((2, 0),)),
             ],
         ),
         (
             Grouping.GROUP_LABEL,
-            [Group(0, "", ((0, 0), (2, 0))), Group(1, "", ((0, 1), (1, 1)))],
+            [InputGroup(0, "", ((0, 0), (2, 0))), InputGroup(1, "", ((0, 1), (1, 1)))],
         ),
         (
             Grouping.GROUP_NODE,
-            [Group(0, "a", ((1, 1),)), Group(0, "b", ((0, 0), (0, 1), (2, 0)))],
+            [InputGroup(0, "a", ((1, 1),)), InputGroup(0, "b", ((0, 0), (0, 1), (2, 0)))],
         ),
         (
             Grouping.GROUP_NODE_LABEL,
             [
-                Group(0, "b", ((0, 0), (2, 0))),
-                Group(1, "a", ((1, 1),)),
-                Group(1, "b", ((0, 1),)),
+                InputGroup(0, "b", ((0, 0), (2, 0))),
+                InputGroup(1, "a", ((1, 1),)),
+                InputGroup(1, "b", ((0, 1),)),
             ],
         ),
-        (Grouping.GROUP_ALL, [Group(0, "", ((0, 0), (0, 1), (1, 1), (2, 0)))]),
+        (Grouping.GROUP_ALL, [InputGroup(0, "", ((0, 0), (0, 1), (1, 1), (2, 0)))]),
     ],
 )
 def test_each_grouping_groups_as_disco_documents_it(grouping, expected):
@@ -78,7 +78,7 @@ def test_without_parts_there_are_no_tasks(grouping):
 
 
 def test_group_all_runs_once_even_without_parts():
-    assert group(Grouping.GROUP_ALL, [], predecessors=1) == [Group(0, "", ())]
+    assert group(Grouping.GROUP_ALL, [], predecessors=1) == [InputGroup(0, "", ())]
 
 
 def test_group_all_does_not_run_after_a_stage_without_tasks():

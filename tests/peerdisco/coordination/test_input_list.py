@@ -29,7 +29,7 @@ def commit(core, replica, *heartbeats):
         assert core.heartbeat("n0", heartbeat, 0.0)
     turn = core.turn(["n0"], 0.0, 100.0)
     replica.apply(1, command(turn.events))
-    return [given for answer in turn.answers for given in answer.answer.assignments]
+    return [given for answer in turn.responses for given in answer.response.assignments]
 
 
 def test_inputs_are_found_by_their_numbers_whatever_piece_they_are_in():

@@ -14,8 +14,8 @@ from peerdisco.coordination.state.messages import (
     JobRecord,
     JobRequest,
     RecordState,
-    Reply,
-    ReplyCode,
+    Response,
+    ResponseCode,
     StatusRequest,
 )
 from peerdisco.messages import ErrorKind, Grouping, RunOptions, Stage
@@ -689,8 +689,8 @@ async def test_a_leader_that_can_commit_nothing_tells_no_status(world):
     rpc = world.nodes["n0"].rpc
     await rpc.call("n0", "job/form", encode(Form("job@1", voters, campaign=True)), timeout=1.0)
     request = encode(StatusRequest("job@1", 0, 0.01))
-    reply = decode(await rpc.call("n0", "job/status", request, timeout=5.0), Reply)
-    assert reply.code is ReplyCode.NOT_LEADER
+    reply = decode(await rpc.call("n0", "job/status", request, timeout=5.0), Response)
+    assert reply.code is ResponseCode.NOT_LEADER
 
 
 async def test_a_leader_that_nobody_follows_any_more_does_not_say_that_a_job_still_runs(
@@ -702,12 +702,12 @@ async def test_a_leader_that_nobody_follows_any_more_does_not_say_that_a_job_sti
     leader = (await submit(world, "n0", pack())).coordinator
     request = encode(StatusRequest("job@1", 0, 0.01))
     rpc = world.nodes[leader].rpc
-    running = decode(await rpc.call(leader, "job/status", request, timeout=5.0), Reply)
-    assert running.code is ReplyCode.OK
+    running = decode(await rpc.call(leader, "job/status", request, timeout=5.0), Response)
+    assert running.code is ResponseCode.OK
     for node in {"n0", "n1", "n2"} - {leader}:
         await world.crash(node, elect=False, notice=False)
-    reply = decode(await rpc.call(leader, "job/status", request, timeout=5.0), Reply)
-    assert reply.code is ReplyCode.NOT_LEADER
+    reply = decode(await rpc.call(leader, "job/status", request, timeout=5.0), Response)
+    assert reply.code is ResponseCode.NOT_LEADER
 
 
 async def test_a_job_that_was_given_up_is_not_accepted_after_all(world, pack, monkeypatch):

@@ -106,7 +106,7 @@ GOLDEN: list[tuple[object, str]] = [
     ),
     (m.JobHandle("j@1", "n0", ("n0",)), "83636a4031626e3081626e30"),
     (
-        m.Reply(m.ReplyCode.NOT_LEADER, b"", "n1", ("n0", "n1")),
+        m.Response(m.ResponseCode.NOT_LEADER, b"", "n1", ("n0", "n1")),
         "856a6e6f745f6c656164657240626e3182626e30626e3160",
     ),
     (m.Form("j@1", ("n0", "n1"), campaign=True), "85636a403182626e30626e31f500820000"),
@@ -167,7 +167,7 @@ def test_lost_inputs_in_the_log_of_an_earlier_version_are_lost_for_good():
 
 @given(st.binary(max_size=200))
 def test_junk_is_a_bad_message_and_nothing_else(junk):
-    for kind in (f.Batch, m.Heartbeat, m.JobRecord, m.Reply):
+    for kind in (f.Batch, m.Heartbeat, m.JobRecord, m.Response):
         try:
             decode(junk, kind)
         except BadMessage:

@@ -33,7 +33,7 @@ from peerdisco.messages import (
 from peerdisco_common.codec import encode
 
 ALIVE = ["a", "b", "c"]
-BUSY = TaskError(ErrorKind.USER, "ConnectionError: busy", may_pass=True)
+BUSY = TaskError(ErrorKind.USER, "ConnectionError: busy", is_transient=True)
 BUG = TaskError(ErrorKind.USER, "KeyError: 'x'")
 CRASH = TaskError(ErrorKind.WORKER_LOST, "killed")
 FULL = TaskError(ErrorKind.NODE, "disk full")
@@ -128,7 +128,7 @@ def test_the_share_of_inputs_that_a_job_allows_to_fail_may_fail():
 def test_failures_of_a_task_take_little_room_in_snapshots():
     state = job()
     for number in range(5):
-        end(state, 0, Failed(TaskError(ErrorKind.USER, f"{number}" * 500, may_pass=True)))
+        end(state, 0, Failed(TaskError(ErrorKind.USER, f"{number}" * 500, is_transient=True)))
     assert len(encode(state.task((0, 0)))) < 2000
 
 
@@ -183,7 +183,7 @@ def turns(error):
     for number, (node, outcome) in enumerate([("a", Failed(error)), ("b", Finished(()))], 1):
         core.heartbeat(node, Heartbeat("j", "s", 1, 1, wire=2), 0.0)
         turn = core.turn(ALIVE, 100.0 * number, 0.0)
-        (given,) = turn.answers[0].answer.assignments
+        (given,) = turn.responses[0].response.assignments
         assert 9.0 == given.timeout_s, "the cluster's default"
         reports = (Report(given.attempt, outcome),)
         core.heartbeat(node, Heartbeat("j", "s", 2, 0, (), reports, wire=2), 0.0)

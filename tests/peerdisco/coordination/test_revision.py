@@ -25,7 +25,7 @@ from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import (
-    GAVE_WAY,
+    YIELDED,
     ErrorKind,
     Failed,
     Finished,
@@ -170,7 +170,7 @@ def storm(job, rng, steps):
         elif 0.88 <= move < 0.96 and not state.is_final(stage):
             job.tell(OutputsLost(stage, (rng.randrange(LABELS),), 5.0))
         elif move >= 0.96 and running and state.attempts[number := rng.choice(running)].stage:
-            lost = GAVE_WAY if job.missing[number] else InputsLost((rng.randrange(INPUTS),))
+            lost = YIELDED if job.missing[number] else InputsLost((rng.randrange(INPUTS),))
             job.tell(AttemptEnded(number, lost, 5.0))
         for number, known in enumerate(state.stages):
             assert known.done == sum(task.done for task in known.tasks)

@@ -20,7 +20,7 @@ from peerdisco.coordination.state.scheduler import Choice, Scheduler, SchedulerC
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import (
-    MADE_AGAIN,
+    RECOMPUTING,
     ErrorKind,
     Failed,
     Finished,
@@ -371,6 +371,6 @@ def test_a_task_waits_for_hours_while_another_job_makes_its_input_again():
             now = choice.again_at
         else:
             number = assign(state, scheduler, 0, "b", now)
-            apply(state, AttemptEnded(number, MADE_AGAIN, now))
+            apply(state, AttemptEnded(number, RECOMPUTING, now))
             now += 0.5
     assert state.fatal_error is None

@@ -30,7 +30,7 @@ from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import LOSSES_MAX, STARVED_MAX, Attempt
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import (
-    GAVE_WAY,
+    YIELDED,
     ErrorKind,
     Failed,
     Finished,
@@ -265,7 +265,7 @@ def test_a_task_that_gave_way_begins_again_when_all_its_inputs_are_there():
     play, slow, early = overlapping()
     attempt = play.state.attempts[early]
     play.tell(AttemptLost(slow, "silence", 5.0))
-    play.tell(AttemptEnded(early, GAVE_WAY, 6.0))
+    play.tell(AttemptEnded(early, YIELDED, 6.0))
     slow = play.assign((0, 0), "n1")
     assert (attempt.stage, attempt.task) not in play.ready()
     play.finish(slow)
@@ -383,7 +383,7 @@ def storm(seed, steps, stages=MAP_REDUCE, *, temporary=False):
         elif move == "give way" and attempts:
             number = rng.choice(attempts)
             if not play.feed(number, play.state.attempts[number]):
-                play.tell(AttemptEnded(number, GAVE_WAY, 5.0))
+                play.tell(AttemptEnded(number, YIELDED, 5.0))
         elif move == "node":
             play.tell(NodeLost(rng.choice(NODES), 6.0))
         elif move == "inputs" and attempts:

@@ -9,7 +9,7 @@ import pytest
 from peerdisco.coordination import JobUnreachable
 from peerdisco.coordination.coordinator import Coordinator
 from peerdisco.coordination.job_records import JobRecords, decode_record
-from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, ReplyCode
+from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, ResponseCode
 from peerdisco_common.codec import encode
 
 VOTERS = ("n0", "n1", "n2")
@@ -124,5 +124,5 @@ async def test_a_restarted_voter_does_not_join_the_group_of_an_ended_job_again(w
     await world.crash("n2")
     await world.restart("n2")
     reply = await world.nodes["n2"].room.groups.form(Form("job@1", (), campaign=False))
-    assert reply.code is ReplyCode.UNKNOWN
+    assert reply.code is ResponseCode.UNKNOWN
     assert not world.stored["n2"]

@@ -10,7 +10,13 @@ import pytest
 
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, Reply, ReplyCode
+from peerdisco.coordination.state.messages import (
+    Form,
+    JobRecord,
+    RecordState,
+    Response,
+    ResponseCode,
+)
 from peerdisco.coordination.voters import VoterUpkeep, choose_voters, plan_voters
 from peerdisco_common.codec import decode, encode
 
@@ -162,7 +168,7 @@ class Willing:
         form = decode(body, Form)
         assert form.floor == (7, 2), "who forgot the group must not undo anything"
         self.told.setdefault(peer, form.voters)
-        return encode(Reply(ReplyCode.DAMAGED if peer == self.damaged else ReplyCode.OK))
+        return encode(Response(ResponseCode.DAMAGED if peer == self.damaged else ResponseCode.OK))
 
 
 def upkeep(register, group, alive, peers=None, *, is_new=False):

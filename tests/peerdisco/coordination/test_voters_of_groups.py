@@ -11,7 +11,13 @@ from typing import Any, cast
 from peerdisco.coordination.job_records import PREFIX, JobRecords
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, Reply, ReplyCode
+from peerdisco.coordination.state.messages import (
+    Form,
+    JobRecord,
+    RecordState,
+    Response,
+    ResponseCode,
+)
 from peerdisco.coordination.voters import VoterUpkeep
 from peerdisco_common.codec import decode, encode
 from peerdisco_election import Group
@@ -78,7 +84,7 @@ class Site:
         if peer not in self.net.nodes:
             raise ConnectionError(peer)
         await self.join(peer, decode(body, Form).voters)
-        return encode(Reply(ReplyCode.OK))
+        return encode(Response(ResponseCode.OK))
 
     def serve(self, method, handler):
         """Nobody calls anything else."""

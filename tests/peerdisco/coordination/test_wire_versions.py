@@ -8,7 +8,13 @@ import pytest
 from peerdisco.coordination import JobUnreachable
 from peerdisco.coordination.job_records import decode_record, owner_of
 from peerdisco.coordination.state.log_events import Batch, JobSubmitted
-from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, Reply, ReplyCode
+from peerdisco.coordination.state.messages import (
+    Form,
+    JobRecord,
+    RecordState,
+    Response,
+    ResponseCode,
+)
 from peerdisco.coordination.state.wire_versions import common_wire, supporting_nodes
 from peerdisco.messages import WIRE
 from peerdisco_common.codec import BadMessage, decode, encode
@@ -130,7 +136,7 @@ async def test_a_node_does_not_join_a_group_whose_wire_it_does_not_speak(world):
     await world.start("n0")
     form = encode(Form("job@1", ("n0",), campaign=True, wire=3))
     answer = await world.nodes["n0"].rpc.call("n0", "job/join", form, timeout=1.0)
-    assert ReplyCode.DAMAGED is decode(answer, Reply).code
+    assert ResponseCode.DAMAGED is decode(answer, Response).code
     assert not world.groups
 
 

@@ -147,14 +147,14 @@ class LocalProcess:
         self.starves = False
         self.busy = False
         self.began = False
-        self._is_asking, self._answer = False, None
+        self._is_asking, self._respond = False, None
 
     async def send(self, frame, output):
         if self._ended.is_set():
             raise ConnectionError("ended")
         self._output = output
         if self._is_asking:
-            self._answer = frame
+            self._respond = frame
             return
         self.busy, self.began = True, False
         self._frames = self._service.handle(frame)
@@ -170,8 +170,8 @@ class LocalProcess:
         if self._ended.is_set():
             return None
         with redirect_stdout(io.StringIO()) as printed:
-            frame = self._frames.send(self._answer) if self._answer else next(self._frames)
-        self._answer, self._is_asking = None, frame == encode(InputsWanted())
+            frame = self._frames.send(self._respond) if self._respond else next(self._frames)
+        self._respond, self._is_asking = None, frame == encode(InputsWanted())
         self._output.write(printed.getvalue().encode())
         return frame
 

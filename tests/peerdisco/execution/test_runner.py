@@ -12,7 +12,7 @@ from peerdisco.execution import ExecutionConfig, Runner
 from peerdisco.execution.pool import Pool
 from peerdisco.functions import plain_output_stream
 from peerdisco.messages import (
-    GAVE_WAY,
+    YIELDED,
     ErrorKind,
     Failed,
     Finished,
@@ -144,11 +144,11 @@ async def test_waiting_for_inputs_takes_nothing_of_a_tasks_time(world):
 
 async def test_an_attempt_that_gives_way_ends_with_its_process(world, until):
     async def refuse(mapped, missing):
-        return MoreInputs((), missing, gives_way=True)
+        return MoreInputs((), missing, must_yield=True)
 
     node = await world.start("one", workers_warm=0)
     outcome, _ = await reduced(world, node, refuse)
-    assert outcome == GAVE_WAY
+    assert outcome == YIELDED
     await until(lambda: not node.processes.started[-1].alive)
 
 

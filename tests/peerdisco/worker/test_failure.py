@@ -86,7 +86,7 @@ class Throttled(Exception):
 
 
 @pytest.mark.parametrize(
-    ("error", "may_pass"),
+    ("error", "is_transient"),
     [
         (ConnectionRefusedError("no server"), True),
         (TimeoutError(), True),
@@ -99,13 +99,13 @@ class Throttled(Exception):
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_failures_of_the_system_and_those_that_the_job_names_may_pass(bench, error, may_pass):
+def test_failures_of_the_system_and_those_that_the_job_names_may_pass(bench, error, is_transient):
     def raising(line, params):
         raise error
 
     functions = {"map": raising, "retry_on": (Throttled,)}
     failed = bench.fail("map", functions, bench.text("a")).error
-    assert (ErrorKind.USER, may_pass) == (failed.kind, failed.may_pass)
+    assert (ErrorKind.USER, is_transient) == (failed.kind, failed.is_transient)
 
 
 def test_an_input_in_the_wrong_format_is_not_read_again(bench):
@@ -119,7 +119,7 @@ def test_an_input_in_the_wrong_format_is_not_read_again(bench):
     ):
         error = bench.fail("map", {"map": entries, **functions}, bench.text(text)).error
         assert error.message.startswith(message)
-        assert (ErrorKind.USER, False, "") == (error.kind, error.may_pass, error.traceback)
+        assert (ErrorKind.USER, False, "") == (error.kind, error.is_transient, error.traceback)
 
 
 def test_the_worker_goes_on_after_a_failure(bench):

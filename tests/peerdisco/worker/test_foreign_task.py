@@ -282,7 +282,7 @@ say("DONE")
 )
 def test_the_error_says_what_was_wrong_with_which_frame(workers, script, kind, message):
     error = workers.error(f"#!/bin/sh\n{script}\n")
-    assert (kind, False) == (error.kind, error.may_pass), error
+    assert (kind, False) == (error.kind, error.is_transient), error
     assert re.search(message, error.message), error.message
 
 
