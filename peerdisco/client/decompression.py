@@ -1,6 +1,6 @@
-"""Compressed inputs: known by how they begin, whatever their names, and read as what is in them.
+"""Compressed inputs of the client, recognised by their first bytes and read decompressed.
 
-One that was cut short or damaged is an error, never a shorter input.
+A truncated or damaged input is an error, never a shorter input.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ def format_of(path: Path) -> FileFormat:
 
 @contextmanager
 def decompressed(file: BinaryIO, name: str, *, archives: bool = False) -> Iterator[BinaryIO]:
-    """What is in a file, compressed or not.
+    """The decompressed content of a file, or the file itself if it is not compressed.
 
-    Damage found inside the block raises BadInput, as does a file of a kind that is not read; with
-    `archives` that one is handed over as it is.
+    Damage found inside the `with` block raises BadInput. So does an unsupported format, unless
+    `archives` is set; then the file is yielded unchanged.
     """
     head, whole = peek(file)
     with ExitStack() as spool:

@@ -1,7 +1,7 @@
 """Records on disk: partition, combine, spill, merge.
 
-Pure code on `Files`: no asyncio, no clock, no network, no word about jobs. Clients need
-`read_records`; the worker uses all of it. Start reading in `record_stream.py`.
+Pure code on `Files`: no asyncio, no clock, no network, no knowledge of jobs. Clients need
+`read_records`; the worker uses all of it. Start with `record_stream.py` and `formats.py`.
 """
 
 from peerdisco.dataflow.batches import read_batches

@@ -1,7 +1,7 @@
-"""Records that a task keeps as they came, and what is said when one of them cannot be stored.
+"""A task's buffer of records, which can attribute an error to one of them.
 
-They are stored long after their function yielded them. So that its author finds the one that is to
-blame, an error names its number, its key and its value. Next: `collect.py`.
+Records are stored long after their function yielded them, so an error names the record's number,
+key and value. Next: `collect.py`.
 """
 
 from __future__ import annotations
@@ -12,51 +12,46 @@ from typing import Any
 
 from peerdisco.dataflow.errors import BadRecord, shown
 
-TRIED_BYTES_MAX = 1 << 20
-"""Larger objects are not read back on trial: the task might have no memory for two."""
+ROUND_TRIP_BYTES_MAX = 1 << 20
+"""Larger objects are not test-unpickled: the task might lack the memory for a second copy."""
 
 
-class Kept:
-    """Columns of records with their numbers among all that a task has produced.
+class RecordBuffer:
+    """Keys and values in arrival order, with their numbers among all of the task's records."""
 
-    Attributes:
-        keys: Their keys, as they came.
-        values: Likewise.
-    """
-
-    def __init__(self, tried: dict[type, None] | None = None) -> None:
+    def __init__(self, checked: dict[type, None] | None = None) -> None:
         self.keys: list[Any] = []
         self.values: list[Any] = []
         self._starts: list[int] = []
         self._numbers: list[int] = []
-        self._tried = {} if tried is None else tried
+        self._checked_types = {} if checked is None else checked
 
-    def emptied(self) -> Kept:
-        """One like this, without records."""
-        return Kept(self._tried)
+    def emptied(self) -> RecordBuffer:
+        """An empty buffer that remembers which types were checked."""
+        return RecordBuffer(self._checked_types)
 
     def add(self, keys: list[Any], values: list[Any], number: int) -> None:
-        """Keep more records, of which the first has this number.
+        """Append records, the first of which has this number.
 
-        Raises BadRecord for one that could be stored, but not be read again.
+        Raises BadRecord for one that can be pickled but not unpickled.
         """
         self._starts.append(len(self.keys))
         self._numbers.append(number)
         self.keys += keys
         self.values += values
         for column in (keys, values):
-            if not self._tried.keys() >= set(map(type, column)):
-                self._try(column)
+            if not self._checked_types.keys() >= set(map(type, column)):
+                self._check_new_types(column)
 
-    def _try(self, column: list[Any]) -> None:
-        """Read back the first object of each class. A class that cannot do it never can."""
+    def _check_new_types(self, column: list[Any]) -> None:
+        """Round-trip the first object of each class, as a sample for all of them."""
         for part in column:
-            if type(part) not in self._tried:
-                self._tried[type(part)] = None
-                _read_back(part)
+            if type(part) not in self._checked_types:
+                self._checked_types[type(part)] = None
+                _round_trip(part)
 
-    def blamed(self, error: BadRecord) -> BadRecord:
-        """The error with the record that it is about, if that is one of these."""
+    def with_record(self, error: BadRecord) -> BadRecord:
+        """The error, extended by the offending record if that is in this buffer."""
         for index, (key, value) in enumerate(zip(self.keys, self.values, strict=True)):
             if error.part is key or error.part is value:
                 chunk = bisect_right(self._starts, index) - 1
@@ -65,12 +60,12 @@ class Kept:
         return error
 
 
-def _read_back(part: object) -> None:
+def _round_trip(part: object) -> None:
     try:
         pickled = pickle.dumps(part, 5)
     except Exception:
-        return  # The code that stores it knows more ways, or reports what is wrong.
-    if len(pickled) > TRIED_BYTES_MAX:
+        return  # The writer falls back to cloudpickle, or reports the error.
+    if len(pickled) > ROUND_TRIP_BYTES_MAX:
         return
     try:
         pickle.loads(pickled)  # noqa: S301 - it was written just now

@@ -2,7 +2,7 @@
 
 A collector takes chunks of records (never one record at a time), keeps them run-length encoded
 or partitioned and pickled until its memory limit, and then spills and finally merges them.
-It knows nothing of jobs. `combine.py` is its sibling for jobs with a combiner; the reading side
+It knows nothing of jobs. `combine.py` has the collectors for combiners; the reading side
 is `records.py` and `ordering.py`.
 """
 
@@ -15,28 +15,28 @@ from operator import itemgetter
 from typing import Any, Protocol, TypeVar
 
 from peerdisco import native
-from peerdisco.dataflow.buffer import Kept
+from peerdisco.dataflow.buffer import RecordBuffer
 from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.keys import PartitionFunction, labels_of, partitioning_of
 from peerdisco.dataflow.record_stream import Batch, dumps_columns
 from peerdisco.dataflow.runs import RunLengths
 from peerdisco.dataflow.segments import HELD_RECORDS, Segment, SegmentWriter
-from peerdisco.dataflow.snapshot_records import Taken
+from peerdisco.dataflow.snapshot_records import PairColumns
 
 CHUNK_RECORDS = 2048
-"""Records per chunk: large enough to hide the loop around it, small enough for the CPU's cache."""
+"""Records per chunk: enough to amortise the loop around it, few enough for the CPU's cache."""
 
 CHUNK_BYTES = 8 << 20
-"""Large records come in smaller chunks, as a collector can only limit what it has been given."""
+"""Large records come in smaller chunks, since a collector checks its memory only per chunk."""
 
 ENTRY_BYTES = 200
-"""What a record costs beside its own content: a pair, a slot in a dictionary or in two lists."""
+"""The overhead of a record: a pair, and a slot in a dictionary or in two lists."""
 
 _SAMPLE = 16
 _CONTAINERS = frozenset([list, tuple, set, dict])
 _LONG, _LONG_SAMPLE = 1024, 128
 
-_TEXT = (str, bytes, bytearray)  # two characters are no pair, whatever unpacking says
+_TEXT = (str, bytes, bytearray)  # two characters unpack, but are not a pair
 
 _first, _second = itemgetter(0), itemgetter(1)
 
@@ -47,16 +47,16 @@ Labels = Callable[[Sequence[Any]], Sequence[int]]
 
 
 class Collector(Protocol):
-    """Takes a task's records and leaves segments."""
+    """Takes a task's records and writes segments."""
 
     def add(self, pairs: Pairs) -> int:
-        """Take a chunk of records; roughly how much memory one of them takes.
+        """Take a chunk of records; returns the estimated memory per record.
 
         Raises BadRecord, OSError, and what user functions raise.
         """
 
     def finish(self) -> list[Segment]:
-        """Write everything; the segments in label order."""
+        """Write everything; returns the segments in label order."""
 
 
 class RunCollector:
@@ -81,17 +81,16 @@ class RunCollector:
         self._partitions = max(1, partitions)
         self._runs_bytes = self._kept_bytes = 0
         self._runs = RunLengths()
-        self._runs.paying = not ordered
-        self._kept = Kept()
+        self._runs.is_worthwhile = not ordered
+        self._kept = RecordBuffer()
         self._count = 0
 
     def add(self, pairs: Pairs) -> int:
-        """See Collector."""
         kept = self._kept
         try:
             return self._add(pairs)
         except BadRecord as error:
-            raise kept.blamed(error) from error
+            raise kept.with_record(error) from error
 
     def finish(self) -> list[Segment]:
         """Write what is left and merge."""
@@ -99,12 +98,12 @@ class RunCollector:
         try:
             return self._segments.finish(self._drain())
         except BadRecord as error:
-            raise kept.blamed(error) from error
+            raise kept.with_record(error) from error
 
     def _add(self, pairs: Pairs) -> int:
         keys, values = columns(pairs)
         before, segments = self._runs.entries, self._segments
-        is_counted = self._runs.paying and self._runs.add(keys, values)
+        is_counted = self._runs.is_worthwhile and self._runs.add(keys, values)
         if not is_counted:
             self._kept.add(keys, values, self._count + 1)
         self._count += len(keys)
@@ -133,11 +132,11 @@ class RunCollector:
 
 def columns(pairs: Pairs) -> tuple[list[Any], list[Any]]:
     """Keys and values of records. Raises BadRecord for what is not a pair."""
-    if isinstance(pairs, Taken):
+    if isinstance(pairs, PairColumns):
         return pairs.keys, pairs.values
     try:
         keys, values = list(map(_first, pairs)), list(map(_second, pairs))
-        # Every record has an index 1, hence at least two fields: so the sum tells of a third.
+        # Every record has an index 1, hence at least two fields, so the sum reveals a third.
         has_text = any(issubclass(kind, _TEXT) for kind in set(map(type, pairs)))
         if sum(map(len, pairs)) == 2 * len(pairs) and not has_text:
             return keys, values
@@ -166,7 +165,7 @@ def entry_bytes(keys: Sequence[Any], values: Sequence[Any]) -> int:
 
 
 def _pickled_bytes(parts: list[Any]) -> int:
-    """Of a long container only some items are pickled: all would cost as much as storing it."""
+    """The pickled size. Long containers are sampled: pickling them costs as much as storing."""
     short, size = [], 0
     for part in {id(part): part for part in parts}.values():  # what is shared takes memory once
         if type(part) in _CONTAINERS and len(part) >= _LONG:
@@ -235,9 +234,9 @@ def _pick(column: Sequence[Any], indexes: list[int]) -> list[Any]:
 
 
 class LabelledRecords:
-    """Keeps the records of each label in the order in which they came.
+    """Collects records whose labels are given, not derived from keys, in arrival order.
 
-    `source` is who made them, in the words of an error.
+    `source` names their producer in error messages.
     """
 
     def __init__(self, segments: SegmentWriter, memory_bytes_max: int, source: str) -> None:
@@ -250,12 +249,12 @@ class LabelledRecords:
         self._bytes = 0
 
     def add(self, label: int, records: list[tuple[Any, Any]]) -> None:
-        """Take records; `weigh` must follow before there are many."""
+        """Take records; call `account` before many have accumulated."""
         self._records.setdefault(label, []).extend(records)
         self._new[label] = self._new.get(label, 0) + len(records)
 
-    def weigh(self, record_bytes: int) -> None:
-        """Say how much memory each new record takes. Raises BadRecord and OSError."""
+    def account(self, record_bytes: int) -> None:
+        """Account for the memory of the new records, and spill if necessary. Raises BadRecord."""
         new, self._new = self._new, {}
         for label, count in new.items():
             self._label_bytes[label] = self._label_bytes.get(label, 0) + count * record_bytes
@@ -277,15 +276,15 @@ class LabelledRecords:
                 {label: [Batch(*columns(some), None)] for label, some in records.items() if some}
             )
         except BadRecord as error:
-            raise self.blamed(error, chain.from_iterable(records.values())) from error
+            raise self.with_record(error, chain.from_iterable(records.values())) from error
 
-    def blamed(self, error: BadRecord, records: Iterable[tuple[Any, Any]]) -> BadRecord:
-        """The error with the record that it is about, if that is one of these."""
-        return blamed(error, self._source, records)
+    def with_record(self, error: BadRecord, records: Iterable[tuple[Any, Any]]) -> BadRecord:
+        """The error, extended by the offending record if that is one of these."""
+        return with_record(error, self._source, records)
 
 
-def blamed(error: BadRecord, source: str, records: Iterable[tuple[Any, Any]]) -> BadRecord:
-    """The error with the record that it is about and who made it, if that is one of these."""
+def with_record(error: BadRecord, source: str, records: Iterable[tuple[Any, Any]]) -> BadRecord:
+    """The error, extended by the offending record and its producer, if it is one of these."""
     for record in records:
         if error.part is not None and any(part is error.part for part in record):
             return BadRecord(f"{source}, {shown(record)}: {error}", error.part)

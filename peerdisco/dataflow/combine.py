@@ -1,9 +1,9 @@
-"""The map side of jobs with a combiner, with Disco's meaning of it.
+"""The map side of jobs with a combiner, with Disco's semantics.
 
-`combiner(key, value, buffer, done, params)` sees every record after it was partitioned, with one
-dictionary per label to keep things in; what it returns or yields is stored, nothing else. When
-the records are over it is called once more per label: `(None, None, buffer, True, params)`.
-Emptying the buffer is the combiner's own business, and so is the memory that it takes.
+`combiner(key, value, buffer, done, params)` sees every record after partitioning, with one
+dictionary per label as its buffer. Only what it returns or yields is stored. After the last record
+it is called once more per label, with `(None, None, buffer, True, params)`. The combiner is
+responsible for emptying its buffer and for the memory that it takes.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from peerdisco.dataflow.collect import (
     LabelledRecords,
     Labels,
     Pairs,
-    blamed,
     columns,
     entry_bytes,
     split,
+    with_record,
 )
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.record_stream import Batch
@@ -49,13 +49,12 @@ class CombiningCollector:
         self._combined = LabelledRecords(segments, memory_bytes_max, "a record from the combiner")
 
     def add(self, pairs: Pairs) -> int:
-        """Hand a chunk of records to the combiner. See Collector."""
         keys, values = columns(pairs)
         combine = _combine if native.loops is None else native.loops.combine
         labels = self._labels(keys)
         combine(self._combiner, self._buffers, labels, keys, values, self._params, self._store)
         size = entry_bytes(keys, values)
-        self._combined.weigh(size)
+        self._combined.account(size)
         return size
 
     def finish(self) -> list[Segment]:
@@ -88,10 +87,10 @@ def _combine(
 
 
 class SummingCollector:
-    """The collector of jobs whose combiner only adds up the values of each key.
+    """The collector of jobs whose combiner only sums the values of each key.
 
-    Integers are added up without a step of Python's per record. What exceeds the memory limit is
-    written.
+    Integers are summed without running Python code per record. Sums are spilled at the memory
+    limit.
     """
 
     def __init__(self, segments: SegmentWriter, labels: Labels, memory_bytes_max: int) -> None:
@@ -102,7 +101,6 @@ class SummingCollector:
         self._segments = segments
 
     def add(self, pairs: Pairs) -> int:
-        """See Collector."""
         keys, values = columns(pairs)
         # Sums of other numbers depend on the order, so these end the use of `_integers`.
         if self._sums or not self._integers.add(keys, [None] * len(keys), values):
@@ -134,11 +132,11 @@ class SummingCollector:
         try:
             self._segments.hold(batches)
         except BadRecord as error:
-            raise blamed(error, "a sum", zip(keys, sums, strict=True)) from error
+            raise with_record(error, "a sum", zip(keys, sums, strict=True)) from error
 
     def _drain(self) -> tuple[list[Any], list[Any]]:
         kinds = self._integers.drain()
-        if len(kinds) == 1 and not self._sums:  # no key is there twice
+        if len(kinds) == 1 and not self._sums:  # no key occurs twice
             keys, _, integers = kinds[0]
             return keys, integers
         sums, self._sums = self._sums, {}

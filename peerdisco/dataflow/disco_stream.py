@@ -1,10 +1,9 @@
-"""Disco's own record stream, written and read: for chunks that Disco's programs shall read.
+"""Reads and writes Disco's own record stream, for chunks that Disco's programs must read.
 
-A stream is a series of hunks: a head (version, whether compressed, CRC-32 of the bytes before
-compression, length), then pickles of protocol 1, one after the other, compressed by zlib or not.
-An empty hunk closes it; streams may follow each other in one file. A line is written as what it
-was to Disco, a string of Python 2, and read like the lines of any text; any other record as what it
-is.
+A stream is a series of hunks. Each has a header (version, compression flag, CRC-32 of the
+uncompressed bytes, length), then concatenated pickles of protocol 1, optionally compressed by zlib.
+An empty hunk ends a stream; a file may hold several streams. Lines are written as Python 2 strings,
+as in Disco, and decoded like the lines of any text.
 """
 
 from __future__ import annotations
@@ -24,16 +23,16 @@ from peerdisco.dataflow.values.trust import unpickler
 VERSION = 128 + 1
 HUNK_BYTES = 1 << 20
 HUNK_BYTES_MAX = 1 << 30
-"""No hunk is larger than this, stored or not."""
+"""The maximum size of a hunk, compressed or not."""
 ZLIB_LEVEL = 2
 
 _HEAD = struct.Struct("<BBIQ")
 HEAD_BYTES = _HEAD.size
 EMPTY_BYTES_MAX = len(zlib.compress(b""))
-"""A hunk of nothing is no longer."""
+"""The maximum stored size of an empty hunk."""
 _BINSTRING, _STOP = b"T", b"."
 _STRINGS = b"TUS"
-"""With one of these begins the pickle of a string of Python 2."""
+"""The opcodes with which the pickle of a Python 2 string starts."""
 
 DecodeLine = Callable[[bytes], Any]
 
@@ -77,11 +76,11 @@ class DiscoWriter:
 
 
 def is_disco_stream(head: bytes) -> bool:
-    """Whether a file that begins with these bytes (HEAD_BYTES or more) is a stream of Disco's.
+    """Whether a file that starts with these bytes (HEAD_BYTES or more) is in Disco's format.
 
-    No text in UTF-8 begins like that. Arrays of numbers do, and short lists and maps in CBOR and
-    MessagePack: they are told apart by the rest of the head, since hunks have less than a GiB, and
-    no others than empty ones the checksum 0.
+    No UTF-8 text starts with its first byte, but arrays of numbers and short CBOR or MessagePack
+    values may. The rest of the header rules these out: a hunk is at most a GiB, and only an empty
+    one has the checksum 0.
     """
     if len(head) < HEAD_BYTES:
         return False
@@ -113,7 +112,7 @@ def read_hunks(
     line: DecodeLine,
     placeholders: bool = False,
 ) -> Iterator[Iterator[Any]]:
-    """As `read_disco`, but the records of each hunk apart."""
+    """Like `read_disco`, but yields the records of each hunk separately."""
     position = 0
     while head := file.read(_HEAD.size):
         data, size = _read_hunk(file, head, position)
@@ -122,7 +121,7 @@ def read_hunks(
 
 
 def _read_hunk(file: BinaryIO, head: bytes, position: int) -> tuple[bytes, int]:
-    """The pickles in a hunk, and the size of all of it."""
+    """The pickles in a hunk, and its stored size including the header."""
     if len(head) < _HEAD.size:
         raise CorruptRecords(f"Disco's record stream is truncated at byte {position}")
     version, compressed, check, size = _HEAD.unpack(head)
@@ -155,7 +154,7 @@ def _decompress(stored: bytes, position: int) -> bytes:
 
 
 def _records(data: bytes, line: DecodeLine, *, trusted: bool, placeholders: bool) -> Iterator[Any]:
-    """Concatenated pickles; strings of Python 2 within other records become text, to the byte."""
+    """Unpickle a hunk. Python 2 strings within other records become `str`, losslessly."""
     source = io.BytesIO(data)
     options = {"encoding": "utf-8", "errors": "surrogateescape"}
     load = unpickler(source, trusted=trusted, placeholders=placeholders, **options)

@@ -1,4 +1,4 @@
-"""What can be wrong with records; whose fault it is shows in the type. Next: `record_stream.py`."""
+"""Errors about records and input files. The type says whose fault it is."""
 
 from __future__ import annotations
 
@@ -6,17 +6,16 @@ import reprlib
 
 
 class CorruptRecords(ValueError):
-    """A record stream is damaged, cut short, or no record stream at all.
+    """A file is damaged, truncated, or not a record stream at all.
 
-    Nothing that was read before the damage is wrong: every batch carries its own checksum.
+    Records read before the damage are correct: every batch has its own checksum.
     """
 
 
 class NoText(ValueError):
-    """A text is wanted, but the records of the stream are no lines. The file is sound."""
+    """A text was requested, but the file's records are not lines. The file is intact."""
 
     def __str__(self) -> str:
-        """What can be done about it."""
         return (
             "its records are not lines of text; read them with `peerdisco ddfs xcat` or "
             "`result_iterator`"
@@ -24,32 +23,32 @@ class NoText(ValueError):
 
 
 class UnreadableKind(ValueError):
-    """A text is wanted, but the file is of a kind that is not read here. The file is sound.
+    """The file is intact, but its format is not supported.
 
-    The message says what it is and what to do, without the name of the file.
+    The message names the format and the remedy, but not the file.
     """
 
 
 class BadRow(ValueError):
-    """A table has a row that could be read in more than one way, or in none.
+    """A row of a table is ambiguous or malformed.
 
     The message names the file, the line and what to do.
     """
 
 
 class UnsafeRecord(ValueError):
-    """A record cannot be rebuilt here without running code that came with it.
+    """A record cannot be unpickled without running code that came with it.
 
-    Raised only when records are read without trust; the file itself is sound. The message says
-    what would help: often an import.
+    Raised only for untrusted records; the file is intact. The message names the remedy, often an
+    import.
     """
 
 
 class BadRecord(TypeError):
-    """A job's function produced something that is not a record. The user's to correct.
+    """A job's function produced an invalid record, which the user has to correct.
 
     Attributes:
-        part: The key or the value that is to blame, where that is known.
+        part: The offending key or value, if known.
     """
 
     def __init__(self, message: str, part: object = None) -> None:
@@ -66,7 +65,7 @@ SHOWN_CHARACTERS_MAX = 100
 
 
 def shown(value: object) -> str:
-    """A value in a message: cut short, and never a failure of its own."""
+    """A shortened `repr` for messages, which never raises."""
     return _SHORT.repr(value)
 
 

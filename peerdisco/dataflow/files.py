@@ -1,7 +1,7 @@
-"""What the data plane needs of a file system.
+"""The file system interface of the data plane.
 
-It does not know where the files are: a worker process has the node's data directory, the
-simulator a simulated disk, the tests a dictionary. Next: `record_stream.py`.
+A worker process implements it on the node's data directory, the simulator on a simulated disk, and
+tests on a dictionary.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ class Files(Protocol):
     """
 
     def open_read(self, path: str) -> BinaryIO:
-        """Open a file for reading bytes. Here alone an absolute path is allowed (`file://`)."""
+        """Open a file for reading bytes. Only this method takes absolute paths (`file://`)."""
 
     def open_write(self, path: str) -> BinaryIO:
         """Create or replace a file; its directories are made on demand."""

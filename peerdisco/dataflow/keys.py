@@ -34,7 +34,7 @@ PartitionFunction = Callable[[Any, int, Any], int]
 """`partition(key, partitions, params) -> label`, as in Disco."""
 
 WIRE = 2
-"""Jobs of this wire version and of later ones have the partitioning that stands here."""
+"""Jobs of this wire version and of later ones have the partitioning of this module."""
 
 _wire = ContextVar("wire", default=WIRE)
 
@@ -42,7 +42,7 @@ _wire = ContextVar("wire", default=WIRE)
 def default_partition(key: Any, partitions: int, params: Any = None) -> int:  # noqa: ARG001 - the signature is Disco's
     """The label of a key: CRC-32 of its encoding, modulo the number of partitions.
 
-    A job's own partition function may call it: all nodes of the job get the same answer.
+    A job's own partition function may call it: all nodes of the job get the same result.
     """
     encode = key_bytes if _wire.get() >= WIRE else keys_v1.key_bytes
     return crc32(encode(key)) % partitions
@@ -50,7 +50,7 @@ def default_partition(key: Any, partitions: int, params: Any = None) -> int:  # 
 
 @contextmanager
 def partitioning_of(wire: int) -> Iterator[None]:
-    """Let `default_partition` answer as jobs of that wire version need it."""
+    """Let `default_partition` partition as jobs of that wire version do."""
     token = _wire.set(wire)
     try:
         yield
@@ -86,14 +86,13 @@ class _Unordered(tuple[Any, ...]):
 
 
 class _Encoder:
-    """Encodes the keys of a column, and notices when it is about to part equals."""
+    """Encodes the keys of a column, and notices when it is about to separate equal keys."""
 
     def __init__(self) -> None:
         self._guessing = False
         self._guessed: dict[Any, bytes] = {}
 
     def encode(self, key: Any) -> bytes:
-        """See key_bytes."""
         self._guessing = False
         try:
             encoded = self._encode(self._simplified(key))
@@ -136,7 +135,7 @@ class _Encoder:
     def _framed(self, part: Any) -> bytes:
         part = self._simplified(part)
         encoded = self._encode(part)
-        # Text and bytes never compare equal, so they are told apart; all else by its encoding.
+        # Text and bytes never compare equal, so they are tagged; other types differ by encoding.
         kind = 1 if type(part) is str else 2 if type(part) is bytes else 0
         return b"%d:%d:" % (kind, len(encoded)) + encoded
 
@@ -153,9 +152,10 @@ _SIMPLE = frozenset([str, int, bytes, tuple, type(None), _Unordered])
 
 
 class _Rule(NamedTuple):
-    """How keys of one class become simpler.
+    """How keys of one class are simplified.
 
-    `is_guess` where the class compares in a way of its own: that is seen only when equals turn up.
+    `is_guess` marks a class with its own `__eq__`: a wrong rule shows only when two equal keys
+    meet.
     """
 
     simplify: Callable[[Any], Any]
@@ -163,7 +163,7 @@ class _Rule(NamedTuple):
 
 
 _RULES: WeakKeyDictionary[type, _Rule] = WeakKeyDictionary()
-"""What `_find_rule` has found. Each task brings classes of its own, and may end."""
+"""A weak cache of `_find_rule`: each task brings its own classes, which must be freed."""
 
 
 def _rule_of(kind: type) -> _Rule:
@@ -174,29 +174,29 @@ def _rule_of(kind: type) -> _Rule:
 
 
 def _find_rule(kind: type) -> _Rule:
-    """The rule must not hold the class: it would live for ever."""
+    """The rule must not reference the class, or the weak cache would keep it alive."""
     comparing = next(base for base in kind.__mro__ if "__eq__" in vars(base))
-    if _is_made(comparing):
+    if _has_generated_eq(comparing):
         return _Rule(_fields_getter(comparing, kind.__qualname__))
     is_guess = hasattr(comparing.__eq__, "__code__") and not _is_standard(comparing)
     for base in kind.__mro__:
         simplify = _BY_NAME.get((base.__module__.partition(".")[0], base.__qualname__))
         if simplify is not None:
             return _Rule(simplify, is_guess)
-    for abstract, simplify in _BY_NATURE:
+    for abstract, simplify in _BY_ABSTRACT_CLASS:
         if issubclass(kind, abstract):
             return _Rule(simplify, is_guess)
     return _Rule(_reduced, is_guess)
 
 
 @dataclass
-class _Made:
-    """Shows what marks a method that `dataclass` made: only that tells it from a written one."""
+class _Generated:
+    """A sample of a generated `__eq__`, whose code name distinguishes it from a handwritten one."""
 
 
-def _is_made(kind: type) -> bool:
+def _has_generated_eq(kind: type) -> bool:
     code = getattr(kind.__eq__, "__code__", None)
-    made: Any = _Made.__eq__
+    made: Any = _Generated.__eq__
     return is_dataclass(kind) and code is not None and code.co_qualname == made.__code__.co_qualname
 
 
@@ -217,7 +217,7 @@ def _number(key: Any) -> int:
 
 
 def _moment(key: Any) -> int:
-    """Microseconds to it, as Python takes them for its hash: those of UTC where it has a zone."""
+    """A datetime in microseconds, as Python hashes it: in UTC if it has a time zone."""
     if key.fold:
         key = key.replace(fold=0)
     minutes = (key.toordinal() * 24 + key.hour) * 60 + key.minute
@@ -245,7 +245,7 @@ def _microseconds(days: int, seconds: int, microseconds: int) -> int:
 
 
 def _numpy_time(key: Any) -> int:
-    """Of a datetime64 or timedelta64, as of Python's own."""
+    """A datetime64 or timedelta64 in microseconds, like the equal Python value."""
     since_1970 = int(key.astype(f"{key.dtype.kind}8[us]").astype("i8"))
     return since_1970 + (_EPOCH if key.dtype.kind == "M" else 0)
 
@@ -305,7 +305,7 @@ _BY_NAME: dict[tuple[str, str], Callable[[Any], Any]] = {
 }
 """Rules by the names of classes, as most of their modules need not be loaded."""
 
-_BY_NATURE: tuple[tuple[type, Callable[[Any], Any]], ...] = (
+_BY_ABSTRACT_CLASS: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (Integral, int),
     (Rational, lambda key: _number(Fraction(int(key.numerator), int(key.denominator)))),
     (Real, lambda key: _number(float(key))),
@@ -313,4 +313,4 @@ _BY_NATURE: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (Mapping, lambda key: _Unordered(key.items())),
     (AbstractSet, _Unordered),
 )
-"""Rules for what libraries and programs add to the kinds of values that Python knows."""
+"""Rules for third-party classes that implement Python's abstract base classes."""

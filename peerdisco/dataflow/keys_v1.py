@@ -1,8 +1,8 @@
 """The partitioning of jobs of wire version 1, which must stay as it is, byte for byte.
 
-While a cluster is upgraded, nodes of different versions work on one such job. It parts some equal
-keys, such as one moment in two time zones; `keys.py` mends that for later wire versions. This file
-goes when no node of version 1 can join a cluster any more.
+During an upgrade, nodes of different versions work on one such job. It separates some equal keys,
+such as one instant in two time zones; `keys.py` fixes that for later wire versions. Delete this
+file when no node of version 1 can join a cluster any more.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def _compound_bytes(key: Any) -> bytes | None:
 
 
 def _has_module(kind: type) -> bool:
-    """Whether pickle finds a class by its name. One of the job's own program is in none here."""
+    """Whether pickle can find a class by name; not so for the classes of the job's own program."""
     if kind.__module__ in own_modules():
         return False  # Workers of version 1 do not have these.
     try:
@@ -106,7 +106,7 @@ def _plain_bytes(key: Any) -> bytes | None:
 
 
 _FIELDS: WeakKeyDictionary[type, tuple[str, ...] | None] = WeakKeyDictionary()
-"""What `_find_compared_fields` has found. Each task brings classes of its own, and may end."""
+"""A weak cache: each task brings its own classes, which must be freed."""
 
 
 def _compared_fields(kind: type) -> tuple[str, ...] | None:
@@ -122,7 +122,7 @@ def _find_compared_fields(kind: type) -> tuple[str, ...] | None:
     """
     owner = next(base for base in kind.__mro__ if "__eq__" in vars(base))
     code = getattr(owner.__eq__, "__code__", None)
-    # Only this name tells the method that `dataclass` has made from one that a user wrote.
+    # Only this name distinguishes a generated method from a handwritten one.
     if code is None or not code.co_qualname.startswith("__create_fn__") or not is_dataclass(owner):
         return None
     return tuple(one.name for one in fields(owner) if one.compare)
@@ -142,7 +142,7 @@ class _ObjectPickler(pickle.Pickler):
     """Pickles an object so that equal parts are equal bytes. The result is never loaded."""
 
     def persistent_id(self, part: object) -> bytes | None:
-        """What stands for a part that pickle might write in several ways, though it is equal."""
+        """A canonical encoding for parts whose equal values may be pickled differently."""
         return _value_bytes(part)
 
 
@@ -152,5 +152,5 @@ def _framed(element: Any) -> bytes:
 
 
 def _kind(element: Any) -> int:
-    """Text and bytes never compare equal, so they are told apart; all else by its encoding."""
+    """Text and bytes never compare equal, so they are tagged; other types differ by encoding."""
     return 1 if isinstance(element, str) else 2 if isinstance(element, bytes | bytearray) else 0

@@ -1,7 +1,7 @@
-"""The reduce side: sorted input, in memory if it fits and through files if not.
+"""The reduce side: records in sorted order, or with equal records adjacent.
 
-Distinct records and their counts are sorted as columns, and expanded only afterwards. Only what
-exceeds the memory limit goes through files and a heap, a limited number of files at once.
+Distinct records and their counts are sorted as columns, and expanded only afterwards. Input beyond
+the memory limit goes through an external merge sort.
 """
 
 from __future__ import annotations
@@ -29,25 +29,25 @@ _BATCH_ROWS = 4096
 _BATCH_BYTES = 8 << 20
 
 RUNS_MAX = 64
-"""So many files are merged at once: each takes a descriptor, and memory for a batch."""
+"""The maximum number of files per merge: each takes a descriptor and memory for a batch."""
 
 
 def sorted_records(
     batches: Iterable[Batch], files: Files, directory: str, memory_bytes_max: int
 ) -> Iterator[tuple[Any, Any]]:
-    """All records in ascending order of their keys; equal keys keep no particular order.
+    """All records in ascending order of their keys; equal keys are in no particular order.
 
-    Raises BadRecord when keys have no order, OSError of the files. What is not read to its end
+    Raises BadRecord if the keys have no order, and OSError. An iterator that is not exhausted
     leaves files in the directory.
     """
-    held = _Held()
+    held = _SortBuffer()
     runs: list[str] = []
     for batch in batches:
         held.add(batch)
         if held.bytes > memory_bytes_max:
             runs.append(f"{directory}/run-{len(runs)}")
             _write_run([held.sorted()], files, runs[-1])
-            held = _Held()
+            held = _SortBuffer()
     last = held.sorted()
     if not runs:
         return expand(last)
@@ -55,12 +55,8 @@ def sorted_records(
     return _expand_lazily(_merge([*spilled, _rows(last)]))
 
 
-class _Held:
-    """Columns of what is in memory.
-
-    Attributes:
-        bytes: Roughly how much of it they take.
-    """
+class _SortBuffer:
+    """The records in memory, as columns; `bytes` estimates their size."""
 
     def __init__(self) -> None:
         self.bytes = 0
@@ -107,16 +103,16 @@ def _merge(runs: Iterable[Iterable[Row]]) -> Iterator[Row]:
 
 
 def _check_order(before: Any, after: Any) -> None:
-    """Raise BadRecord if neighbours among sorted keys have no order.
+    """Raise BadRecord if two adjacent sorted keys are not ordered.
 
-    Sorting leaves such keys anywhere, and equal ones of the others apart.
+    Sorting puts such keys anywhere, and may then separate other keys that are equal.
     """
     try:
         # A class may sort by a `<` of its own, and have inherited the rest.
         if before <= after or (after <= before and not after < before):
             return
     except TypeError:
-        return  # It has nothing but `<`, which was asked already.
+        return  # It defines only `<`, which the sort has used.
     raise BadRecord(
         "sort=True needs keys with a total order, which nan and sets lack: neither "
         f"{before!r:.100} nor {after!r:.100} comes first"
@@ -124,10 +120,7 @@ def _check_order(before: Any, after: Any) -> None:
 
 
 def _merge_surplus(runs: list[str], files: Files) -> list[str]:
-    """Merge runs until no more than RUNS_MAX are left.
-
-    Not more of them than need be: each merge writes its rows once more.
-    """
+    """Merge runs until RUNS_MAX are left, and no more than that: each merge rewrites its rows."""
     merged: list[str] = []
     while (surplus := len(merged) + len(runs) - RUNS_MAX) > 0:
         if not runs:
@@ -141,7 +134,7 @@ def _merge_surplus(runs: list[str], files: Files) -> list[str]:
 
 
 def _batches(rows: Iterator[Row]) -> Iterator[Batch]:
-    """The batches of rows that come out of files: 4096 large ones might not fit into memory."""
+    """Batch merged rows by their estimated size: 4096 large ones might not fit into memory."""
     size = 1
     while part := list(islice(rows, size)):
         batch = Batch(list(map(_key, part)), list(map(_value, part)), list(map(_count, part)))
@@ -168,9 +161,11 @@ def _read_run(files: Files, path: str) -> Iterator[Row]:
 
 
 def gathered_records(batches: Iterable[Batch], memory_bytes_max: int) -> Iterator[Any]:
-    """All records; those that occur often come together and in ascending order.
+    """All records for a reduce without `sort=True`; frequent ones are adjacent and ascending.
 
-    When distinct ones take more than that much memory, another run begins.
+    A function that sorts them then has little to do, and a list of them holds each distinct record
+    once. Records that rarely repeat pass through unchanged. A new run starts whenever the distinct
+    records exceed the memory limit.
     """
     return chain.from_iterable(_gathered_runs(batches, memory_bytes_max))
 

@@ -1,7 +1,7 @@
-"""The record stream: what segments and results look like on a disk and on a wire.
+"""The record stream: the format of segments and results, on disk and on the wire.
 
 A stream is a head (magic and version), any number of batches, and an end mark that repeats the
-number of records, so a stream that was cut off never looks complete. A batch holds columns, not
+number of records, so a truncated stream never looks complete. A batch holds columns, not
 records: keys, values and, where equal records were run-length encoded, how often each pair
 occurs. Columns are pickled (protocol 5), compressed (zstd 1) and carry a CRC-32, so batches can
 be moved from one stream to another as they are: merging unsorted runs is copying bytes.
@@ -12,8 +12,8 @@ be moved from one stream to another as they are: merging unsorted runs is copyin
 
 Version 2 is for streams with whole tables, in frames of the kind TABLE (`columns/stored.py`).
 
-This module does not decide whom to trust: see `trust.py` for reading a stranger's stream, and
-`records.py` for the iterators over records that most callers want.
+This module does not decide whom to trust: `values/trust.py` unpickles untrusted data, and
+`records.py` has the iterators over records that most callers want.
 """
 
 from __future__ import annotations
@@ -39,16 +39,16 @@ MAGIC = b"\x89PDREC\n\x01"
 """Not text in any encoding, damaged by any newline translation; ends with the version."""
 
 TABLES_MAGIC = MAGIC[:-1] + b"\x02"
-"""How a stream with tables begins, which version 1 does not know."""
+"""The start of a stream with tables, which readers of version 1 reject."""
 
 BATCH_BYTES_MAX = 1 << 30
-"""No batch is larger than this, stored or decompressed; hence no single record is, either."""
+"""The maximum size of a batch, stored or decompressed, and so of a single record."""
 
-BATCH_BYTES_AIM = 1 << 20
-"""Writers aim at batches of this many pickled bytes: large enough to compress, small to hold."""
+BATCH_BYTES_TARGET = 1 << 20
+"""The target size of a pickled batch: large enough to compress well, small enough to buffer."""
 
 SMALL_CHARACTERS_MAX = 256
-"""Longer texts are pickled once, however many records have the same."""
+"""Longer strings are memoised by pickle, so that records can share them."""
 
 _TEXTS = frozenset([str, bytes])
 _SIMPLE = _TEXTS | {int, float, bool, NoneType}
@@ -71,14 +71,14 @@ class Batch(NamedTuple):
 
 
 class Framed(NamedTuple):
-    """What is written as it is, with the number of records in it."""
+    """An encoded frame, ready to be written, and the number of its records."""
 
     data: bytes
     records: int
 
 
 class Frame(NamedTuple):
-    """What a frame holds."""
+    """A parsed frame whose payload is still encoded."""
 
     kind: int
     stored: bytes
@@ -102,10 +102,10 @@ class BatchEncoder:
         while start < size:
             part = _slice(batch, start, start + self._step)
             data = dumps_columns(part)
-            if len(data) > 4 * BATCH_BYTES_AIM and len(part.keys) > 1:
+            if len(data) > 4 * BATCH_BYTES_TARGET and len(part.keys) > 1:
                 self._step = max(1, self._step // 4)
                 continue
-            if len(data) < BATCH_BYTES_AIM // 2:
+            if len(data) < BATCH_BYTES_TARGET // 2:
                 self._step = min(_STEP_MAX, self._step * 2)
             start += len(part.keys)
             _check_size(data)
@@ -126,12 +126,7 @@ def _check_size(data: bytes) -> None:
 
 
 class RecordWriter:
-    """Writes one record stream into an open binary file.
-
-    Attributes:
-        records: Records written so far.
-        size: Bytes written so far.
-    """
+    """Writes one record stream into an open binary file, counting `records` and bytes (`size`)."""
 
     def __init__(self, file: BinaryIO, magic: bytes = MAGIC) -> None:
         self._file = file
@@ -151,7 +146,7 @@ class RecordWriter:
         self.records += records
 
     def finish(self) -> None:
-        """Write the end mark, without which no reader takes the stream for complete."""
+        """Write the end mark, without which readers treat the stream as truncated."""
         self.size += self._file.write(_frame(_END, b"", self.records))
 
     def close(self) -> None:
@@ -161,7 +156,7 @@ class RecordWriter:
 
 
 def read_frames(file: BinaryIO) -> Iterator[Frame]:
-    """What a record stream consists of, without its end mark. Raises CorruptRecords."""
+    """The frames of a record stream, without its end mark. Raises CorruptRecords."""
     if (magic := file.read(len(MAGIC))) not in (MAGIC, TABLES_MAGIC):
         raise CorruptRecords(_explain_magic(magic))
     total = 0
@@ -173,7 +168,7 @@ def read_frames(file: BinaryIO) -> Iterator[Frame]:
 
 
 def batch_decoder(*, trusted: bool, placeholders: bool = False) -> Callable[[Frame], Batch]:
-    """What makes batches of frames that are no tables. See read_batches."""
+    """A function that decodes frames of pairs, with the options of `batches.read_batches`."""
     loads = loads_trusted if trusted else partial(loads_untrusted, placeholders=placeholders)
     decompressor = zstandard.ZstdDecompressor()
     return lambda frame: _columns(loads(_decompress(decompressor, frame.stored)), frame.records)
@@ -214,7 +209,7 @@ def _is_small(column: Sequence[Any]) -> bool:
 
 
 def _dumps_small(columns: tuple[Any, ...]) -> bytes:
-    """Pickle without looking for objects that occur twice: that takes more time than all else."""
+    """Pickle without the memo, which would take most of the time."""
     buffer = io.BytesIO()
     pickler = pickle.Pickler(buffer, 5)
     pickler.fast = True
@@ -242,7 +237,7 @@ def _explained(batch: Batch, error: Exception) -> BadRecord:
 
 
 def _named(module: str) -> bytes:
-    """How a pickle names a module, and any text of these letters."""
+    """A module's name as it appears in a pickle; an equal string looks the same."""
     name = module.encode()
     return b"\x8c" + bytes([len(name)]) + name if len(name) < 256 else name
 

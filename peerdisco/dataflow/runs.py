@@ -23,7 +23,7 @@ from peerdisco import native
 from peerdisco.dataflow.record_stream import Batch
 
 TRIAL_RECORDS = 1 << 15
-"""Counting is on trial for this many records before it may be given up."""
+"""The number of records after which counting may be abandoned."""
 
 DISTINCT_SHARE_MAX = 0.7
 """Above this share of distinct records the hash table costs more than it saves."""
@@ -32,7 +32,7 @@ REPETITIONS_MIN = 4
 """Records that occur less often, on average, cost more to sort and gather than that saves."""
 
 TOTAL_MAX = 1 << 62
-"""Counts stay within what a machine adds."""
+"""Counts must fit into a machine word."""
 
 _NUMBERS = frozenset([int, bool, float])
 _PLAIN = frozenset([str, bytes, NoneType]) | _NUMBERS
@@ -40,14 +40,10 @@ _first, _second = itemgetter(0), itemgetter(1)
 
 
 class RunLengths:
-    """Counts of equal records.
-
-    Attributes:
-        paying: False once counting has been found useless; such an object takes nothing more.
-    """
+    """Counts of equal records. `is_worthwhile` becomes False once too few of them repeat."""
 
     def __init__(self) -> None:
-        self.paying = True
+        self.is_worthwhile = True
         self._added = 0
         self._counts = new_counts()
 
@@ -57,18 +53,19 @@ class RunLengths:
         return len(self._counts)
 
     def add(self, keys: list[Any], values: list[Any]) -> bool:
-        """Count a chunk of records; False if it must not be."""
+        """Count a chunk of records; False if their types do not allow it."""
         if not self._counts.add(keys, values):
             return False
         self._added += len(keys)
         if self._added >= TRIAL_RECORDS:
-            self.paying = self.entries <= DISTINCT_SHARE_MAX * self._added
+            self.is_worthwhile = self.entries <= DISTINCT_SHARE_MAX * self._added
         return True
 
     def drain(self) -> Iterator[Batch]:
-        """Hand out all that was counted; if it repeats often, as sorted runs.
+        """Remove and return all counts, as sorted runs if records repeat often.
 
-        Readers gather those (`ordering.py`). Sorting others costs a third of their task's time.
+        Readers merge sorted runs (`ordering.py`). Sorting other records would cost a third of the
+        task's time.
         """
         repeats = self._added >= REPETITIONS_MIN * self.entries
         self._added = 0
@@ -85,25 +82,25 @@ def sorted_runs(counts: native.Counts) -> Iterator[Batch]:
 
 
 def new_counts() -> native.Counts:
-    """Counts, in C if they can be."""
+    """An empty table of counts, compiled if possible."""
     return _Counts() if native.loops is None else native.loops.Counts()
 
 
 class _Counts:
-    """See native.Counts."""
+    """The Python equivalent of native.Counts."""
 
     def __init__(self) -> None:
-        self._by_flavour: dict[tuple[str, str], Counter[tuple[Any, Any]]] = {}
+        self._by_signature: dict[tuple[str, str], Counter[tuple[Any, Any]]] = {}
         self._total = 0
 
     def __len__(self) -> int:
-        return sum(map(len, self._by_flavour.values()))
+        return sum(map(len, self._by_signature.values()))
 
     def add(self, keys: list[Any], values: list[Any], counts: list[Any] | None = None) -> bool:
-        key_flavour, value_flavour = _flavour(keys), _flavour(values)
-        if key_flavour is None or value_flavour is None or not self._can_add_up(counts or ()):
+        key_signature, value_signature = _signature(keys), _signature(values)
+        if key_signature is None or value_signature is None or not self._can_add_up(counts or ()):
             return False
-        counter = self._by_flavour.setdefault((key_flavour, value_flavour), Counter())
+        counter = self._by_signature.setdefault((key_signature, value_signature), Counter())
         pairs = zip(keys, values, strict=True)
         if counts is None:
             counter.update(pairs)
@@ -121,22 +118,22 @@ class _Counts:
         return total <= TOTAL_MAX
 
     def drain(self) -> list[tuple[list[Any], list[Any], list[int]]]:
-        counters, self._by_flavour, self._total = self._by_flavour, {}, 0
+        counters, self._by_signature, self._total = self._by_signature, {}, 0
         return [
             (list(map(_first, counter)), list(map(_second, counter)), list(counter.values()))
             for counter in counters.values()
         ]
 
 
-def _flavour(column: Sequence[Any]) -> str | None:
+def _signature(column: Sequence[Any]) -> str | None:
     """A name for the types in a column within which `==` means identity of value, or None."""
     types = set(map(type, column))
     if types == {tuple}:
         inner = list(chain.from_iterable(column))
         if tuple in set(map(type, inner)):
             return None
-        flavour = _flavour(inner)
-        return None if flavour is None else f"tuple of {flavour}"
+        signature = _signature(inner)
+        return None if signature is None else f"tuple of {signature}"
     numbers = types & _NUMBERS
     if not types <= _PLAIN or len(numbers) > 1:
         return None
@@ -149,14 +146,14 @@ _PLAIN_ORDER = (int, bool, float)
 
 
 def _in_order(keys: list[Any], values: list[Any], counts: list[int]) -> Batch:
-    """Sorted by key, so that later sorts only merge; as they came if they have no order."""
+    """Sorted by key, so that later sorts only merge; unchanged if the keys have no order."""
     with suppress(TypeError):
         keys, values, counts = sorted_columns(keys, values, counts)
     return Batch(keys, values, counts)
 
 
 def bare(records: list[Any]) -> Batch:
-    """A batch of records that are no pairs: `expand` knows it by its values, which are a tuple."""
+    """A batch of records that are not pairs, marked for `expand` by a tuple as its values."""
     return Batch(records, (None,) * len(records), None)
 
 
@@ -171,7 +168,7 @@ def expand(batch: Batch) -> Iterator[Any]:
 
 
 def sorted_columns(*columns: list[Any]) -> tuple[list[Any], ...]:
-    """Columns in the order of the first, equal parts as they came. Raises TypeError without one."""
+    """Columns sorted stably by the first one. Raises TypeError if that has no order."""
     if native.loops is not None and (done := native.loops.sort(*columns)) is not None:
         return done
     first = columns[0]

@@ -17,7 +17,7 @@ from peerdisco.dataflow.record_stream import MAGIC, Batch, BatchEncoder, Framed,
 from peerdisco.limits import check_label, check_outputs
 
 HELD_RECORDS = 2048
-"""So many records of a label make a batch that is worth its frame, and still fit into the cache."""
+"""Records per label that are encoded together: enough for a frame, few enough for the cache."""
 
 _COPY_BYTES = 1 << 20
 
@@ -48,8 +48,7 @@ class SegmentWriter:
     """Writes the segments of one task into a directory.
 
     Attributes:
-        spills: How many spill files were written.
-        magic: How the segments begin.
+        magic: The header of the segments, which depends on whether they hold tables.
         held_bytes: The memory that `hold` has taken since the last spill.
     """
 
@@ -66,14 +65,14 @@ class SegmentWriter:
 
     @property
     def label_count(self) -> int:
-        """How many labels have come so far, at least."""
+        """A lower bound on the number of labels so far."""
         return max(len(self._held), len(self._extents))
 
     def hold(self, batches: Mapping[int, Iterable[Batch]]) -> None:
-        """Encode batches, by label, and keep them for the next writing. Raises BadRecord.
+        """Encode batches, by label, and keep them until the next write. Raises BadRecord.
 
-        Objects that were just made are encoded and freed much faster than old ones, and the next
-        ones reuse their memory.
+        Recently allocated objects are encoded and freed much faster than old ones, and their memory
+        is reused.
         """
         self._admit(batches)
         for label, some in batches.items():
@@ -115,7 +114,7 @@ class SegmentWriter:
         }
 
     def _admit(self, labels: Iterable[int]) -> None:
-        """Raises OverLimit before a file is made for any of them."""
+        """Check the limits on labels before any file is created. Raises OverLimit."""
         for label in labels:
             if label not in self._labels:
                 self._labels[label] = None

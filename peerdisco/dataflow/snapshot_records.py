@@ -1,8 +1,8 @@
-"""Records taken from the user's functions as they are at that moment.
+"""Takes records from the user's functions, as snapshots.
 
-A function may go on with a list that it has yielded: clear it, or fill it further. Whatever has no
-hash is such a thing, and is copied before the function runs on. That goes as deep as tuples do; a
-list within a list stays the function's own. Next: `collect.py`, where the records go.
+A function may clear or extend a list after yielding it. So unhashable values are copied before the
+function resumes. The copy descends into tuples only: a list within a list is still shared with the
+function. Next: `collect.py`.
 """
 
 from __future__ import annotations
@@ -15,16 +15,11 @@ from typing import Any
 from peerdisco import native
 
 _HASHED: frozenset[Any] = frozenset()
-"""Looking something up in it only takes its hash."""
+"""A lookup in this set does nothing but compute a hash."""
 
 
-class Taken(Sequence[tuple[Any, Any]]):
-    """Pairs of which there are only the columns.
-
-    Attributes:
-        keys: Their keys.
-        values: Likewise.
-    """
+class PairColumns(Sequence[tuple[Any, Any]]):
+    """A sequence of pairs, stored as a list of keys and a list of values."""
 
     __slots__ = ("keys", "values")
 
@@ -37,24 +32,24 @@ class Taken(Sequence[tuple[Any, Any]]):
 
     def __getitem__(self, index: Any) -> Any:
         found = self.keys[index], self.values[index]
-        return Taken(*found) if isinstance(index, slice) else found
+        return PairColumns(*found) if isinstance(index, slice) else found
 
 
 def take_chunk(records: Iterator[Any], count: int) -> Sequence[Any]:
-    """The next records, at most so many. Raises what the iterator raises."""
+    """Snapshots of up to `count` records. Raises what the iterator raises."""
     if native.loops is None:
         return take(records, count)
-    keys, values, odd = native.loops.take(records, count, _settled_part)
+    keys, values, odd = native.loops.take(records, count, _snapshot_part)
     if not odd:
-        return Taken(keys, values)
-    taken = [*zip(keys, values, strict=True), settled(odd[0])]
+        return PairColumns(keys, values)
+    taken = [*zip(keys, values, strict=True), snapshot(odd[0])]
     return taken + take(records, count - len(taken))
 
 
 def take(records: Iterable[Any], count: int | None = None) -> list[Any]:
-    """The next records as they are: all, or at most so many. Raises what the iterator raises."""
+    """Snapshots of all records, or of up to `count`. Raises what the iterator raises."""
     taken: list[Any] = []
-    # Each record is hashed before the next one is asked for, without a step of Python's per record.
+    # Each record is hashed before the next one is requested, with no Python code per record.
     steps = compress(map(taken.append, islice(records, count)), map(_HASHED.__contains__, taken))
     while True:
         before = len(taken)
@@ -64,26 +59,26 @@ def take(records: Iterable[Any], count: int | None = None) -> list[Any]:
         except Exception:
             if len(taken) == before or _has_hash(taken[-1]):
                 raise  # It came from the iterator.
-            taken[-1] = settled(taken[-1])
+            taken[-1] = snapshot(taken[-1])
 
 
-def settled(record: Any) -> Any:
+def snapshot(record: Any) -> Any:
     """A record that its function cannot change any more."""
     try:
         hash(record)  # not `_has_hash`: this runs for each record that is added to an output
     except Exception:
         if isinstance(record, tuple | list):
-            return tuple(map(_settled_part, record))
+            return tuple(map(_snapshot_part, record))
     return record
 
 
-def _settled_part(part: Any) -> Any:
+def _snapshot_part(part: Any) -> Any:
     if _has_hash(part):
         return part
     if type(part) is tuple:
-        return tuple(map(_settled_part, part))
+        return tuple(map(_snapshot_part, part))
     if isinstance(part, tuple) and hasattr(part, "_make"):  # a named one
-        return part._make(map(_settled_part, part))
+        return part._make(map(_snapshot_part, part))
     return copy(part)
 
 

@@ -26,8 +26,7 @@ BLOCK_BYTES = 1 << 16
 BLOCK_LINES = 1024
 
 Record = tuple[str, str | None]
-"""A line; without a tab it has no value. Bytes that are not UTF-8 are half characters, as in names
-of files (`surrogateescape`)."""
+"""A line; without a tab it has no value. Invalid UTF-8 is kept by `surrogateescape`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +56,6 @@ class MapCommand:
         self._raw = raw
 
     def __call__(self, file: BinaryIO, size: int, url: str) -> Iterator[Record]:
-        """See `peerdisco.functions.streams`."""
         del size, url
         return self._command.output(_text(file, raw=self._raw))
 
@@ -75,7 +73,7 @@ class ReduceCommand:
 
 
 def command_functions(functions: Mapping[str, Any]) -> dict[str, Any]:
-    """The functions and settings of a job that stand for its commands, by name."""
+    """The functions and settings that implement a job's commands, by name."""
     found: dict[str, Any] = {}
     mapping, reducing = functions.get("map"), functions.get("reduce")
     raw = functions.get("encoding") == BYTES

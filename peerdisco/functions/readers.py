@@ -1,7 +1,7 @@
 """Readers for `map_reader`: what a file of some format holds, as entries. `csv_reader` is another.
 
 A reader is a function that gets a binary file, its size, its name and the job's parameters, and
-yields entries. `functools.partial` gives these here options.
+yields entries. `functools.partial` sets the options of these readers.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ if TYPE_CHECKING:
 
 BATCH_ROWS = 1 << 16
 ARROW_FILE = b"ARROW1"
-"""How an Arrow file begins, which can be read from any place; a stream cannot."""
+"""Distinguishes Arrow's random-access file format from its stream format."""
 
 
 @reads(ReaderKind.LINES)
 def json_reader(
     fd: BinaryIO,
-    size: int = 0,  # noqa: ARG001 - a map_reader has these arguments
+    size: int = 0,  # noqa: ARG001 - the signature of a reader
     url: str = "",
-    params: Any = None,  # noqa: ARG001 - likewise
+    params: Any = None,  # noqa: ARG001 - the signature of a reader
 ) -> Iterator[Any]:
     """JSON lines: each entry is the value in a line. Raises BadRow."""
     for number, line in enumerate(utf8_lines(fd), 1):
@@ -45,9 +45,9 @@ def json_reader(
 
 def file_reader(
     fd: BinaryIO,
-    size: int = 0,  # noqa: ARG001 - a map_reader has these arguments
+    size: int = 0,  # noqa: ARG001 - the signature of a reader
     url: str = "",
-    params: Any = None,  # noqa: ARG001 - likewise
+    params: Any = None,  # noqa: ARG001 - the signature of a reader
 ) -> Iterator[tuple[str, bytes]]:
     """Whole files, such as images: the only entry is the name of the file and its content."""
     yield url, fd.read()
@@ -55,9 +55,9 @@ def file_reader(
 
 def parquet_reader(
     fd: BinaryIO,
-    size: int = 0,  # noqa: ARG001 - a map_reader has these arguments
-    url: str = "",  # noqa: ARG001 - likewise
-    params: Any = None,  # noqa: ARG001 - likewise
+    size: int = 0,  # noqa: ARG001 - the signature of a reader
+    url: str = "",  # noqa: ARG001 - the signature of a reader
+    params: Any = None,  # noqa: ARG001 - the signature of a reader
     *,
     columns: Sequence[str] | None = None,
     batch_rows: int = BATCH_ROWS,
@@ -75,9 +75,9 @@ def parquet_reader(
 @reads(ReaderKind.TABLES)
 def arrow_reader(
     fd: BinaryIO,
-    size: int = 0,  # noqa: ARG001 - a map_reader has these arguments
-    url: str = "",  # noqa: ARG001 - likewise
-    params: Any = None,  # noqa: ARG001 - likewise
+    size: int = 0,  # noqa: ARG001 - the signature of a reader
+    url: str = "",  # noqa: ARG001 - the signature of a reader
+    params: Any = None,  # noqa: ARG001 - the signature of a reader
 ) -> Iterator[pa.RecordBatch]:
     """Arrow files and streams (Feather too): each entry is a `pyarrow.RecordBatch` in them.
 

@@ -42,7 +42,7 @@ disco_input_stream = chain_reader
 
 
 def gzip_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Any:
-    """The content of a gzip file. What is read as compressed already stays as it is."""
+    """The content of a gzip file. A file that is already decompressed is unchanged."""
     del params
     return gunzipped(stream), size, url
 
@@ -81,7 +81,7 @@ def re_reader(
     """
     del size
     expression: re.Pattern[Any] = re.compile(item)
-    decode: Callable[[bytes, bool], Any] = lambda data, _: data  # noqa: E731 - as the other one
+    decode: Callable[[bytes, bool], Any] = lambda data, _: data  # noqa: E731 - replaced below
     rest: Any = b""
     if isinstance(item, str):
         stream = utf8(stream)

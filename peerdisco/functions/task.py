@@ -9,9 +9,9 @@ from typing import Any
 
 KEY = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")
 KEYS_MAX = 1000
-"""Side results of one task."""
+"""The maximum number of side results per task."""
 SIDE_BYTES_MAX = 32 << 20
-"""What they may take together."""
+"""Their maximum total size."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class RunningTask:
         return getattr(self._facts, name)
 
     def __reduce__(self) -> str:
-        """Only its name travels: where it arrives, it is the task there."""
+        """Pickled by name, so that it is the running task wherever it is loaded."""
         return "Task"
 
 
@@ -118,7 +118,7 @@ def put(key: str, value: bytes) -> None:
 def get(key: str) -> bytes | None:
     """The side result under a key: of this task, or else of one that has succeeded; or None.
 
-    All tasks of the stages before have.
+    All tasks of earlier stages have succeeded.
     """
     kept: dict[str, bytes] = Task.side_results
     return kept[key] if key in kept else Task.ask(key)

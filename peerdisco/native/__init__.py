@@ -1,7 +1,7 @@
 """The hot loops of `peerdisco/dataflow/` in C, where they could be compiled.
 
-Each of them does what a function in Python does beside it, with the same result, and callers use
-that one when `loops` is None. Nothing here knows of jobs or files.
+Each has an equivalent in Python with the same result, which callers use
+when `loops` is None. Nothing here knows of jobs or files.
 
 Attributes:
     loops: The compiled module, or None.
@@ -71,7 +71,7 @@ class Loops(Protocol):
 
 
 class Counts(Protocol):
-    """Distinct pairs, and how often each occurs. `len()` tells how many there are."""
+    """Distinct pairs, and how often each occurs. `len()` is their number."""
 
     def __len__(self) -> int: ...
 

@@ -1,6 +1,6 @@
 """Compiles the module while peerdisco is installed or its wheel is built. Hatchling calls this.
 
-Without a compiler or Python's headers the installation succeeds all the same: a file says why, and
+Without a compiler or Python's headers the installation still succeeds: a file says why, and
 the loops run in Python.
 """
 
@@ -38,7 +38,7 @@ class NativeBuild(BuildHookInterface):  # type: ignore[type-arg]  # its own conf
     """Adds the compiled module, or the reason why there is none, to a wheel or a checkout."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """See BuildHookInterface: called before the files are gathered."""
+        """Called by Hatchling before it collects the files."""
         folder = Path(self.root, FOLDER)
         library, reason = folder / LIBRARY, folder / REASON
         failure = compile_loops(folder, library)

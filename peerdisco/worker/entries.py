@@ -52,10 +52,10 @@ from peerdisco.job_options import BYTES
 from peerdisco.util import call_reader
 from peerdisco.worker.messages import InputKind, LocalInput
 
-TICKS = (1 << 63) - 1
+COUNT_MAX = (1 << 63) - 1
 
 WARNINGS_MAX = 20
-"""A task warns about no more inputs than this."""
+"""The maximum number of warnings per task."""
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
@@ -70,16 +70,16 @@ class InputError(OSError):
     """An input could not be opened. The task did nothing with it."""
 
 
-class Ticks:
+class EntryCounter:
     """Counts the items of an iterator that runs in C."""
 
     def __init__(self) -> None:
-        self._left = repeat(True, TICKS)
+        self._left = repeat(True, COUNT_MAX)
 
     @property
     def count(self) -> int:
         """Items that passed so far."""
-        return TICKS - length_hint(self._left)
+        return COUNT_MAX - length_hint(self._left)
 
     def add(self, count: int) -> None:
         """Count items that passed elsewhere; those of earlier iterators no longer count."""
@@ -96,7 +96,6 @@ class Entries:
     Attributes:
         stream: All entries, counted.
         url: The input being read; empty before the first and after the last.
-        warnings: Warnings about the inputs, for the user.
     """
 
     def __init__(
@@ -106,7 +105,7 @@ class Entries:
         reader: Reader | None,
         params: Any,
         encoding: str | None = None,
-        ticks: Ticks | None = None,
+        ticks: EntryCounter | None = None,
         remote: RemoteInputs | None = None,
     ) -> None:
         self._files = files
@@ -115,7 +114,7 @@ class Entries:
         self._params = params
         self._is_raw = encoding == BYTES
         self._encoding = None if self._is_raw else encoding
-        self._ticks = ticks or Ticks()
+        self._counter = ticks or EntryCounter()
         self._remote = remote or RemoteInputs(files, "", {})
         self._input_began = 0
         self.url = ""
@@ -123,12 +122,12 @@ class Entries:
         self.warnings: dict[str, None] = {}
         self._shuffled: dict[FileFormat, None] = {}
         self._opening = self._opened(self._entries)
-        self.stream = self._ticks.through(chain.from_iterable(self._opening))
+        self.stream = self._counter.through(chain.from_iterable(self._opening))
 
     @property
     def count(self) -> int:
         """Entries that were handed out."""
-        return self._ticks.count
+        return self._counter.count
 
     @property
     def position(self) -> int:
@@ -142,7 +141,7 @@ class Entries:
 
     def counted(self, records: Iterator[Any]) -> Iterator[Any]:
         """Count records in place of the entries, such as sorted ones."""
-        return self._ticks.through(records)
+        return self._counter.through(records)
 
     def close(self) -> None:
         """Close the input being read."""
@@ -158,7 +157,7 @@ class Entries:
         self._opening = self._opened(self._tables)
         for table in chain.from_iterable(self._opening):
             if counted:
-                self._ticks.add(len(table))
+                self._counter.add(len(table))
             yield table
 
     @property
@@ -258,9 +257,9 @@ class Entries:
             )
         return header
 
-    def _warn(self, sentence: str) -> None:
+    def _warn(self, message: str) -> None:
         if len(self.warnings) < WARNINGS_MAX:
-            self.warnings[sentence] = None
+            self.warnings[message] = None
 
 
 def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = None) -> BinaryIO:
@@ -290,7 +289,7 @@ def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = No
 
 
 def _size(local: LocalInput, file: BinaryIO) -> int:
-    """How many bytes an input has, as stored; 0 when only reading it would tell."""
+    """How many bytes an input has, as stored; 0 if that is unknown."""
     if local.size or not (local.path or local.text or local.data):
         return local.size
     try:
@@ -307,17 +306,17 @@ def _length(file: BinaryIO) -> int:
 
 
 def _name(local: LocalInput) -> str:
-    """What people call an input."""
+    """The display name of an input."""
     return local.origin or local.url
 
 
 def _read_decompressed(
     read: Callable[[BinaryIO, int], Iterator[Any]], text: BinaryIO, file: BinaryIO, size: int
 ) -> Iterator[Any]:
-    """What a reader yields for a compressed file, whose text it gets.
+    """The entries of a reader that gets the decompressed text of a file.
 
-    The first release gave it the file as it is. So one that fails because it decompresses by itself
-    gets that.
+    The first release passed the file unchanged. A reader that fails because it decompresses by
+    itself is therefore retried with the original file.
     """
     try:
         entries = read(text, 0)
@@ -335,7 +334,10 @@ def _take(entries: Iterator[Any]) -> list[Any]:
 
 
 class RemoteInputs:
-    """Opens the remote inputs of one task; `directory` is for their copies."""
+    """Opens the inputs that a node leaves to its worker: by the job's functions, or by fsspec.
+
+    Each is first copied into `directory`, so that readers can seek.
+    """
 
     def __init__(self, files: Files, directory: str, schemes: Schemes) -> None:
         self._files = files

@@ -26,19 +26,18 @@ if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
 
 EXPANSION = 4
-"""A table and what is made of it take about so many times its stored size in memory."""
+"""The ratio of a table's working memory to its stored size."""
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
-    """How inputs are read.
+class ReadContext:
+    """What a reduce needs to read its inputs.
 
     Attributes:
-        entries: Opens some of them.
-        ordered: Sorts pairs by their keys; None if nothing is sorted.
-        files: For what exceeds `memory_bytes_max`...
-        directory: ...in this place.
-        memory_bytes_max: What the rows of a part may take.
+        entries: Opens the given inputs.
+        ordered: Sorts pairs by key; None if the job does not sort.
+        directory: For parts that are spilled.
+        memory_bytes_max: The memory limit for the rows of one part.
     """
 
     entries: Callable[[Sequence[LocalInput]], Entries]
@@ -51,7 +50,7 @@ class Reading:
 class ReduceInput:
     """The records of a partition."""
 
-    def __init__(self, entries: Entries, reading: Reading) -> None:
+    def __init__(self, entries: Entries, reading: ReadContext) -> None:
         self._entries = entries
         self._reading = reading
 

@@ -30,7 +30,7 @@ from peerdisco.dataflow.collect import (
 from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment
-from peerdisco.dataflow.snapshot_records import settled
+from peerdisco.dataflow.snapshot_records import snapshot
 from peerdisco.worker.loading import BadFunctions, Functions
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.tasks import Task
@@ -115,7 +115,7 @@ class StageTask(Task):
         return self._grouped()
 
     def _add(self, label: int, key: Any, value: Any) -> None:
-        self._added[label].append(settled((key, value)))
+        self._added[label].append(snapshot((key, value)))
         self._added_count += 1
         if self._added_count >= self.chunk_records:
             self._flush()
@@ -130,8 +130,8 @@ class StageTask(Task):
         try:
             size = entry_bytes(*columns(records))
         except BadRecord as error:
-            raise self._written.blamed(error, records) from error
-        self._written.weigh(size)
+            raise self._written.with_record(error, records) from error
+        self._written.account(size)
         self.records_out += len(records)
         self.chunk_records = max(1, min(2 * self.chunk_records, CHUNK_BYTES // size, CHUNK_RECORDS))
 

@@ -71,7 +71,7 @@ def has_own_format(options: WorkerOptions) -> bool:
     return bool(classic) or any(stage.output_stream for stage in stages)
 
 
-def unknown(inputs: Sequence[LocalInput]) -> tuple[LocalInput, ...]:
+def with_unknown_format(inputs: Sequence[LocalInput]) -> tuple[LocalInput, ...]:
     """The same inputs, with their format to be detected from their first bytes."""
     return tuple(
         msgspec.structs.replace(local, kind=InputKind.LINES)
@@ -93,7 +93,7 @@ class OwnSegments(SegmentWriter):
         self._params = params
 
     def finish(self, batches: Mapping[int, Iterable[Batch | Framed]]) -> list[Segment]:
-        """See SegmentWriter. The records pass through the streams once all are written."""
+        """Write the segments, then pass their records through the job's streams."""
         return [self._converted(segment) for segment in super().finish(batches)]
 
     def _converted(self, segment: Segment) -> Segment:

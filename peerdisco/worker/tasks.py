@@ -18,14 +18,14 @@ from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.ordering import sorted_records
 from peerdisco.dataflow.segments import Segment, SegmentWriter
-from peerdisco.dataflow.snapshot_records import settled, take_chunk
+from peerdisco.dataflow.snapshot_records import snapshot, take_chunk
 from peerdisco.functions.ready import sum_combiner
 from peerdisco.util import argument_count
-from peerdisco.worker.entries import Entries, RemoteInputs, Ticks
+from peerdisco.worker.entries import Entries, EntryCounter, RemoteInputs
 from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functions
 from peerdisco.worker.messages import InputsArrived, LocalInput, RunTask
-from peerdisco.worker.reduce_input import Reading, ReduceInput
-from peerdisco.worker.streams import OwnSegments, has_own_format, reader_of, unknown
+from peerdisco.worker.reduce_input import ReadContext, ReduceInput
+from peerdisco.worker.streams import OwnSegments, has_own_format, reader_of, with_unknown_format
 
 ENTRIES_PER_STEP = 1024
 """A map task pauses after this many entries, even if its function yields hardly anything."""
@@ -54,7 +54,7 @@ class Task:
         self.arrived = list(zip(labels, request.inputs, strict=True))
         self.lacks_inputs = bool(self._assignment.missing)
         self.is_waiting = False
-        self._ticks = Ticks()
+        self._ticks = EntryCounter()
         self.entries = self._read(request.inputs)
         self.entries.warnings.update(dict.fromkeys(self._options.warnings))
         self.records_out = 0
@@ -97,7 +97,7 @@ class Task:
         streams, encoding = self._stage.input_stream, self._options.encoding
         reader = reader_of(streams, self._stage.reader, encoding)
         if streams or has_own_format(self._options):
-            inputs = unknown(inputs)
+            inputs = with_unknown_format(inputs)
         schemes = self._options.schemes
         remote = RemoteInputs(self._files, self._request.output_directory, schemes)
         return Entries(self._files, inputs, reader, self._params, encoding, self._ticks, remote)
@@ -106,7 +106,7 @@ class Task:
         function = _required(MAP, self._options.map)
         collector = self._map_collector()
         self._initialize(self._options.map_init, self.entries.stream)
-        results = Ticks()
+        results = EntryCounter()
         while True:
             start, done = self.entries.count, results.count
             group = islice(self.entries.stream, ENTRIES_PER_STEP)
@@ -142,7 +142,7 @@ class Task:
         """The current entries as a reduce or a `process` function gets them."""
         directory, memory = self._request.output_directory, self._request.memory_bytes_max
         ordered = self._sorted if self._stage.sort else None
-        reading = Reading(self._read, ordered, self._files, directory, memory)
+        reading = ReadContext(self._read, ordered, self._files, directory, memory)
         return ReduceInput(self.entries, reading)
 
     def _sorted(self, entries: Entries) -> Iterator[Any]:
@@ -219,7 +219,7 @@ class Out:
 
     def add(self, key: Any, value: Any) -> None:
         """Write one record."""
-        self._pairs.append(settled((key, value)))
+        self._pairs.append(snapshot((key, value)))
         if len(self._pairs) >= self._task.chunk_records:
             self.flush()
 

@@ -27,7 +27,8 @@ from peerdisco.client.storage.chunk_writers import (
 )
 from peerdisco.client.storage.chunks import CHUNK_BYTES, LINE_BYTES_MAX, too_long
 from peerdisco.client.storage.sources import Source
-from peerdisco.dataflow.texts.compression import DAMAGES
+from peerdisco.dataflow.texts import streams
+from peerdisco.dataflow.texts.compression import DAMAGE_ERRORS
 from peerdisco.dataflow.texts.csv_rows import beginning_of, blocks_of_rows
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, FRAME_BYTES_MAX
@@ -42,9 +43,9 @@ Reader = Callable[..., Iterable[Any]]
 params, and yields records."""
 
 MakeWriter = Callable[[BinaryIO, int], Writer]
-"""Begins a chunk; gets the number of those before it."""
+"""Starts a chunk; gets its file and the number of earlier chunks."""
 Contents = tuple[Iterator[Any], MakeWriter]
-"""Items, each of which is in one chunk, and who writes them."""
+"""Indivisible items, and the factory for their writers."""
 
 TEXT_READERS = {"csv": True, "lines": False}
 """Names that say whether a text has rows."""
@@ -58,7 +59,6 @@ class Chunking:
     """How to chunk.
 
     Attributes:
-        format: What the chunks look like.
         reader: Yields records; None for text.
         chunk_bytes: A chunk ends with the first record that reaches this many bytes; of Disco's
             format, that many bytes compressed, as in Disco.
@@ -68,7 +68,7 @@ class Chunking:
             names of files say.
         for_job: Whether the chunks are the input of one job, which reads lines, not rows, and
             reports invalid UTF-8 itself.
-        former: Whether to make the chunks that the first release made, to know them again.
+        former: Whether to make the chunks that the first release made, to recognise them.
         is_raw: Whether the lines stay the bytes that they are, whatever mark they begin with.
     """
 
@@ -101,7 +101,7 @@ class Chunking:
 
     @property
     def block_bytes(self) -> int:
-        """So much of a text is read at a time."""
+        """Bytes of text per read."""
         return min(FRAME_BYTES, self.chunk_bytes)
 
     def has_rows(self, source: Source) -> bool:
@@ -113,7 +113,7 @@ class Chunking:
 def chunking_of(
     form: str, reader: Reader | str | None, size: int, record_max: int, encoding: str | None
 ) -> Chunking:
-    """What callers ask for. Raises BadInput for what there is not."""
+    """The Chunking for the arguments of the public API. Raises BadInput for invalid ones."""
     if not isinstance(reader, str):
         return Chunking(Format.of(form), reader, size, record_max, encoding)
     if reader not in TEXT_READERS:
@@ -124,32 +124,36 @@ def chunking_of(
     return Chunking(Format.of(form), None, size, record_max, encoding, TEXT_READERS[reader])
 
 
-def contents(source: Source, file: BinaryIO, chunking: Chunking, flaws: Flaws) -> Contents:
-    """What an input holds, of which `file` is the text, or what a reader reads."""
+def contents(
+    source: Source, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
+) -> Contents:
+    """The items of an input; `file` is its text, or the file for its reader."""
     if chunking.reader is not None:
         if chunking.encoding is not None:
-            file = utf8(file, chunking.encoding, name=source.name, warn=flaws.tell)
+            file = utf8(file, chunking.encoding, name=source.name, warn=warnings.add)
         records = _records(chunking.reader, file, source, chunking.record_bytes_max)
         if chunking.format is Format.ZSTD:
             return records, lambda chunk, _: RecordsChunk(chunk)
         return ([record] for record, _ in records), _disco(chunking)
     if chunking.has_rows(source):
-        return _rows(source, file, chunking, flaws)
+        return _rows(source, file, chunking, warnings)
     if not (chunking.former or chunking.is_raw):
-        file = utf8(file, chunking.encoding, name=source.name, warn=flaws.tell)
-    return lines(source, file, chunking, flaws)
+        file = utf8(file, chunking.encoding, name=source.name, warn=warnings.add)
+    return lines(source, file, chunking, warnings)
 
 
 def lines(
-    source: Source, text: BinaryIO, chunking: Chunking, flaws: Flaws, start: int = 0
+    source: Source, text: BinaryIO, chunking: Chunking, warnings: TextWarnings, start: int = 0
 ) -> Contents:
     """The lines of a text in UTF-8, which begins at a place in the input."""
     limit, size = chunking.record_bytes_max, chunking.block_bytes
     blocks = line_blocks(text, source.name, limit, start, size)
     if not chunking.former:
-        blocks = _ended(blocks if chunking.is_raw else flaws.without_zeros(blocks, source.name))
+        blocks = _terminated(
+            blocks if chunking.is_raw else warnings.without_zeros(blocks, source.name)
+        )
     if not chunking.for_job:
-        blocks = flaws.checked(blocks, source.name, start, source.path)
+        blocks = warnings.checked(blocks, source.name, start, source.path)
     if chunking.format is Format.DISCO:
         return ([line] for block in blocks for line in io.BytesIO(block)), _disco(chunking)
     return blocks, lambda chunk, _: TextChunk(chunk, chunking.format)
@@ -158,14 +162,9 @@ def lines(
 def line_blocks(
     file: BinaryIO, name: str, limit: int, start: int = 0, size: int = FRAME_BYTES
 ) -> Iterator[bytes]:
-    """The blocks of `dataflow.line_blocks`; a line that is too long is a BadInput with its place.
+    """`blocks_of_lines`, raising BadInput for a line over `limit` bytes.
 
-    Args:
-        file: The text.
-        name: Of the input, for the error.
-        limit: Bytes of the longest line that is allowed.
-        start: Where in the input the text begins.
-        size: Bytes read at a time.
+    `start` is the offset of the text within the input, for the error message.
     """
     try:
         yield from blocks_of_lines(file, limit, size)
@@ -173,25 +172,25 @@ def line_blocks(
         raise too_long(name, f"the line at byte {start + line.offset}", limit) from None
 
 
-def _rows(source: Source, file: BinaryIO, chunking: Chunking, flaws: Flaws) -> Contents:
+def _rows(source: Source, file: BinaryIO, chunking: Chunking, warnings: TextWarnings) -> Contents:
     """The rows of a table; its later chunks know how it began."""
-    text = utf8(file, chunking.encoding, name=source.name, warn=flaws.tell)
+    text = utf8(file, chunking.encoding, name=source.name, warn=warnings.add)
     blocks = _row_blocks(text, source.name, chunking.record_bytes_max, chunking.block_bytes)
-    blocks = flaws.checked(_ended(blocks), source.name)
+    blocks = warnings.checked(_terminated(blocks), source.name)
     first = b""
     for block in blocks:
         first += block
-        if first.strip():  # the header may stand below empty lines
+        if first.strip():  # the header may follow empty lines
             break
     blocks = chain([first] if first else [], blocks)
-    inherited: bytes = getattr(getattr(file, "raw", None), "beginning", b"")
+    inherited = streams.beginning_of(file)
     beginning = inherited or beginning_of(first)
 
     def begin(chunk: BinaryIO, number: int) -> Writer:
         if chunking.format is Format.ZSTD:
             return TextChunk(chunk, chunking.format, beginning if number or inherited else b"")
         if number:
-            flaws.tell(
+            warnings.add(
                 f"{source.name}: only its first chunk has the header, because the chunks "
                 f"are {chunking.format}. To read the others by column, name the columns "
                 "(`csv_reader` with header=[...]), or use the format zstd"
@@ -213,8 +212,8 @@ def _row_blocks(file: BinaryIO, name: str, limit: int, size: int) -> Iterator[by
         ) from None
 
 
-def _ended(blocks: Iterator[bytes]) -> Iterator[bytes]:
-    """The same, where the last line has an end too: other files may follow."""
+def _terminated(blocks: Iterator[bytes]) -> Iterator[bytes]:
+    """Terminate the last line, since other files may follow."""
     return (block if block.endswith(b"\n") else block + b"\n" for block in blocks)
 
 
@@ -238,7 +237,7 @@ def _records(
             number += 1
         else:
             return
-    except (PeerdiscoError, OSError, *DAMAGES):
+    except (PeerdiscoError, OSError, *DAMAGE_ERRORS):
         raise
     except Exception as error:
         raise BadInput(
@@ -260,23 +259,23 @@ def _size(record: object) -> int:
         return 0
 
 
-class Flaws:
+class TextWarnings:
     """Collects warnings about texts from all threads, to issue them once everything is stored."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._sentences: dict[str, None] = {}
+        self._messages: dict[str, None] = {}
         self._first: dict[str, tuple[int, int, Path | None]] = {}
 
-    def tell(self, sentence: str) -> None:
-        """Of anything; the same is said once."""
-        self._sentences[sentence] = None
+    def add(self, message: str) -> None:
+        """Add a warning; duplicates are dropped."""
+        self._messages[message] = None
 
     def without_zeros(self, blocks: Iterator[bytes], name: str) -> Iterator[bytes]:
         """The same blocks; where the first has zero bytes, the text may be in UTF-16."""
         for number, block in enumerate(blocks):
             if not number and b"\0" in block:
-                self.tell(
+                self.add(
                     f"{name} contains zero bytes. If it is UTF-16 text without a byte "
                     "order mark, specify the encoding (`--encoding utf-16-le`, "
                     "encoding='utf-16-le')"
@@ -306,8 +305,8 @@ class Flaws:
             ends += block.count(b"\n")
             yield block
 
-    def sentences(self) -> list[str]:
-        """All that is to be said."""
+    def messages(self) -> list[str]:
+        """All warnings."""
         not_utf8 = [
             f"{name}: line {_lines_before(path, start) + line} is not valid UTF-8. Its "
             "bytes are stored unchanged, and jobs read invalid ones as \\xNN. If the "
@@ -315,7 +314,7 @@ class Flaws:
             "encoding='latin-1')"
             for name, (start, line, path) in sorted(self._first.items())
         ]
-        return [*self._sentences, *not_utf8]
+        return [*self._messages, *not_utf8]
 
 
 def _lines_before(path: Path | None, stop: int) -> int:

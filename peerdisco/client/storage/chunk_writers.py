@@ -1,11 +1,11 @@
-"""What chunks look like on a disk; how inputs become them is in `chunking.py`.
+"""Writers for the chunk formats; `chunking.py` drives them.
 
 - `zstd`: compressed text (`dataflow/texts/lines.py`), or a reader's records as a record stream
   (`dataflow/record_stream.py`).
 - `plain`: the text as it is; not possible with a reader's records.
 - `disco`: Disco's own stream, of either (`dataflow/disco_stream.py`).
 
-Jobs, `cat` and chunking itself know all of them by how they begin.
+Jobs, `cat` and chunking itself recognise them by their first bytes (`dataflow/formats.py`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ BATCH_RECORDS = 4096
 
 
 class Format(enum.StrEnum):
-    """What chunks look like."""
+    """The format in which chunks are written."""
 
     ZSTD = "zstd"
     PLAIN = "plain"
@@ -41,18 +41,14 @@ class Format(enum.StrEnum):
 
 
 class Writer(Protocol):
-    """Writes one chunk.
-
-    Attributes:
-        size: Bytes so far, as the size of chunks is counted.
-    """
+    """Writes one chunk."""
 
     @property
     def size(self) -> int:
-        """See above."""
+        """Bytes so far, by the measure that limits a chunk's size."""
 
     def write(self, item: Any, /) -> int:
-        """Append what must not be split; how many lines or records that was."""
+        """Append an indivisible item; returns the number of its lines or records."""
 
     def close(self) -> None:
         """Make the chunk complete; the file stays open."""
@@ -67,7 +63,6 @@ class TextChunk:
         self.size = 0
 
     def write(self, block: bytes, /) -> int:
-        """See Writer."""
         self.size += len(block)
         if self._lines is None:
             self._file.write(block)
@@ -76,7 +71,6 @@ class TextChunk:
         return block.count(b"\n") + (not block.endswith(b"\n"))
 
     def close(self) -> None:
-        """See Writer."""
         if self._lines is not None:
             self._lines.close()
 
@@ -89,18 +83,15 @@ class DiscoChunk:
 
     @property
     def size(self) -> int:
-        """See Writer."""
         return self._writer.size
 
     def write(self, records: Iterable[Any], /) -> int:
-        """See Writer."""
         number = 0
         for number, record in enumerate(records, 1):  # noqa: B007 - it is the count
             self._writer.write(record)
         return number
 
     def close(self) -> None:
-        """See Writer."""
         self._writer.close()
 
 
@@ -114,7 +105,6 @@ class RecordsChunk:
         self.size = 0
 
     def write(self, item: tuple[Any, int], /) -> int:
-        """See Writer."""
         record, size = item
         is_pair = type(record) is tuple and len(record) == 2
         if is_pair != self._are_pairs or len(self._records) >= BATCH_RECORDS:
@@ -125,7 +115,6 @@ class RecordsChunk:
         return 1
 
     def close(self) -> None:
-        """See Writer."""
         self._flush()
         self._writer.finish()
 

@@ -22,7 +22,13 @@ from typing import Any, BinaryIO, cast
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.decompression import decompressed, format_of
 from peerdisco.client.errors import BadInput
-from peerdisco.client.storage.chunk_contents import Chunking, Flaws, MakeWriter, contents, lines
+from peerdisco.client.storage.chunk_contents import (
+    Chunking,
+    MakeWriter,
+    TextWarnings,
+    contents,
+    lines,
+)
 from peerdisco.client.storage.chunk_writers import Format
 from peerdisco.client.storage.chunks import Piece, Stopped, cut, whole
 from peerdisco.client.storage.sources import COPY_BYTES, Source
@@ -36,7 +42,7 @@ from peerdisco_webui.rest.messages import BlobView
 UPLOADS_MAX = 4
 CHUNKS_ON_DISK_MAX = 8
 """Finished chunks that wait to be sent, over all inputs."""
-ROOM_CHECK_S = 0.5
+STOP_CHECK_S = 0.5
 _END = object()
 
 Put = Callable[[Callable[[], BinaryIO]], BlobView]
@@ -45,12 +51,7 @@ Put = Callable[[Callable[[], BinaryIO]], BlobView]
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """A part of an input that is stored.
-
-    Attributes:
-        blob: Where it is.
-        part: What of the input it holds.
-    """
+    """A stored part of an input."""
 
     blob: BlobView
     part: Part
@@ -91,7 +92,7 @@ def former_urls(cluster: Cluster, source: Source, chunking: Chunking) -> list[st
 
 
 def _identified(body: Callable[[], BinaryIO]) -> BlobView:
-    """What a node would answer to a put."""
+    """The response that a node would give to a put."""
     from peerdisco_dht.blobs.identity import Chunker  # loads all of DDFS
 
     hashes = Chunker()
@@ -112,7 +113,7 @@ def _make(
         ThreadPoolExecutor(UPLOADS_MAX, "peerdisco-upload") as uploads,
         ThreadPoolExecutor(UPLOADS_MAX, "peerdisco-chunk") as makers,
     ):
-        maker = _Maker(cluster, chunking, put, Path(directory), uploads)
+        maker = _ChunkMaker(cluster, chunking, put, Path(directory), uploads)
         try:
             parts = [list(maker.parts(source)) for source in sources]
             made = [[makers.submit(maker.guard, part) for part in each] for each in parts]
@@ -123,8 +124,8 @@ def _make(
             makers.shutdown(cancel_futures=True)
             uploads.shutdown(cancel_futures=True)
             raise maker.failure from None
-    for sentence in maker.flaws.sentences():
-        warn(sentence)
+    for message in maker.warnings.messages():
+        warn(message)
     unit = "lines" if chunking.reader is None else "records"
     return [_numbered(each, unit) for each in stored]
 
@@ -144,13 +145,8 @@ _Puts = list[tuple["Future[BlobView]", int]]
 """Chunks on their way, each with the number of its lines or records."""
 
 
-class _Maker:
-    """Makes chunks, in several threads at a time, and hands them to those that send.
-
-    Attributes:
-        failure: What failed first.
-        flaws: What is to be said of the inputs.
-    """
+class _ChunkMaker:
+    """Makes chunks in several threads and queues them for upload; `failure` is the first error."""
 
     def __init__(
         self,
@@ -165,21 +161,21 @@ class _Maker:
         self._put_blob = put
         self._directory = directory
         self._uploads = uploads
-        self._room = threading.Semaphore(CHUNKS_ON_DISK_MAX)
+        self._disk_slots = threading.Semaphore(CHUNKS_ON_DISK_MAX)
         self._stopped = threading.Event()
         self.failure: BaseException = Stopped()
-        self.flaws = Flaws()
+        self.warnings = TextWarnings()
 
     def stop(self, error: BaseException) -> None:
-        """Let everything end as soon as it can; the first error is the one that counts."""
+        """Stop all work as soon as possible, and keep the first error."""
         if not self._stopped.is_set():
             self.failure = error
             self._stopped.set()
 
     def parts(self, source: Source) -> Iterator[Callable[[], _Puts]]:
-        """The work that an input is, in parts that can be done at the same time.
+        """The work for one input, in parts that can run concurrently.
 
-        Raises BadInput for a kind of file that is not read, before any is.
+        Raises BadInput for an unsupported format before any input is read.
         """
         start = _start_of_text(source, self._chunking)
         if source.path is None or start is None:
@@ -203,19 +199,21 @@ class _Maker:
     def _piece(self, source: Source, piece: Piece) -> _Puts:
         """A part of a text file is one chunk, whatever its size."""
         with piece.open() as file:
-            return self._send(*lines(source, file, self._chunking, self.flaws, piece.start), None)
+            return self._send(
+                *lines(source, file, self._chunking, self.warnings, piece.start), None
+            )
 
     def _stream(self, source: Source) -> _Puts:
         with self._opened(source) as file:
             try:
-                items, begin = contents(source, file, self._chunking, self.flaws)
+                items, begin = contents(source, file, self._chunking, self.warnings)
                 return self._send(items, begin, self._chunking.chunk_bytes)
             except (BadRecord, NoText) as error:
                 raise BadInput(f"{source.name}: {error}") from error
 
     @contextmanager
     def _opened(self, source: Source) -> Iterator[BinaryIO]:
-        """The text in an input; or what a reader reads, be it a whole archive."""
+        """The text of an input, or the file for its reader, which may be a whole archive."""
         is_read = self._chunking.reader is not None
         with source.open(self._cluster) as raw:
             form, whole = identify(raw)
@@ -232,7 +230,7 @@ class _Maker:
         """Send chunks of `size` bytes, or a single one; an empty input has none."""
         puts: _Puts = []
         for first in items:
-            self._wait_for_room()
+            self._acquire_disk_slot()
             with tempfile.NamedTemporaryFile(dir=self._directory, delete=False) as file:
                 writer = begin(cast("BinaryIO", file), len(puts))
                 count = writer.write(first)
@@ -246,8 +244,8 @@ class _Maker:
             puts.append((self._uploads.submit(self._put, Path(file.name)), count))
         return puts
 
-    def _wait_for_room(self) -> None:
-        while not self._room.acquire(timeout=ROOM_CHECK_S):
+    def _acquire_disk_slot(self) -> None:
+        while not self._disk_slots.acquire(timeout=STOP_CHECK_S):
             self._check()
 
     def _check(self) -> None:
@@ -263,11 +261,11 @@ class _Maker:
             raise
         finally:
             path.unlink()
-            self._room.release()
+            self._disk_slots.release()
 
 
 def _start_of_text(source: Source, chunking: Chunking) -> int | None:
-    """Where the text begins in a file that can be cut as it lies there; None for any other."""
+    """The offset of the text in a file that can be split in place; None for any other."""
     if (
         source.path is None
         or chunking.reader is not None

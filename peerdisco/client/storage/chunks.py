@@ -40,10 +40,10 @@ class Piece:
     def open(self, stopped: Event | None = None) -> BinaryIO:
         """The piece as a file of its own; reading raises Stopped once that event is set.
 
-        When it cannot be opened, or read to its end, that is a BadInput: an OSError would look like
-        one of the line over which it is sent.
+        A failure to open or read it raises BadInput, since an OSError would be mistaken for a
+        network error.
         """
-        with _blamed(self.path):
+        with _errors_naming(self.path):
             file = self.path.open("rb", buffering=0)
             file.seek(self.start)
             return io.BufferedReader(_Window(self, file, stopped), 1 << 20)
@@ -92,7 +92,7 @@ def size_for(total: int, slots: int) -> int:
 
 
 @contextmanager
-def _blamed(path: Path) -> Iterator[None]:
+def _errors_naming(path: Path) -> Iterator[None]:
     """Turn an OSError into one about this file."""
     try:
         yield
@@ -120,7 +120,7 @@ class _Window(io.RawIOBase):
         if self._stopped is not None and self._stopped.is_set():
             raise Stopped
         view = memoryview(buffer).cast("B")
-        with _blamed(self._path):
+        with _errors_naming(self._path):
             left = max(0, self._stop - self._file.tell())
             count = self._file.readinto(view[:left])
         if left and view and not count:

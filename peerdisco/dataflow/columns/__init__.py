@@ -1,6 +1,6 @@
-"""Whole tables in place of pairs: what functions yield is in `columns.py`.
+"""Whole tables in place of pairs; functions yield them as `columns.Columns`.
 
-Arrow does the work. Nothing here loads it until there is a table. Next: `collect.py`.
+Arrow does the work, and is not imported until there is a table. Next: `collect.py`.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ MISSING = (
     "pip install 'peerdisco[arrow]'"
 )
 ARROW = ("__arrow_c_stream__", "__arrow_c_array__")
-"""What tables have, in any library."""
+"""The methods by which tables of any library export Arrow data."""
 
 
 class ManyRecords:
-    """What stands for many records at once: Columns."""
+    """The base class of Columns, which can be tested for without importing Arrow."""
 
     __slots__ = ()
 
@@ -31,11 +31,9 @@ class ManyRecords:
 
 
 class EitherCollector:
-    """Takes pairs or tables: the first record of a task decides.
+    """Collects pairs or tables, depending on a task's first record.
 
-    Args:
-        pairs: Takes pairs.
-        tables: Makes what takes tables; it may raise BadRecord.
+    `tables` creates the collector for tables, and may raise BadRecord.
     """
 
     def __init__(self, pairs: Collector, tables: Callable[[], Collector]) -> None:
@@ -44,7 +42,6 @@ class EitherCollector:
         self._chosen: Collector | None = None
 
     def add(self, pairs: Sequence[Any]) -> int:
-        """See Collector."""
         if self._chosen is None:
             first = pairs[0]
             if any(hasattr(type(first), name) for name in ARROW):
@@ -56,18 +53,17 @@ class EitherCollector:
         return self._chosen.add(pairs)
 
     def finish(self) -> list[Segment]:
-        """See Collector."""
         return (self._chosen or self._pairs).finish()
 
 
 def record_count(records: Sequence[Any]) -> int:
-    """How many records these are, of which a table has many."""
+    """The number of records, counting each row of a table."""
     return sum(map(len, records)) if isinstance(records[0], ManyRecords) else len(records)
 
 
 @contextmanager
 def arrow_needed() -> Iterator[None]:
-    """Name the extra to install where Arrow is not."""
+    """Turn an ImportError into one that names the extra to install."""
     try:
         yield
     except ImportError as error:

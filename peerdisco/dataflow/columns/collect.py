@@ -20,11 +20,11 @@ from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.limits import check_outputs
 
 PART_BYTES = 1 << 17
-"""Tables are gathered until each partition gets about so much of them..."""
+"""Tables are buffered until each partition would get about this many bytes..."""
 GATHERED_BYTES_MAX = 64 << 20
 """...but not more than this."""
 TABLE_BYTES = 1 << 12
-"""What a table takes beside its rows."""
+"""The memory overhead of a table."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,9 +32,8 @@ class Target:
     """Where rows go.
 
     Attributes:
-        partitions: Rows are spread over so many by their keys...
-        label: ...or, if that is less than 2, have this label.
-        salt: Another one spreads the rows of a partition anew.
+        label: The label of all rows if there are fewer than 2 partitions.
+        salt: A different salt redistributes the rows of one partition.
     """
 
     partitions: int = 0
@@ -49,7 +48,7 @@ class Target:
 class TableCollector:
     """The collector of tasks that yield Columns.
 
-    Every label gets each table, if only its columns: so a reduce without rows knows them, too.
+    Every label gets every table, even without rows, so that each reduce knows the columns.
     """
 
     def __init__(self, segments: SegmentWriter, memory_bytes_max: int, target: Target) -> None:
@@ -69,7 +68,6 @@ class TableCollector:
         self._written: dict[tuple[int, str], None] = {}
 
     def add(self, pairs: Sequence[Any]) -> int:
-        """Take tables, one at a time. See Collector."""
         for one in pairs:
             if not isinstance(one, Columns):
                 raise BadRecord(
@@ -108,7 +106,7 @@ class TableCollector:
                 self._cut()
 
     def _cut(self) -> None:
-        """Share out what has been gathered."""
+        """Partition the buffered tables."""
         if not self._gathered:
             return
         first = self._gathered[0]
@@ -142,7 +140,7 @@ class TableCollector:
 
 
 def _compact(table: Any) -> Any:
-    """The same rows without what else is in their memory: a few may hold a large table."""
+    """The same rows in their own buffers: a small slice may keep a large table alive."""
     if table.get_total_buffer_size() <= TABLE_BYTES + 2 * table.nbytes:
         return table
     return table.take(np.arange(table.num_rows))

@@ -21,7 +21,7 @@ class Columns(ManyRecords):
             that exports Arrow data. Named indexes of pandas become columns.
         keys: The names of the columns, or the one column, by which rows are grouped: rows with
             equal values there meet in one reduce task. Needed where there are several.
-        name: Tells tables apart if a reduce reads several, such as the two sides of a join.
+        name: Distinguishes tables if a reduce reads several, such as the two sides of a join.
 
     Where rows are read one by one, each is a (key, value) pair: the values of the key columns (else
     of the first column), and those of the others. One value is itself, several are a tuple.

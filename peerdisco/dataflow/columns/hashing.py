@@ -5,7 +5,7 @@ Each key column gives a row a word of 64 bits. Equal values have equal words wha
 | values                             | word                                                       |
 |------------------------------------|------------------------------------------------------------|
 | numbers, booleans, decimals        | the bits of the nearest float64, with 0.0 for -0.0         |
-| dates, times, moments, durations   | likewise of their microseconds, rounded down (UTC, 1970)   |
+| dates, times, moments, durations   | the same of their microseconds, rounded down (UTC, 1970)   |
 | text (UTF-8), bytes                | their length, then `step(word ^ next)` for each eight      |
 |                                    | bytes, the last padded with zeros, little-endian           |
 | null, nan                          | `MISSING`                                                  |
@@ -32,7 +32,7 @@ SHIFT = 33
 
 _WORD = 8
 _MASKS = np.array([(1 << 8 * count) - 1 for count in range(_WORD + 1)], np.uint64)
-"""Leave the first so many bytes of a word."""
+"""Mask n keeps the first n bytes of a word."""
 
 
 ROWS = 1 << 14

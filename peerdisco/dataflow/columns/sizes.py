@@ -22,7 +22,7 @@ _BUFFER = struct.Struct("<QQ")
 def decompressed_bytes(stream: Any) -> int:
     """The size of the compressed buffers in a stream once it is read.
 
-    Raises ValueError and the exceptions of Arrow for what is no such stream.
+    Raises ValueError and the exceptions of Arrow for a malformed stream.
     """
     try:
         return sum(map(_claimed, ipc.MessageReader.open_stream(stream)))

@@ -19,13 +19,13 @@ pa: Any = import_module("pyarrow")
 compute: Any = import_module("pyarrow.compute")
 
 ROWS = 1 << 13
-"""Rows become objects in steps of so many."""
+"""Rows converted to Python objects at a time."""
 
 
 def as_table(data: Any) -> Any:
     """The Arrow table with the same content, whose columns have plain types.
 
-    Raises TypeError for what is no table, and ValueError for one without distinct columns.
+    Raises TypeError for anything but a table, and ValueError for missing or duplicate columns.
     """
     table = _converted(data)
     names = table.column_names

@@ -1,1 +1,1 @@
-"""Texts and tables: from bytes of any form to lines and rows."""
+"""Texts and CSV tables: compression, encodings, lines and rows."""

@@ -1,8 +1,8 @@
-"""Compressed files that are no chunks of ours, known by how they begin, whatever their names.
+"""Compressed files and archives, recognised by their first bytes; `_METHODS` lists them.
 
-What is in them is read block by block, in bounded memory, through all the streams that follow each
-other in a file: one that is damaged, cut short or followed by anything but padding raises. Archives
-of several files, and what nothing here decompresses, are refused in words that say what to do.
+They are read block by block in bounded memory, through all concatenated streams of a file. A stream
+that is damaged, truncated or followed by anything but padding raises. Archives of several files and
+unsupported methods are refused with a message that names the remedy.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from typing import BinaryIO, NamedTuple, NoReturn, Protocol, cast
 import zstandard
 
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
-from peerdisco.dataflow.texts.streams import HEAD_BYTES, READ_BYTES, Joined, buffered, peek
+from peerdisco.dataflow.texts.streams import HEAD_BYTES, READ_BYTES, BlockStream, buffered, peek
 from peerdisco.dataflow.texts.zstd_frames import WINDOW_BYTES_MAX, is_zstd, read_frames
 
-DAMAGES = (EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, CorruptRecords)
-"""What decompressing raises, beside OSErrors that have no number."""
+DAMAGE_ERRORS = (EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, CorruptRecords)
+"""What decompressors raise for damaged data, besides OSErrors without an errno."""
 
 LAYERS_MAX = 4
-"""A file may be compressed so many times over, as downloads sometimes are twice."""
+"""The maximum nesting of compression; downloads are sometimes compressed twice."""
 
 _GZIP = b"\x1f\x8b"
 _ZIP = (b"PK\x03\x04", b"PK\x05\x06")
@@ -36,33 +36,33 @@ _BZIP2_BLOCKS = (b"1AY&SY", b"\x17rE8P\x90")
 """What follows `BZh9`, which a text may start with too: a block, or the end of an empty file."""
 
 _INPUT_BYTES = 1 << 15
-"""Taken at a time; what a stream leaves of it is copied for the next."""
+"""Bytes per read. Small, because the unused rest is copied for each following stream."""
 _TEXT = bytes({7, 8, 9, 10, 12, 13, 27} | set(range(32, 256)) - {127})
 _BYTE_ORDER_MARKS = (b"\xff\xfe", b"\xfe\xff", b"\x00\x00\xfe\xff")
 
 _Blocks = Callable[[BinaryIO], Iterator[bytes]]
-"""From a file at its beginning to what is in it."""
+"""Reads the content of a file that is positioned at its start."""
 
 
 def is_compressed(head: bytes, name: str = "") -> bool:
-    """Whether a file that begins like this is compressed or an archive, so not its own text.
+    """Whether a file that starts with these bytes is compressed or an archive.
 
-    The name matters only for Brotli's files, which have no mark.
+    The name matters only for Brotli, which has no magic number.
     """
     return _method_of(head, name) is not None
 
 
 def opened(head: bytes, file: BinaryIO, name: str = "", *, archives: bool = False) -> BinaryIO:
-    """What is in a file that begins like this and stands at its beginning, compressed or not.
+    """The decompressed content of a file, or the file itself if it is not compressed.
 
-    It can be read from any place if the file can, which takes time. Closing it leaves the file
-    open. Raises UnreadableKind, and CorruptRecords here or when the damaged part is read.
+    The result is seekable if the file is, though slowly. Closing it leaves the file open. Raises
+    UnreadableKind, and CorruptRecords here or when the damaged part is read.
 
     Args:
-        head: HEAD_BYTES, or all of a shorter file.
-        file: A zip archive has to be seekable.
-        name: Of the file.
-        archives: Whether what would be refused is returned as it is, for a reader that knows it.
+        head: The first HEAD_BYTES bytes, or all of a shorter file.
+        file: Positioned at its start. A zip archive must be seekable.
+        name: Identifies Brotli files.
+        archives: Whether an unsupported format is returned unchanged, for a reader that knows it.
     """
     for _ in range(LAYERS_MAX):
         if (method := _method_of(head, name)) is None:
@@ -85,17 +85,17 @@ def gunzipped(file: BinaryIO) -> BinaryIO:
 
 
 def is_zip(head: bytes) -> bool:
-    """Whether a file that begins like this can be opened only if it is seekable."""
+    """Whether a file is a zip archive, which can be opened only if it is seekable."""
     return head.startswith(_ZIP)
 
 
 def is_damage(error: BaseException) -> bool:
-    """Whether this is what decompressing raises for a file that was cut short or has changed."""
-    return isinstance(error, DAMAGES) or (isinstance(error, OSError) and error.errno is None)
+    """Whether an error is what decompressors raise for a truncated or damaged file."""
+    return isinstance(error, DAMAGE_ERRORS) or (isinstance(error, OSError) and error.errno is None)
 
 
 def wants_compressed(error: BaseException) -> bool:
-    """Whether this is what decompressing raises for a file that is not compressed."""
+    """Whether an error is what decompressors raise for a file that is not compressed."""
     import tarfile
 
     kinds = (
@@ -105,14 +105,14 @@ def wants_compressed(error: BaseException) -> bool:
         zipfile.BadZipFile,
         tarfile.TarError,
         zstandard.ZstdError,
-        io.UnsupportedOperation,  # another program shall do it, which takes a file descriptor
+        io.UnsupportedOperation,  # an external decompressor needs a file descriptor
     )
     is_bzip2 = isinstance(error, OSError) and str(error) == "Invalid data stream"
     return isinstance(error, kinds) or is_bzip2
 
 
-class _Text(Joined):
-    """What is in a file; going back in it begins anew."""
+class _Text(BlockStream):
+    """The content of a compressed file. Seeking backwards restarts the decompression."""
 
     def __init__(self, file: BinaryIO, blocks: _Blocks) -> None:
         super().__init__(blocks(file))
@@ -156,7 +156,7 @@ class _Decompressor(Protocol):
 
 
 class _Gunzip:
-    """The same for gzip."""
+    """A `_Decompressor` for gzip."""
 
     def __init__(self) -> None:
         self._stream = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)
@@ -185,7 +185,7 @@ def _zstd_blocks(file: BinaryIO) -> Iterator[bytes]:
 
 
 def _streams(start: Callable[[], _Decompressor], file: BinaryIO) -> Iterator[bytes]:
-    """The text of streams that follow each other, with nothing but zeros between and after them."""
+    """The content of concatenated streams, which may be padded with zeros."""
     data = file.read(_INPUT_BYTES)
     while data:
         stream = start()
@@ -235,7 +235,7 @@ def _only_text(file: BinaryIO) -> zipfile.ZipInfo:
         )
     try:
         with zipfile.ZipFile(file) as archive:
-            found = [info for info in archive.infolist() if not _is_by_the_way(info)]
+            found = [info for info in archive.infolist() if not _is_metadata(info)]
             if len(found) == 1 and not found[0].flag_bits & 1:
                 with archive.open(found[0]) as member:
                     if _is_text(member.read(HEAD_BYTES)):
@@ -259,12 +259,12 @@ def _member(info: zipfile.ZipInfo, file: BinaryIO) -> Iterator[bytes]:
         with zipfile.ZipFile(file) as archive, archive.open(info) as member:
             while block := member.read(READ_BYTES):
                 yield block
-    except DAMAGES as error:
+    except DAMAGE_ERRORS as error:
         raise _damaged(error) from error
 
 
-def _is_by_the_way(info: zipfile.ZipInfo) -> bool:
-    """Directories, and what macOS adds of its own."""
+def _is_metadata(info: zipfile.ZipInfo) -> bool:
+    """Directories, and the resource forks that macOS adds."""
     return info.is_dir() or info.filename.startswith("__MACOSX/")
 
 
@@ -278,7 +278,7 @@ def _is_bzip2(head: bytes) -> bool:
 
 
 def _is_lzma(head: bytes) -> bool:
-    """The old format of LZMA has no mark, but few values can stand in its head."""
+    """Legacy LZMA has no magic number, but its header allows only few values."""
     dictionary = int.from_bytes(head[1:5], "little")
     size = int.from_bytes(head[5:13], "little", signed=True)
     is_usual = dictionary >= 1 << 12 and dictionary.bit_count() <= 2

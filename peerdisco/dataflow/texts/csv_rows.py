@@ -1,7 +1,7 @@
-"""Tables in CSV: a reader for them, and where their rows end, for who cuts them.
+"""CSV tables: their reader, and how to split them at row ends.
 
-Quoted fields may hold line ends, so a row is not a line. The standard library's parser decides that
-in both cases. What could be read in more than one way is an error that says what to do.
+Quoted fields may contain newlines, so a row is not a line. The standard library's parser finds the
+rows in both cases. Ambiguous input is an error whose message names the remedy.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, START_BYTES_MAX
 from peerdisco.dataflow.texts.streams import LongLine, blocks_of_lines
 
 DELIMITERS = ",;\t|"
-"""One of them is looked for in the first row."""
+"""The candidates that are detected in the first row."""
 LINES_AHEAD = 20
-"""So many lines are looked at to see whether a first row without any is the header."""
+"""Lines examined to decide whether a first row without a delimiter is the header."""
 BEGINNING_BYTES = 4096
-"""Enough for a header and what may stand above it."""
+"""Enough for a header and any lines above it."""
 
 _QUOTED = re.compile(r'"[^"]*("|$)')
 _SEPARATOR = re.compile(r"sep=(.)\s", re.IGNORECASE)
-"""A first line by which spreadsheets are told what separates the fields."""
+"""The first line with which spreadsheets declare their delimiter."""
 
 _COMMAS = bytes.maketrans(DELIMITERS.encode() + b"\r", b",,,,,")
 
@@ -50,9 +50,9 @@ _MEANINGS = {
 @reads(ReaderKind.ROWS)
 def csv_reader(
     fd: BinaryIO,
-    size: int = 0,  # noqa: ARG001 - a map_reader has these arguments
+    size: int = 0,  # noqa: ARG001 - the signature of a reader
     url: str = "",
-    params: Any = None,  # noqa: ARG001 - likewise
+    params: Any = None,  # noqa: ARG001 - the signature of a reader
     *,
     header: bool | Sequence[str] = True,
     delimiter: str | None = None,
@@ -96,23 +96,23 @@ def csv_reader(
 
 
 def blocks_of_rows(file: BinaryIO, limit: int, size: int) -> Iterator[bytes]:
-    """`blocks_of_lines` for a table: blocks of whole rows, which are the text when joined.
+    """Like `blocks_of_lines`, but the blocks consist of whole rows.
 
-    Who stores each as a part of its own also stores `beginning_of` the first with the others, as
-    LinesWriter does, so that `csv_reader` knows the header. Whatever separates the fields, a quote
-    that opens one stands behind a delimiter. Raises LongLine for a row of more than `limit` bytes.
+    A caller that stores them as separate chunks must store `beginning_of` the first block with the
+    later ones, so that `csv_reader` finds the header. The delimiter need not be known: an opening
+    quote follows one of DELIMITERS. Raises LongLine for a row of more than `limit` bytes.
     """
-    held, tried, offset = b"", 0, 0
+    held, scanned, offset = b"", 0, 0
     for block in blocks_of_lines(file, limit, size):
         held += block
-        if len(held) < min(2 * tried, limit):
-            continue  # a row of many lines is not looked through again for each of them
+        if len(held) < min(2 * scanned, limit):
+            continue  # a row of many lines is not scanned again for each of them
         end = _end_of_rows(held) if b'"' in held else len(held)
         if end:
             yield held[:end]
         offset, held = offset + end, held[end:]
-        tried = len(held)
-        if tried > limit:
+        scanned = len(held)
+        if scanned > limit:
             raise LongLine(offset)
     if held:
         yield held
@@ -125,15 +125,15 @@ def beginning_of(block: bytes) -> bytes:
 
 
 def header_of(beginning: bytes) -> tuple[bytes, bool]:
-    """The lines of a table up to its header, out of its first lines, and whether that is sure.
+    """The lines up to and including a table's header, and whether the detection is certain.
 
-    A first row is data if it has numbers where the others do; then there is no header. Without
-    numbers nothing tells a header from data: the first row counts as one.
+    The first row is data if it has numbers in the columns where later rows do; then there is no
+    header. A table without numbers gives no evidence, and its first row counts as the header.
     """
     table = _Table("", _split(io.BytesIO(beginning), None))
     rows: list[list[str]] = []
     lines = 0
-    with suppress(BadRow):  # the last row may be cut short
+    with suppress(BadRow):  # the last row may be truncated
         table.begin(0, None)
         for row in table.rows():
             lines = lines or table.passed
@@ -154,16 +154,12 @@ def _is_number(text: str) -> bool:
 
 
 class _Table:
-    """The lines of a table, and what separates its fields.
-
-    Attributes:
-        passed: Lines read so far.
-    """
+    """A parser for the lines of a table; `passed` counts the lines read."""
 
     def __init__(self, name: str, text: Iterable[str]) -> None:
         self._name = name
         self._text = iter(text)
-        self._begin = self.passed = 0  # the former: lines before the row at hand
+        self._begin = self.passed = 0  # `_begin`: lines before the current row
         self.delimiter = ","
         self.spaced = False
 
@@ -171,8 +167,8 @@ class _Table:
         """Go to the first row, and find out what separates the fields."""
         self.passed += sum(1 for _ in islice(self._text, skip))
         first_line = next(self._text, "")
-        if told := _SEPARATOR.fullmatch(first_line):
-            delimiter = delimiter or told[1]
+        if declared := _SEPARATOR.fullmatch(first_line):
+            delimiter = delimiter or declared[1]
             self.passed += 1
         else:
             self._text = chain([first_line], self._text)

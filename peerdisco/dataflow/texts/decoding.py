@@ -1,7 +1,7 @@
-r"""From the bytes of a text to its lines, in one way for all paths by which texts come.
+r"""Decodes bytes to lines, in the same way however a text arrives.
 
-- A text is UTF-8, or UTF-16 or UTF-32 if it begins with their byte order mark, which is no part of
-  it; or what its user says.
+- A text is UTF-8, or UTF-16 or UTF-32 if it begins with their byte order mark, which is dropped;
+  otherwise it has the encoding that the user specifies.
 - A line ends at `\n` alone. `\r\n` reads as `\n`; any other `\r` is text.
 - A byte that does not decode reads as `\xNN`, so that different words stay different and can be
   printed, sorted and stored like any others. Readers get a warning about the first in each file.
@@ -16,14 +16,20 @@ from collections.abc import Callable, Iterator
 from typing import BinaryIO, cast
 
 from peerdisco import native
-from peerdisco.dataflow.texts.streams import READ_BYTES, Joined, beginning_of, buffered, rewound
+from peerdisco.dataflow.texts.streams import (
+    READ_BYTES,
+    BlockStream,
+    beginning_of,
+    buffered,
+    rewound,
+)
 
 Warn = Callable[[str], object]
-"""Takes a sentence for the user."""
+"""Receives a warning for the user."""
 
 MARKS = {
     codecs.BOM_UTF8: "utf-8",
-    codecs.BOM_UTF32_LE: "utf-32",  # before UTF-16, whose mark is how it begins
+    codecs.BOM_UTF32_LE: "utf-32",  # before UTF-16, whose mark is a prefix of this one
     codecs.BOM_UTF32_BE: "utf-32",
     codecs.BOM_UTF16_LE: "utf-16",
     codecs.BOM_UTF16_BE: "utf-16",
@@ -51,17 +57,17 @@ def utf8(
     r"""The text in a file, from where it stands, as UTF-8 without a byte order mark.
 
     What is UTF-8 already stays as it is, to the byte; of another encoding, what does not decode
-    becomes `\xNN`, and `warn` gets a sentence about the first. `stored` is that of `lines`.
+    becomes `\xNN`, and `warn` gets a warning about the first. `stored` is as in `lines`.
     """
     head = file.read(MARK_BYTES)
     found = encoding_of(head, None if stored else encoding)
     if found != "utf-8":
-        blocks = _transcoded(rewound(head, file), found, _Flaws(name, found, warn))
+        blocks = _transcoded(rewound(head, file), found, _DecodeWarning(name, found, warn))
     elif stored and encoding is not None:
-        blocks = _checked(rewound(head, file), _Flaws(name, found, warn), encoding)
+        blocks = _checked(rewound(head, file), _DecodeWarning(name, found, warn), encoding)
     else:
         return rewound(head.removeprefix(codecs.BOM_UTF8), file)
-    text = Joined(blocks)
+    text = BlockStream(blocks)
     if beginning := beginning_of(file):
         text.beginning = utf8(io.BytesIO(beginning), encoding, stored=stored).read()
     return buffered(text)
@@ -81,13 +87,13 @@ def lines(
         file: Stays open.
         encoding: Of the text, unless a byte order mark says another.
         name: Of the file, for the warning.
-        warn: Gets a sentence about the first byte that does not decode.
+        warn: Gets a warning about the first byte that does not decode.
         stored: Whether the text comes out of a chunk, so is UTF-8. `encoding` is then for such
             lines in it as are not.
     """
     text = utf8(file, None if stored else encoding, name=name, warn=warn)
-    flaws = _Flaws(name, "utf-8", warn)
-    blocks = _checked(text, flaws, encoding if stored else None)
+    warning = _DecodeWarning(name, "utf-8", warn)
+    blocks = _checked(text, warning, encoding if stored else None)
     return io.TextIOWrapper(cast("BinaryIO", _Blocks(blocks)), encoding="utf-8", newline="\n")
 
 
@@ -95,7 +101,7 @@ def line_decoder(
     encoding: str | None = None, *, name: str = "", warn: Warn | None = None
 ) -> Callable[[bytes], str]:
     """A function for single lines that were stored as bytes; as `lines` of a stored text."""
-    flaws = _Flaws(name, "utf-8", warn)
+    warning = _DecodeWarning(name, "utf-8", warn)
     number = 0
 
     def decode(data: bytes) -> str:
@@ -107,14 +113,14 @@ def line_decoder(
             return data.decode()
         except UnicodeDecodeError:
             if encoding is None:
-                flaws.found(number)
+                warning.found(number)
             return data.decode(encoding or "utf-8", "backslashreplace")
 
     return decode
 
 
 class _Blocks(io.BufferedIOBase):
-    """Hands over a block at a time, however much is asked for: several copies are saved."""
+    """Returns one block per read, whatever size is requested, which saves several copies."""
 
     def __init__(self, blocks: Iterator[bytes]) -> None:
         self._blocks = blocks
@@ -127,11 +133,11 @@ class _Blocks(io.BufferedIOBase):
 
 
 PART = re.compile(r"lines (?P<first>\d+) to \d+ of (?P<file>.*)", re.DOTALL)
-"""What people call a chunk: the lines in it are counted from its own beginning."""
+"""The display name of a chunk, which gives the line numbers within the original file."""
 
 
-class _Flaws:
-    """Tells of the first byte that does not decode."""
+class _DecodeWarning:
+    """Warns once, about the first byte that does not decode."""
 
     def __init__(self, name: str, encoding: str, warn: Warn | None) -> None:
         part = PART.fullmatch(name)
@@ -141,7 +147,7 @@ class _Flaws:
         self._warn = warn
 
     def found(self, line: int) -> None:
-        """There is one in this line, counted from 1."""
+        """Report an invalid byte in this line, counted from 1."""
         if self._warn is not None:
             place = f"{self._name}: line {self._before + line}"
             self._warn(
@@ -152,7 +158,7 @@ class _Flaws:
             self._warn = None
 
 
-def _transcoded(file: BinaryIO, encoding: str, flaws: _Flaws) -> Iterator[bytes]:
+def _transcoded(file: BinaryIO, encoding: str, warning: _DecodeWarning) -> Iterator[bytes]:
     """A text in any encoding as blocks of UTF-8."""
     make = codecs.getincrementaldecoder(encoding)
     decoder = make()
@@ -168,7 +174,7 @@ def _transcoded(file: BinaryIO, encoding: str, flaws: _Flaws) -> Iterator[bytes]
             good = make("ignore")
             good.setstate(state)
             held = len(error.object) - len(data)
-            flaws.found(ends + good.decode(data[: max(0, error.start - held)]).count("\n") + 1)
+            warning.found(ends + good.decode(data[: max(0, error.start - held)]).count("\n") + 1)
             decoder = make("backslashreplace")
             decoder.setstate(state)
             text = decoder.decode(data, is_last)
@@ -177,7 +183,7 @@ def _transcoded(file: BinaryIO, encoding: str, flaws: _Flaws) -> Iterator[bytes]
             yield text.encode("utf-8", "backslashreplace")
 
 
-def _checked(file: BinaryIO, flaws: _Flaws, encoding: str | None) -> Iterator[bytes]:
+def _checked(file: BinaryIO, warning: _DecodeWarning, encoding: str | None) -> Iterator[bytes]:
     """The same text in valid UTF-8, with every line end a single byte."""
     ends = 0
     held = b""
@@ -186,10 +192,10 @@ def _checked(file: BinaryIO, flaws: _Flaws, encoding: str | None) -> Iterator[by
         end = block.rfind(b"\n") + 1 or _end_of_characters(block)
         block, held = block[:end], block[end:]
         if block:
-            yield _clean(block, flaws, ends, encoding)
+            yield _clean(block, warning, ends, encoding)
             ends += block.count(b"\n") if native.loops is None else native.loops.line_ends(block)
     if held:
-        yield _clean(held, flaws, ends, encoding)
+        yield _clean(held, warning, ends, encoding)
 
 
 def _end_of_characters(block: bytes) -> int:
@@ -199,13 +205,13 @@ def _end_of_characters(block: bytes) -> int:
     return len(block) - len(tail) + starts[-1] if starts else len(block)
 
 
-def _clean(block: bytes, flaws: _Flaws, ends: int, encoding: str | None) -> bytes:
+def _clean(block: bytes, warning: _DecodeWarning, ends: int, encoding: str | None) -> bytes:
     if not block.isascii():
         try:
             block.decode()
         except UnicodeDecodeError as error:
             if encoding is None:
-                flaws.found(ends + block.count(b"\n", 0, error.start) + 1)
+                warning.found(ends + block.count(b"\n", 0, error.start) + 1)
                 block = block.decode(errors="backslashreplace").encode()
             else:
                 block = "".join(map(line_decoder(encoding), io.BytesIO(block))).encode()

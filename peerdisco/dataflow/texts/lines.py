@@ -1,16 +1,16 @@
-"""Compressed texts: what a chunk of lines looks like on a disk and on a wire.
+"""Text chunks: the format of compressed lines, on disk and on the wire.
 
 A chunk is a series of zstd frames of about a MiB of whole lines each, every one with its size and
 a checksum, so that any part can be read without what is before it. It is also a file of the zstd
-seekable format (a table of the frames stands at its end), which every zstd tool decompresses.
+seekable format (a table of the frames is at its end), which every zstd tool decompresses.
 
     head   16 bytes  a skippable frame that says what this is: MAGIC
     start            a skippable frame with the beginning of the file, in later chunks of a table
     frames           zstd level 1, at most FRAME_BYTES_MAX each
     table            a skippable frame: sizes of all frames, then their number and SEEKABLE
 
-The head tells such a chunk from a `.zst` file that a user stored as it is: that one stays as it
-is. Records that are no lines are in `record_stream.py`.
+The head distinguishes a chunk from a user's own `.zst` file, which `cat` leaves unchanged. Records
+that are not lines use `record_stream.py`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, BinaryIO
 import zstandard
 
 from peerdisco.dataflow.errors import CorruptRecords
-from peerdisco.dataflow.texts.streams import Joined
+from peerdisco.dataflow.texts.streams import BlockStream
 from peerdisco.dataflow.texts.zstd_frames import NOTE_BYTES_MAX, read_frames
 
 if TYPE_CHECKING:
@@ -50,15 +50,10 @@ _FOOTER = struct.Struct("<IBI")
 
 
 class LinesWriter:
-    """Writes one chunk.
+    """Writes one chunk; `size` counts its bytes of text.
 
-    Args:
-        file: Where to.
-        beginning: How the file began of which this is a later part, for readers that need its
-            header: START_BYTES_MAX at most. It is no part of the text.
-
-    Attributes:
-        size: Bytes of text so far.
+    For a later chunk of a CSV file, `beginning` is the start of that file, at most START_BYTES_MAX,
+    for readers that need its header. It is not part of the text.
     """
 
     def __init__(self, file: BinaryIO, beginning: bytes = b"") -> None:
@@ -86,17 +81,15 @@ class LinesWriter:
 
 
 class Frames:
-    """Where the frames of a chunk are, and what they hold: for reading any part of the text.
+    """The index of a chunk's frames, for random access to its text. Raises CorruptRecords.
 
     Args:
-        read_at: Reads so many bytes of the chunk at a place; short only at its end.
-        end: Size of the chunk.
+        read_at: Reads a range of the chunk; returns less only at its end.
+        end: The size of the chunk.
 
     Attributes:
         size: Bytes of text.
-        beginning: As LinesWriter got it.
-
-    Raises CorruptRecords.
+        beginning: As given to LinesWriter.
     """
 
     def __init__(self, read_at: ReadAt, end: int) -> None:
@@ -110,7 +103,7 @@ class Frames:
         self.size = self._text[-1]
 
     def text(self, start: int, stop: int) -> tuple[int, bytes]:
-        """The text of all frames that hold a part of that range, and where it begins."""
+        """The offset and the text of the frames that overlap a range."""
         first = bisect_right(self._text, start) - 1
         last = max(first + 1, bisect_left(self._text, min(stop, self.size)))
         place = self._stored[first]
@@ -138,10 +131,7 @@ class Frames:
 
 
 class LinesFile(io.RawIOBase):
-    """The text in a chunk, as a file that can be read from any place.
-
-    Args:
-        file: The chunk; it must be seekable, and is closed together with this one.
+    """The text of a seekable chunk as a seekable file. Closing it closes the chunk.
 
     Raises CorruptRecords, at once or when the damaged part is read.
     """
@@ -154,7 +144,7 @@ class LinesFile(io.RawIOBase):
         self._header = b""
 
     def repeat_header(self, header_of: Callable[[bytes], bytes]) -> None:
-        """Begin like the table of which this is a later part, for readers that know no parts."""
+        """Prepend the header of the CSV file, for readers that are unaware of chunks."""
         if self._frames.beginning:
             self._header = header_of(self._frames.beginning)
 
@@ -165,19 +155,16 @@ class LinesFile(io.RawIOBase):
 
     @property
     def beginning(self) -> bytes:
-        """As LinesWriter got it; nothing if it stands in the text."""
+        """As given to LinesWriter; empty if the header is repeated in the text."""
         return b"" if self._header else self._frames.beginning
 
     def readable(self) -> bool:
-        """It is."""
         return True
 
     def seekable(self) -> bool:
-        """It is."""
         return True
 
     def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
-        """Go to a place in the text."""
         base = {io.SEEK_SET: 0, io.SEEK_CUR: self._position, io.SEEK_END: self.size}[whence]
         if base + offset < 0:
             raise ValueError("negative position")
@@ -185,7 +172,6 @@ class LinesFile(io.RawIOBase):
         return self._position
 
     def tell(self) -> int:
-        """The place in the text."""
         return self._position
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
@@ -224,14 +210,11 @@ def seekable_text(file: BinaryIO, header_of: Callable[[bytes], bytes] | None = N
     return io.BufferedReader(text, FRAME_BYTES)
 
 
-class LinesStream(Joined):
-    """The text in a chunk that is read once, from its beginning to its end.
+class LinesStream(BlockStream):
+    """The text of a chunk as a sequential file. Closing it closes the chunk.
 
-    Args:
-        file: The chunk; it is closed together with this one.
-
-    `beginning` is known once something was read. Raises CorruptRecords, also at the end when the
-    chunk was cut short.
+    `beginning` is known after the first read. Raises CorruptRecords, also at the end of a truncated
+    chunk.
     """
 
     def __init__(self, file: BinaryIO) -> None:

@@ -1,4 +1,4 @@
-"""Files that are made of others: bytes that come in blocks, and files whose beginning was read."""
+"""Adapters for byte streams: blocks as a file, peeking at a file, and a file as blocks of lines."""
 
 from __future__ import annotations
 
@@ -14,12 +14,11 @@ HEAD_BYTES = 512
 """This many bytes at the start of a file identify its format."""
 
 
-class Joined(io.RawIOBase):
-    """Blocks of bytes, none of them empty, as one file that is read once.
+class BlockStream(io.RawIOBase):
+    """Non-empty blocks of bytes as one sequential file.
 
     Attributes:
-        position: Bytes read so far.
-        beginning: How a table began of which this is a later part; see `lines.LinesWriter`.
+        beginning: For a later chunk of a CSV file, the start of that file (`lines.LinesWriter`).
     """
 
     def __init__(self, blocks: Iterator[bytes]) -> None:
@@ -29,11 +28,9 @@ class Joined(io.RawIOBase):
         self.beginning = b""
 
     def readable(self) -> bool:
-        """It is."""
         return True
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
-        """Read what the next block has; 0 at the end."""
         view = memoryview(buffer).cast("B")
         if not self._block:
             self._block = memoryview(next(self._blocks, b""))
@@ -44,23 +41,22 @@ class Joined(io.RawIOBase):
         return len(part)
 
     def tell(self) -> int:
-        """The place in the text."""
         return self.position
 
 
 def beginning_of(file: BinaryIO) -> bytes:
-    """How a table began of which a file is a later part, if it is one."""
+    """For a later chunk of a CSV file, the start of that file; otherwise empty."""
     beginning: bytes = getattr(getattr(file, "raw", None), "beginning", b"")
     return beginning
 
 
 def joined(blocks: Iterator[bytes]) -> BinaryIO:
     """Blocks of bytes, none of them empty, as one buffered file."""
-    return buffered(Joined(blocks))
+    return buffered(BlockStream(blocks))
 
 
 def buffered(file: io.RawIOBase) -> BinaryIO:
-    """The file with a buffer before it."""
+    """Add a read buffer to a raw file."""
     return cast("BinaryIO", io.BufferedReader(file, READ_BYTES))
 
 
@@ -109,11 +105,7 @@ class _Prefixed(io.RawIOBase):
 
 
 class LongLine(ValueError):
-    """A line is longer than allowed.
-
-    Attributes:
-        offset: Where in the text it begins.
-    """
+    """A line exceeds the limit; it starts at `offset` in the text."""
 
     def __init__(self, offset: int) -> None:
         super().__init__(offset)
@@ -121,9 +113,10 @@ class LongLine(ValueError):
 
 
 def blocks_of_lines(file: BinaryIO, limit: int, size: int) -> Iterator[bytes]:
-    """Blocks of about `size` bytes as a rule; one with a long line is longer.
+    """Blocks of whole lines, of about `size` bytes unless a line is longer.
 
-    Raises LongLine for a line of more than `limit` bytes, before it is read to its end.
+    These become the frames of a chunk, on clients and nodes alike, so the same text gives the same
+    blob. Raises LongLine for a line of more than `limit` bytes, before reading all of it.
     """
     parts: list[bytes] = []
     held = offset = 0

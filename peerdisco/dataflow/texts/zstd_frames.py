@@ -1,8 +1,7 @@
-"""Any zstd file, read block by block: a block holds 128 KiB at most, however well it compresses.
+"""Reads any zstd file block by block: a block holds at most 128 KiB, however well it compresses.
 
-The library returns all that its input holds, and takes a frame that was cut short for a whole one.
-So the frames are taken apart here, as RFC 8878 describes them (3.1.1), and their blocks handed over
-one at a time.
+The library returns all the output of its input at once, and accepts truncated frames. So frames are
+parsed here (RFC 8878, 3.1.1), and their blocks are decompressed one at a time.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 
 MAGIC = b"\x28\xb5\x2f\xfd"
 SKIPPABLE = 0x184D2A50
-"""The first of 16 magic numbers of frames that hold something else than text."""
+"""The first of the 16 magic numbers of skippable frames, which hold metadata."""
 WINDOW_BYTES_MAX = 1 << 28
-"""So far back may compressed text refer to what was before, which is kept in memory."""
+"""The maximum window size; a decompressor keeps its window in memory."""
 NOTE_BYTES_MAX = 1 << 16
-"""At most this much of a skippable frame is read."""
+"""The content of a larger skippable frame is ignored."""
 
 _RUN = 1
 """The kind of block that holds a single byte, to be repeated."""
@@ -38,7 +37,7 @@ def read_frames(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
 
     Content of more than NOTE_BYTES_MAX is left out.
 
-    Raises CorruptRecords, also at the end of a file that was cut short, and UnreadableKind.
+    Raises CorruptRecords, also at the end of a truncated file, and UnreadableKind.
     """
     while magic := file.read(4):
         magic += _read(file, 4 - len(magic))
@@ -84,7 +83,7 @@ def _read_frame(file: BinaryIO) -> Iterator[bytes]:
 
 
 def _read(file: BinaryIO, size: int) -> bytes:
-    """So many bytes, also of a file that gives fewer at a time."""
+    """Exactly `size` bytes, even from a file that returns short reads."""
     data = file.read(size)
     while len(data) < size:
         part = file.read(size - len(data))

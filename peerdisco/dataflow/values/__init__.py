@@ -1,1 +1,1 @@
-"""Values of programs, rebuilt from what a pickle describes without running what it asks for."""
+"""Unpickling of untrusted records, without running code that came with them."""

@@ -84,15 +84,14 @@ _LIBRARIES = {
 
 
 class Constructor(NamedTuple):
-    """How something that a pickle names is used.
+    """How a class or function that a pickle names may be used.
 
     Attributes:
-        call: Builds an object of the arguments; None where it may only be mentioned.
-        value: What it is where a pickle only mentions it, as in a tuple; None for functions, which
-            are there to be called.
-        fill: Gives an object that was called for its state, where that comes apart. Comes once.
-        takes_objects: Whether `call` may get objects of the program's classes. Whatever converts
-            or reads its arguments would run their methods.
+        call: Builds an object from arguments; None if the name may not be called.
+        value: What the name stands for where it is not called, as in a tuple; None for functions.
+        fill: Applies the separately pickled state to an object that `call` built, at most once.
+        takes_objects: Whether `call` may get objects of the program's classes. A function that
+            converts or inspects its arguments would run their methods.
     """
 
     call: Callable[..., Any] | None = None
@@ -102,7 +101,7 @@ class Constructor(NamedTuple):
 
 
 def known_name(module: str, name: str) -> tuple[str, str]:
-    """What the tables call something: by its package, as submodules move between versions.
+    """The key of a name in the tables: its top-level package, since submodules move.
 
     Old protocols use the names of Python 2.
     """
@@ -190,7 +189,7 @@ def _set_attributes(value: Any, state: dict[str, Any]) -> None:
 
 
 def _holder(kind: Any, attribute: str) -> Constructor:
-    """For classes that keep all they have in one attribute."""
+    """For wrapper classes whose whole state is one attribute."""
 
     def fill(value: Any, state: dict[str, Any]) -> None:
         vars(value)[attribute] = state[attribute]
@@ -229,7 +228,7 @@ def unknown_zone(key: str) -> UnsafeRecord:
 
 
 def _set_uuid(value: uuid.UUID, state: dict[str, Any]) -> None:
-    # A UUID made in the open checks the number, and gives a state that is as it should be.
+    # The public constructor validates the number, and yields a well-formed state.
     safe = uuid.SafeUUID(state.get("is_safe"))
     value.__setstate__(uuid.UUID(int=state["int"], is_safe=safe).__getstate__())  # type: ignore[attr-defined]
 

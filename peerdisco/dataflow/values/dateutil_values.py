@@ -15,7 +15,7 @@ from peerdisco.dataflow.values.constructors import Constructor, unknown_zone
 tz: Any = import_module("dateutil.tz")
 
 _KEY = re.compile(r"(?:.*/zoneinfo/)?([A-Za-z0-9_+-]+(?:/[A-Za-z0-9_+-]+)*)")
-"""The name of a zone, also where it stands in that of a file."""
+"""The name of a zone, alone or as the end of a file's path."""
 
 
 def _zone(*names: Any) -> Any:

@@ -1,8 +1,8 @@
-"""Constructors for numpy's scalars, arrays and types. Imported only where numpy is installed.
+"""Constructors for numpy's scalars, arrays and dtypes. Imported on demand.
 
-numpy believes the state of a type or an array that it is told, down to addresses in memory. So a
-type is made anew from what the state says, and only its own state is handed on; and the bytes of an
-array are counted. Arrays of Python objects are filled one by one. Next: `constructors.py`.
+numpy trusts the pickled state of a dtype or an array, including memory addresses. So each dtype is
+rebuilt through the public API and only that one's state is applied, and the size of an array's data
+is checked. Object arrays are filled element by element. Next: `constructors.py`.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _UNSET = {"is": "unset"}
 
 
 def _set_type(dtype: Any, state: tuple[Any, ...]) -> None:
-    """Complete a type. Arrays may have it already: so it neither grows nor becomes addresses."""
+    """Complete a dtype. Arrays may use it already, so it must not grow or gain pointers."""
     made = _described(dtype, state)
     size = made.itemsize if dtype.metadata else dtype.itemsize
     if made.itemsize != size or made.hasobject != dtype.hasobject:
@@ -112,7 +112,7 @@ def _set_array(array: Any, state: tuple[Any, ...]) -> None:
 
 
 def _check_size(dtype: Any, shape: tuple[int, ...], data: Any) -> None:
-    """Bytes are no addresses, they are as many as the array has, and no other object frees them."""
+    """Require plain bytes of exactly the array's size, and a dtype without pointers."""
     size = prod(shape) * _complete(dtype).itemsize
     is_bytes = type(data) in (bytes, bytearray)
     if dtype.hasobject or not is_bytes or len(data) != size or min(shape, default=0) < 0:

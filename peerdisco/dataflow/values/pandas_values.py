@@ -104,7 +104,7 @@ def _set_manager(manager: _Manager, state: tuple[Any, ...]) -> None:
 def _set_series(series: Any, state: dict[str, Any]) -> None:
     (values,), (rows,) = state["_mgr"].blocks, state["_mgr"].axes
     made = pandas.Series(values, rows, values.dtype, state["_name"])
-    _take_over(series, made, state)
+    _copy_state(series, made, state)
 
 
 def _set_frame(frame: Any, state: dict[str, Any]) -> None:
@@ -117,10 +117,10 @@ def _set_frame(frame: Any, state: dict[str, Any]) -> None:
             columns[place] = pandas.Series(column, rows, column.dtype)
     made = pandas.DataFrame({place: columns[place] for place in range(len(names))}, rows)
     made.columns = names
-    _take_over(frame, made, state)
+    _copy_state(frame, made, state)
 
 
-def _take_over(blank: Any, made: Any, state: dict[str, Any]) -> None:
+def _copy_state(blank: Any, made: Any, state: dict[str, Any]) -> None:
     made.attrs = dict(state.get("attrs", {}))
     blank.__setstate__(made.set_flags(**state["_flags"]).__getstate__())
 

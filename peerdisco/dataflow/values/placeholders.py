@@ -1,7 +1,7 @@
-"""What stands for objects that a pickle describes and that are not built here.
+"""Placeholders for objects that a pickle describes but that are not built.
 
-Commands print records whose classes only the job's program has: a placeholder shows what an object
-holds. Next: `unpickler.py`, which draws them.
+Commands print records whose classes only the job's program has; a placeholder shows such an
+object's contents. Next: `unpickler.py`, which creates them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Placeholder:
 
     Attributes:
         factory: The class or function that would have built it.
-        parts: What that would have been given, in order.
+        parts: Its positional arguments and items, in order.
         fields: Attributes by their names.
     """
 

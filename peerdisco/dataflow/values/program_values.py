@@ -1,9 +1,9 @@
 """Objects of the reading program's own classes, rebuilt field by field.
 
-Data classes, named tuples and members of enums are looked up among the modules that the program has
-loaded, `__main__` included; nothing is imported for a pickle. None of their code runs: no
-`__init__`, no `__post_init__`, no `__setstate__`. Only what sets and dictionaries ask of their keys
-does, as everywhere. Next: `constructors.py`.
+Data classes, named tuples and enum members are looked up in the modules that the program has
+loaded, including `__main__`; nothing is imported for a pickle. None of their code runs: no
+`__init__`, `__post_init__` or `__setstate__`. The exceptions are `__hash__` and `__eq__`, which
+sets and dictionaries call on their keys. Next: `constructors.py`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def constructor_for(found: Any) -> Constructor | None:
     """The constructor for a data class, named tuple, enum or enum member; otherwise None."""
     if isinstance(found, Enum):
         return Constructor(value=found)
-    # At the end of an object, `__del__` would do to its fields whatever it does.
+    # `__del__` would run on fields that the data has chosen.
     if not isinstance(found, type) or lookup(found, "__del__") is not None:
         return None
     if issubclass(found, Enum):
@@ -47,7 +47,7 @@ def constructor_for(found: Any) -> Constructor | None:
 
 
 def lookup(kind: type, name: str) -> Any:
-    """An attribute as it stands in a class: what it would do when it is asked for, it does not."""
+    """A class attribute, without invoking descriptors."""
     return next((vars(base)[name] for base in kind.__mro__ if name in vars(base)), None)
 
 

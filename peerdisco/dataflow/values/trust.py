@@ -1,14 +1,14 @@
-"""Rebuilding pickled columns, with and without trust.
+"""Unpickles records, with or without trust.
 
-A pickle is a program. Workers run the user's code anyway and load all of it; a client that reads
-results should not have to trust every node of a cluster, so `loads_untrusted` rebuilds only what
-holds data, and refuses all else by name.
+A pickle is a program. Workers run the user's code anyway and load everything. A client that reads
+results should not have to trust every node of a cluster, so `loads_untrusted` builds only plain
+data, and refuses everything else by name.
 
-Two machines do that. Python's own one, in C, is handed a few classes of the standard library.
-Those written in Python it gets as their constructor only: a pickle may call it, but has no object
-whose attributes it could change. Classes that are handed out as such are immutable (tested), so
-nothing a stream does can outlive the value it builds. It can still waste memory. Whatever names
-more is rebuilt by the machine in `unpickler.py`.
+It uses two unpicklers. Python's own, in C, may load a few classes of the standard library. Of those
+written in Python it gets only the constructor: a pickle may call that, but cannot change the
+attributes of the class. The classes that it gets directly are immutable (tested), so a pickle has
+no lasting side effects, though it can waste memory. A pickle that names anything else falls back to
+`unpickler.py`.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ def loads_trusted(data: bytes) -> object:
 
 
 def loads_untrusted(data: bytes, *, placeholders: bool = False) -> object:
-    """Rebuild values that only hold data.
+    """Unpickle plain data only.
 
-    Raises UnsafeRecord for others, unless they are to be portrayed, and CorruptRecords for
-    nonsense.
+    Other objects raise UnsafeRecord, unless `placeholders` replace them. Malformed data raises
+    CorruptRecords.
     """
     return unpickler(io.BytesIO(data), trusted=False, placeholders=placeholders)()
 
@@ -47,7 +47,7 @@ def loads_untrusted(data: bytes, *, placeholders: bool = False) -> object:
 def unpickler(
     file: io.BytesIO, *, trusted: bool, placeholders: bool = False, **options: Any
 ) -> Callable[[], object]:
-    """A function that rebuilds the next of several pickles in a file, and fails like the others.
+    """A function that loads the next pickle in a file, and raises like the two functions above.
 
     The options are those of `pickle.Unpickler` for strings of Python 2.
     """
@@ -57,7 +57,7 @@ def unpickler(
     def load() -> object:
         start = file.tell()
         try:
-            if (value := _tried(loader)) is _MORE_IS_NEEDED:
+            if (value := _try_load(loader)) is _NEEDS_FALLBACK:
                 from peerdisco.dataflow.values.unpickler import RestrictedUnpickler
 
                 file.seek(start)
@@ -71,18 +71,18 @@ def unpickler(
     return load
 
 
-def _tried(loader: Any) -> object:
+def _try_load(loader: Any) -> object:
     try:
         return loader.load()
-    except _MoreIsNeeded:
-        return _MORE_IS_NEEDED
+    except _NeedsFallback:
+        return _NEEDS_FALLBACK
 
 
-_MORE_IS_NEEDED = object()
+_NEEDS_FALLBACK = object()
 
 
-class _MoreIsNeeded(Exception):
-    """The pickle names what this machine is not given."""
+class _NeedsFallback(Exception):
+    """The pickle names something that the C unpickler may not load."""
 
 
 class _Unpickler(pickle.Unpickler):
@@ -93,4 +93,4 @@ class _Unpickler(pickle.Unpickler):
         if name in CALL_ONLY:
             # The bound slot `type.__call__` constructs, but has no attributes to write to.
             return getattr(import_module(name[0]), name[1]).__call__
-        raise _MoreIsNeeded
+        raise _NeedsFallback

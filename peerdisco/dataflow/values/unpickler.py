@@ -46,12 +46,12 @@ class _Definition:
 
 
 class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes are the same in 3.11 to 3.15
-    """Rebuilds values as a pickle describes them. Raises UnsafeRecord, or anything for nonsense.
+    """Loads one pickle at a time. Raises UnsafeRecord, or any exception for malformed data.
 
-    With `placeholders` nothing is refused: placeholders stand for what is not rebuilt.
+    With `placeholders` nothing is refused: they replace the objects that are not built.
     """
 
-    dispatch: ClassVar[dict[int, Callable[[Any], None]]] = dict(pickle._Unpickler.dispatch)  # noqa: SLF001 - likewise
+    dispatch: ClassVar[dict[int, Callable[[Any], None]]] = dict(pickle._Unpickler.dispatch)  # noqa: SLF001 - as above
     stack: list[Any]
     metastack: list[list[Any]]
     memo: dict[int, Any]
@@ -71,7 +71,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         self._uncalled = 0
         self._open_definitions = 0
         self._before_definition = (0, 0)
-        self._doubtful: dict[int, None] = {}
+        self._from_definitions: dict[int, None] = {}
 
     def load(self) -> Any:
         """The value in the next pickle."""
@@ -80,14 +80,14 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         self.stack, self.metastack = [], []
         self.append, self.proto, self._uncalled = self.stack.append, 0, 0
         read, dispatch = self.read, self.dispatch
-        while (order := read(1)) != pickle.STOP:
-            dispatch[order[0]](self)
+        while (opcode := read(1)) != pickle.STOP:
+            dispatch[opcode[0]](self)
         if (self._uncalled or self._open_definitions) and not self._placeholders:
             raise UnsafeRecord(f"the records contain a function: {TRUST_HINT}")
         return self.stack.pop()
 
     def find_class(self, module: str, name: str, /) -> Any:
-        """What stands for something that the pickle names."""
+        """The value, constructor or placeholder for a name in the pickle."""
         package, name = known_name(module, name)
         if package == "cloudpickle" and name in _DEFINITIONS:
             return self._opened(_Definition(name))
@@ -99,7 +99,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
             constructor = find_constructor(module, name) or self._find_in_program(
                 find_loaded(module, name)
             )
-        except UnsafeRecord:  # A library is missing, which code that is not run may lack.
+        except UnsafeRecord:  # A missing library does not matter to skipped code.
             if not self._open_definitions:
                 raise
             constructor = None
@@ -116,7 +116,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         return constructor
 
     def _known(self, constructor: Constructor) -> Any:
-        """What stands for it on the stack: a function does itself, and waits for its call."""
+        """What to push on the stack: the value, or for a function its constructor."""
         if constructor.value is None:
             self._uncalled += 1
             return constructor
@@ -182,7 +182,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         return id(type(value)) not in self._program_classes
 
     def _reconstruct(self, kind: Any, base: Any, state: Any) -> Any:
-        """How old protocols write what newer ones have an order for."""
+        """`copyreg._reconstructor`, which old protocols use in place of the NEWOBJ opcode."""
         if base is _OBJECT:
             self._uncalled -= 1
         return self._call(kind, state if base is tuple else ())
@@ -200,7 +200,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         self._open_definitions -= 1
         if not self._open_definitions:
             start, self._uncalled = self._before_definition
-            self._doubtful.update(dict.fromkeys(range(start, len(self.memo))))
+            self._from_definitions.update(dict.fromkeys(range(start, len(self.memo))))
         if name == "_make_skeleton_class":
             _, class_name, _, attributes, tracker = arguments[:5]
             module = attributes.get("__module__")
@@ -219,26 +219,26 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         return Named(module, class_name) if constructor is None else self._known(constructor)
 
     def _get(self, index: int) -> None:
-        """Put on the stack what the pickle has had before."""
+        """Push a value from the memo."""
         value = self.memo[index]
         if type(value) is _Definition:
             self._opened(value)
         elif type(value) is Constructor:
             self._uncalled += 1
-        elif index in self._doubtful and not self._allows_placeholders():
+        elif index in self._from_definitions and not self._allows_placeholders():
             self._check_rebuilt(value)
-            del self._doubtful[index]
+            del self._from_definitions[index]
         self.append(value)
 
     def _check_rebuilt(self, value: Any) -> None:
-        """Raise UnsafeRecord when a value from within a definition is no value outside."""
+        """Raise UnsafeRecord if a value from within a definition contains a placeholder."""
         if type(value) is Placeholder:
             self._placeholder(value.factory, ())
         if type(value) in _COLLECTIONS:
             for part in value.items() if isinstance(value, dict) else value:
                 self._check_rebuilt(part)
 
-    # Orders of the pickle
+    # Opcodes
 
     def _load_reduce(self) -> None:
         arguments = self.stack.pop()
@@ -269,7 +269,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
             raise pickle.UnpicklingError(f"a {type(instance).__qualname__} takes no state")
 
     def _target(self, kinds: tuple[type, ...]) -> Any:
-        """The collection on the stack that an order adds to."""
+        """The collection on the stack that an opcode adds to."""
         target = self.stack[-1]
         if type(target) in kinds:
             return target
@@ -313,7 +313,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         self._get(int(self.readline()))
 
     def _load_frame(self) -> None:
-        self.read(8)  # Its size helps those who read from a slow file.
+        self.read(8)  # The size is only a hint for buffering.
 
     def _load_never(self) -> None:
         raise pickle.UnpicklingError("an order that pickle does not write")

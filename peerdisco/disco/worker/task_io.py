@@ -37,7 +37,7 @@ def chain_reader(
 ) -> Iterator[Any]:
     """The records of a result or a chunk, or the lines of any other file.
 
-    Raises DataError where a file is damaged, unless `ignore_corrupt` is content with the rest.
+    Raises DataError where a file is damaged, unless `ignore_corrupt` skips the rest of it.
     """
     del size, params
     try:
@@ -86,7 +86,7 @@ def old_netstr_reader(
 
 
 def _text(file: BinaryIO, url: str, digits: bytes = b"") -> str:
-    """A text that comes after its length in bytes; a byte ends it."""
+    """A length-prefixed string, followed by one separator byte."""
     while (byte := file.read(1)).isdigit() and len(digits) < LENGTH_DIGITS_MAX:
         digits += byte
     if byte == b" " and digits.isdigit():

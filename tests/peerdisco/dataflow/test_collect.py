@@ -85,7 +85,7 @@ def test_labelled_records_keep_their_order_however_they_are_kept(files, memory):
     for start in range(0, len(many), 1000):
         records.add(0, many[start : start + 1000])
         records.add(1, [many[start]])
-        records.weigh(180)
+        records.account(180)
     assert [many, many[::1000]] == list(map(files.records, records.finish()))
 
 

@@ -71,9 +71,9 @@ def test_keys_without_an_order_keep_the_order_in_which_they_came():
 def test_counting_is_given_up_when_all_records_are_different():
     chunk: list[tuple[Any, Any]] = [(str(number), number) for number in range(TRIAL_RECORDS)]
     runs, _ = count(chunk)
-    assert not runs.paying
+    assert not runs.is_worthwhile
 
 
 def test_counting_goes_on_while_it_pays():
     runs, _ = count([(str(number % 100), 1) for number in range(TRIAL_RECORDS)])
-    assert runs.paying
+    assert runs.is_worthwhile

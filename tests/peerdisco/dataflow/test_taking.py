@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from peerdisco.dataflow.snapshot_records import settled, take_chunk
+from peerdisco.dataflow.snapshot_records import snapshot, take_chunk
 
 pytestmark = pytest.mark.usefixtures("both_loops")
 
@@ -65,7 +65,7 @@ def test_what_a_named_tuple_holds_is_copied():
 
 def test_what_is_no_pair_is_left_to_whoever_refuses_it():
     odd = {"a": 1, "b": 2}
-    assert settled(odd) is odd
+    assert snapshot(odd) is odd
     assert take(iter([odd, 7])) == [odd, 7]
 
 
