@@ -198,7 +198,7 @@ class Entries:
         self._shuffled[form] = None
         if RECORD_STREAM in self._shuffled and TABLE_STREAM in self._shuffled:
             raise BadRecord(
-                "some tasks of the stage before have yielded Columns and others pairs, which "
+                "some tasks of the previous stage yielded Columns and others pairs, which "
                 "are partitioned differently: yield Columns everywhere, or nowhere"
             )
         return True

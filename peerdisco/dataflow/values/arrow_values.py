@@ -21,7 +21,7 @@ def _buffer(data: bytes | bytearray) -> Any:
 def _column(parts: tuple[Any, ...]) -> Any:
     kind, length, missing, offset, buffers, children, dictionary = parts
     if children or dictionary is not None:
-        raise ValueError("a column within a column")
+        raise ValueError("nested Arrow arrays are not supported")
     column = pyarrow.Array.from_buffers(kind, length, buffers, missing, offset)
     column.validate(full=True)
     return column

@@ -169,7 +169,7 @@ def _collector(kind: Any) -> Callable[..., Any]:
 
     def collect(*parts: Any) -> Any:
         if not all(type(part) in _PARTS for part in parts):
-            raise TypeError(f"a {kind.__qualname__} of something else than a collection")
+            raise TypeError(f"a {kind.__qualname__} can only be built from a collection")
         return kind(*parts)
 
     return collect

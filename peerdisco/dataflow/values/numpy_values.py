@@ -116,7 +116,7 @@ def _check_size(dtype: Any, shape: tuple[int, ...], data: Any) -> None:
     size = prod(shape) * _complete(dtype).itemsize
     is_bytes = type(data) in (bytes, bytearray)
     if dtype.hasobject or not is_bytes or len(data) != size or min(shape, default=0) < 0:
-        raise ValueError(f"an array of {dtype} and the shape {shape} is not in these bytes")
+        raise ValueError(f"the data does not match an array of {dtype} with shape {shape}")
 
 
 def _text_type(coerce: int, *missing: Any) -> Any:

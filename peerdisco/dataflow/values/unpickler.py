@@ -250,7 +250,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
 
     def _load_newobj_ex(self) -> None:
         if self.stack.pop():
-            raise pickle.UnpicklingError("an object is made of arguments with names")
+            raise pickle.UnpicklingError("keyword arguments for __new__ are not supported")
         self._load_newobj()
 
     def _instantiate(self, kind: Any, arguments: list[Any]) -> None:
@@ -275,7 +275,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
             return target
         if type(target) is Placeholder:
             return target.fields if kinds is _DICTS else target.parts
-        raise pickle.UnpicklingError(f"elements for a {type(target).__qualname__}")
+        raise pickle.UnpicklingError(f"cannot add items to a {type(target).__qualname__}")
 
     def _popped(self) -> list[Any]:
         """What the pickle has put on the stack since its last mark."""
@@ -316,7 +316,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         self.read(8)  # The size is only a hint for buffering.
 
     def _load_never(self) -> None:
-        raise pickle.UnpicklingError("an order that pickle does not write")
+        raise pickle.UnpicklingError("unsupported opcode")
 
     dispatch |= {
         pickle.FRAME[0]: _load_frame,

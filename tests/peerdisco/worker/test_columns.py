@@ -173,7 +173,7 @@ def test_tables_and_pairs_of_one_stage_do_not_part_equal_keys(bench, sort):
     segments = [one for outcome in mapped for one in bench.segments(outcome, label)]
     pack = bench.pack({"reduce": sum_reduce, "sort": sort})
     outcome = bench.run(bench.request(pack, "reduce", segments))
-    assert "some tasks of the stage before have yielded Columns" in outcome.error.message
+    assert "some tasks of the previous stage yielded Columns" in outcome.error.message
 
 
 def test_rows_are_counted_not_tables(bench):
