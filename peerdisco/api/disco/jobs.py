@@ -38,7 +38,7 @@ from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, offload, query_int, read_body
 from peerdisco_webui.rest.disco_urls import calendar
-from peerdisco_webui.rest.errors import ApiError
+from peerdisco_webui.rest.errors import ApiError, RangeNotSatisfiable
 from peerdisco_webui.rest.file_names import safe_name
 from peerdisco_webui.rest.jobs import JobState
 
@@ -198,7 +198,10 @@ class DiscoJobs:
         job = status.name, status.submitted
         events = await self._views.events(status.name, after=self._logs.last(job), limit=NEVER)
         text = self._logs.extended(job, events)
-        return bytes_response(request, text, "text/plain")
+        try:
+            return bytes_response(request, text, "text/plain")
+        except RangeNotSatisfiable:  # nothing new yet; Disco's client fails on any status but 2xx
+            return web.Response(content_type="text/plain")
 
     async def events(self, request: web.Request) -> web.StreamResponse:
         """The latest events that contain a text, newest first."""

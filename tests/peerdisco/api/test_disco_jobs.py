@@ -422,3 +422,10 @@ async def test_tags_are_found_by_the_nodes_that_store_them():
             for name in ("node-a", "node-b"):  # with two nodes both store everything
                 assert await post(disco, "/ddfs/ctrl/hosted_tags", name) == ["logs"]
             assert await post(disco, "/ddfs/ctrl/hosted_tags", "no", 404) == "Unknown host."
+
+
+async def test_the_events_after_the_last_one_are_empty_and_no_error(disco):
+    name, _ = await finished(disco, disco_pack({**MAPREDUCE, "input": ["raw://a"]}, WORKER))
+    path = f"/disco/ctrl/rawevents?name={name}"
+    async with disco.get(path, headers={"Range": "bytes=1000000-"}) as response:
+        assert (200, "") == (response.status, await response.text())
