@@ -10,6 +10,7 @@ import hashlib
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
+from urllib.parse import quote
 
 import msgspec
 from aiohttp import web
@@ -30,7 +31,7 @@ from peerdisco.foreign.packs import BadDiscoPack, DiscoPack, parse_disco
 from peerdisco.job_names import PREFIX_CHARACTERS_MAX
 from peerdisco.messages import Grouping, JobSpec, RunOptions, Stage
 from peerdisco_common.bounded import BoundedDict
-from peerdisco_common.urls import CLEANED_TAG
+from peerdisco_common.urls import CLEANED_TAG, FILE
 from peerdisco_dht import Storage
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.conditions import bytes_response
@@ -397,10 +398,18 @@ def _runnable(body: bytes) -> DiscoPack:
     """Parse a pack and adapt it: Disco accepts almost any prefix, and an empty pipeline."""
     pack = parse_disco(body)
     jobpack.check_no_tokens(one.urls for one in pack.inputs)  # also inputs that are dropped below
-    pack = pack._replace(prefix=safe_name(pack.prefix)[:PREFIX_CHARACTERS_MAX])
+    pack = pack._replace(
+        prefix=safe_name(pack.prefix)[:PREFIX_CHARACTERS_MAX],
+        inputs=tuple(one._replace(urls=tuple(map(_as_url, one.urls))) for one in pack.inputs),
+    )
     if pack.stages:
         return pack
     return pack._replace(stages=(Stage(INPUT_STAGE, Grouping.SPLIT),), inputs=())
+
+
+def _as_url(name: str) -> str:
+    """In Disco, an input that is a path names a file on the nodes."""
+    return FILE + quote(name) if name.startswith("/") else name
 
 
 def _disco_pack(data: bytes) -> bytes:

@@ -429,3 +429,10 @@ async def test_the_events_after_the_last_one_are_empty_and_no_error(disco):
     path = f"/disco/ctrl/rawevents?name={name}"
     async with disco.get(path, headers={"Range": "bytes=1000000-"}) as response:
         assert (200, "") == (response.status, await response.text())
+
+
+async def test_an_input_that_is_a_path_is_a_file_on_the_nodes(disco, tmp_path):
+    (tmp_path / "100%25").write_text("word")
+    jobdict = {**PIPELINE, "pipeline": [["only", "split"]], "inputs": [f"{tmp_path}/100%25"]}
+    _, [[url]] = await finished(disco, disco_pack(jobdict, WORKER, version=2))
+    assert "word+only" in str(await read(disco, url))
