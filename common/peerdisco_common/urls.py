@@ -9,6 +9,7 @@
 | `job://DIGEST@NODE/JOB/STAGE/TASK/LABEL` | one version of a kept output, wherever it is now |
 | `segment://NODE/PATH` | a kept output on one node; only tasks of its job see these |
 | `disco://HOST/...`, `dir://HOST/...` | Disco's names of a file, and of an index of outputs |
+| `text:TEXT` | nothing: it holds an entry of a tag that is no URL, which Disco allows |
 
 Any other scheme is opened by fsspec or by a function of the job.
 """
@@ -28,6 +29,7 @@ JOB = "job://"
 SEGMENT = "segment://"
 DISCO = "disco://"
 DIR = "dir://"
+TEXT = "text:"
 WEB = (HTTP, HTTPS)
 READ_BY_NODES = (BLOB, TAG, RAW, FILE, *WEB, JOB, DISCO, DIR)
 
@@ -48,6 +50,7 @@ DISCO_RESULTS_TAG = JOB_TAG + "results:"
 """What Disco's `DDFS.job_tag` names."""
 
 _SCHEME = re.compile(r"[a-z][a-z0-9+.\-]*://")
+_URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
 
 
 def has_scheme(text: str) -> bool:
@@ -108,3 +111,13 @@ def split_token(url: str) -> tuple[str, str | None]:
         return url, None
     user, colon, token = place.rpartition("@")[0].partition(":")
     return TAG + name, token if colon else user
+
+
+def wrap_text(text: str) -> str:
+    """Any text as a URL that a tag can hold; a URL stays as it is."""
+    return text if _URL.match(text) and not text.startswith(TEXT) else TEXT + text
+
+
+def unwrap_text(url: str) -> str:
+    """The inverse of `wrap_text`."""
+    return url.removeprefix(TEXT)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
@@ -19,15 +18,12 @@ from peerdisco.disco.settings import DiscoSettings, peer_of
 from peerdisco.disco.util import iterify
 from peerdisco.disco.worker.files import describing
 from peerdisco.worker.streams import chained
-from peerdisco_common.urls import DISCO, RAW
+from peerdisco_common.urls import DISCO, RAW, unwrap_text, wrap_text
 from peerdisco_webui.rest.disco_urls import disco_tag_url
 
 Entries = list[list[str]]
 
 BAD_REQUEST, NOT_FOUND = 400, 404
-TEXT = "text:"
-"""Prefix that turns other text into a URL, since tags hold only URLs."""
-URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
 
 
 class DDFS:
@@ -175,13 +171,11 @@ def _urls(tag: Any) -> list[str]:
 def _outward(entry: Sequence[str]) -> list[str]:
     """An entry as Disco's programs read it."""
     urls = sorted(entry, key=lambda url: not url.startswith(DISCO))
-    return [url.removeprefix(TEXT) for url in urls]
+    return [unwrap_text(url) for url in urls]
 
 
 def _inward(urls: Iterable[Any]) -> list[list[str]]:
-    return [
-        [url if URL.match(url) else TEXT + url for url in iterify(entry)] for entry in iterify(urls)
-    ]
+    return [[wrap_text(url) for url in iterify(entry)] for entry in iterify(urls)]
 
 
 def _binary(source: Any) -> Any:

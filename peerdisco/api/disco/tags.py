@@ -23,11 +23,18 @@ from aiohttp import hdrs, web
 
 from peerdisco.api.disco.blobs import checked_name
 from peerdisco.api.storage import StorageApi
-from peerdisco.api.tags import ATTRIBUTE_BYTES_MAX, ATTRIBUTE_NAME_MAX, TagsApi, checked_entries
+from peerdisco.api.tags import (
+    ATTRIBUTE_BYTES_MAX,
+    ATTRIBUTE_NAME_MAX,
+    ENTRY_BYTES,
+    TagsApi,
+    checked_entries,
+)
+from peerdisco_common.urls import unwrap_text, wrap_text
 from peerdisco_webui.disco_errors import Refused, existing_tag
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access, is_program
-from peerdisco_webui.http.wire import Caller, caller_of, json_response, read_items
+from peerdisco_webui.http.wire import Caller, caller_of, json_response, offload, read_items
 from peerdisco_webui.rest.disco_urls import (
     as_disco,
     calendar,
@@ -283,9 +290,13 @@ def _attribute_of(request: web.Request) -> str:
 async def _urls(request: web.Request) -> tuple[tuple[str, ...], ...]:
     entries = await _body(request, tuple[tuple[str, ...], ...])
     try:
-        return await checked_entries(entries)
+        return await checked_entries(await offload(len(entries) * ENTRY_BYTES, _wrapped, entries))
     except ApiError:
         raise Refused(403, "Invalid url object") from None
+
+
+def _wrapped(entries: tuple[tuple[str, ...], ...]) -> list[tuple[str, ...]]:
+    return [tuple(map(wrap_text, entry)) for entry in entries]
 
 
 def _tag_response(request: web.Request, tag: TagView) -> web.Response:
@@ -294,7 +305,8 @@ def _tag_response(request: web.Request, tag: TagView) -> web.Response:
 
 def _outward(request: web.Request, tag: TagView) -> list[list[str]]:
     """Entries as Disco's programs read them."""
-    return [disco_entry(without_port(request.host), entry) for entry in tag.urls]
+    host = without_port(request.host)
+    return [list(map(unwrap_text, disco_entry(host, entry))) for entry in tag.urls]
 
 
 def _write_response(request: web.Request, tag: TagView) -> web.Response:

@@ -275,7 +275,7 @@ async def collected(disco):
         ("POST", "/ddfs/tag/t", {"urls": []}, 403, "Invalid url object"),
         ("POST", "/ddfs/tag/t", ["raw://x"], 403, "Invalid url object"),
         ("POST", "/ddfs/tag/t", [[]], 403, "Invalid url object"),
-        ("POST", "/ddfs/tag/t", [["no url"]], 403, "Invalid url object"),
+        ("POST", "/ddfs/tag/t", [["two\nlines"]], 403, "Invalid url object"),
         ("PUT", "/ddfs/tag/t/a", {"a": 1}, 403, "Invalid attribute key or value"),
         ("PUT", "/ddfs/tag/t/" + "a" * 1025, "v", 403, "Attribute name too big."),
         ("PUT", "/ddfs/tag/t/a", "v" * 4097, 403, "Attribute value too big."),
@@ -338,3 +338,9 @@ async def test_a_missing_majority_is_a_temporary_error(disco, whole_node, monkey
         503,
         "Temporary server error. Try again.",
     )
+
+
+async def test_a_tag_takes_any_text_as_an_entry(disco):
+    given = [["a word"], ["/a/path"], ["text:itself"], ["raw://x"]]
+    assert 200 == (await ask(disco, "PUT", "/ddfs/tag/notes", given))[0]
+    assert given == (await ask(disco, "GET", "/ddfs/tag/notes"))[1]["urls"]
