@@ -17,6 +17,8 @@ from peerdisco.limits import OverLimit, check_label, check_outputs
 
 VERSION = "1.1"
 SHOWN_CHARACTERS = 200
+ERROR_HEAD_CHARACTERS, ERROR_TAIL_CHARACTERS = 120, 300
+"""What is kept of a long error: together less than the node keeps of a task's error."""
 TEXT_MESSAGES = ("MSG", "ERROR", "FATAL")
 """Messages whose payload is human-readable text."""
 MESSAGES_UNDELAYED_MAX = 5
@@ -248,14 +250,22 @@ class Conversation:
 
     def _on_error(self, frame: Frame, payload: Any) -> bytes:
         del frame
-        raise WorkerError(payload)
+        raise WorkerError(_shortened(payload))
 
     def _on_fatal(self, frame: Frame, payload: Any) -> bytes:
         del frame
-        raise WorkerFatal(payload)
+        raise WorkerFatal(_shortened(payload))
 
 
 _OK = encode_frame("OK", "ok")
+
+
+def _shortened(error: str) -> str:
+    """A long error without its middle, since a traceback has its reason in the last line."""
+    head, rest = error[:ERROR_HEAD_CHARACTERS], error[ERROR_HEAD_CHARACTERS:]
+    if len(rest) <= ERROR_TAIL_CHARACTERS:
+        return error
+    return f"{head} [...] {rest[-ERROR_TAIL_CHARACTERS:]}"
 
 
 def _is_natural(value: object) -> bool:

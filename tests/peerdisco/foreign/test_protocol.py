@@ -10,6 +10,7 @@ from peerdisco.foreign.protocol import (
     WorkerError,
     WorkerFatal,
 )
+from peerdisco.worker.failure import MESSAGE_CHARACTERS_MAX
 
 TASK = {
     "taskid": 0,
@@ -197,3 +198,11 @@ def test_messages_are_delayed_after_five_in_a_second_and_fatal_at_ten():
 def test_a_worker_may_tell_of_each_of_many_inputs():
     conversation = Conversation(TASK, Inputs(100 * [REPLICAS]), print, print)
     assert {0} == {conversation.delay_s(Frame(1, "MSG", b'""'), 0.0) for _ in range(300)}
+
+
+@pytest.mark.parametrize(("name", "kind"), [("ERROR", WorkerError), ("FATAL", WorkerFatal)])
+def test_a_long_error_keeps_its_first_and_its_last_line(name, kind):
+    with pytest.raises(kind) as raised:
+        Worker().says(encode_frame(name, "Traceback\n" + "  a frame\n" * 500 + "KeyError: 7"))
+    kept = str(raised.value)[:MESSAGE_CHARACTERS_MAX].splitlines()
+    assert ("Traceback", "KeyError: 7") == (kept[0], kept[-1])
