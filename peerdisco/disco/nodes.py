@@ -18,6 +18,8 @@ from typing import Any
 
 from peerdisco import functions as ready
 from peerdisco.disco import util
+from peerdisco.disco.compat import bytes_to_str, str_to_bytes
+from peerdisco.disco.error import DataError
 from peerdisco.disco.imports import install
 from peerdisco.disco.task import Task, put, this_master
 from peerdisco.disco.util import data_err, err, msg
@@ -36,6 +38,9 @@ NAMES = {
     "err": err,
     "data_err": data_err,
     "util": util,
+    "bytes_to_str": bytes_to_str,
+    "str_to_bytes": str_to_bytes,
+    "DataError": DataError,
 }
 """The injected names that are not modules of the standard library."""
 

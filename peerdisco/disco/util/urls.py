@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any, Self
 
+from peerdisco.disco.compat import bytes_to_str
 from peerdisco.disco.settings import master as any_node
 
 DISCO_PORT = "8989"
@@ -34,13 +35,14 @@ class netloc(tuple[str, str]):  # noqa: N801 - Disco's name
         return f"{self.host}:{self.port}" if self.port else self.host
 
 
-def schemesplit(url: str) -> list[str]:
+def schemesplit(url: str | bytes) -> list[str]:
     """The scheme, which may be empty, and the rest."""
-    return url.split("://", 1) if "://" in url else ["", url]
+    text = bytes_to_str(url)
+    return text.split("://", 1) if "://" in text else ["", text]
 
 
 def urlsplit(
-    url: str, localhost: Any = None, disco_port: Any = None, **data: Any
+    url: str | bytes, localhost: Any = None, disco_port: Any = None, **data: Any
 ) -> tuple[str, netloc, str]:
     """Scheme, host and path. A URL on `localhost` becomes a file in the directories of `data`."""
     scheme, rest = schemesplit(url)

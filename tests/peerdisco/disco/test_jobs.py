@@ -109,3 +109,11 @@ def test_a_reserved_attribute_is_not_found(master):
     with pytest.raises(CommError, match="without ddfs:") as raised:
         master.ddfs.setattr("some", "ddfs:own", "1")
     assert (404, {"own": "1"}) == (raised.value.code, master.ddfs.attrs("some"))
+
+
+def test_functions_find_the_helpers_for_text_and_errors_without_an_import(master):
+    def converted(entry, params):
+        yield bytes_to_str(str_to_bytes(entry)), DataError.__name__  # noqa: F821
+
+    job = Job(master=master).run(input=["raw://a"], map=converted)
+    assert [("a", "DataError")] == records(job)

@@ -313,3 +313,8 @@ def test_an_output_stream_leaves_its_file_open(version):
     stream.add("a", "b")
     stream.close()
     assert file.getvalue()
+
+
+def test_urls_may_be_bytes_as_the_lines_of_a_map_are():
+    assert ["raw", "a"] == util.schemesplit(b"raw://a")
+    assert ("http", ("host", "1"), "path") == util.urlsplit(b"http://host:1/path")
