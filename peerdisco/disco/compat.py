@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import http.client as httplib
 import http.server as http_server
 import io
@@ -52,6 +53,11 @@ def force_utf8(text: str) -> str:
     return text
 
 
+def persistent_hash(text: str | bytes) -> int:
+    """A hash that is the same in every process."""
+    return int(hashlib.md5(str_to_bytes(text), usedforsecurity=False).hexdigest(), 16)
+
+
 force_ascii = force_utf8
 
 __all__ = [
@@ -68,6 +74,7 @@ __all__ = [
     "httplib",
     "int_of_byte",
     "integer_types",
+    "persistent_hash",
     "pickle_dump",
     "pickle_dumps",
     "pickle_load",

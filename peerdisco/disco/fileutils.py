@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import os
 from collections.abc import Iterable, Iterator
-from io import BytesIO
+from io import BufferedWriter, BytesIO, FileIO
 from pathlib import Path
 from typing import Any, BinaryIO
 from zipfile import ZipFile
@@ -68,6 +69,27 @@ class DiscoOutput(DiscoOutputStream_v1):
         self.stream.close()
 
 
+class AtomicFile(BufferedWriter):
+    """A new binary file that appears under its path only when it is closed."""
+
+    def __init__(self, path: str) -> None:
+        self.path, self.partial = path, f"{path}.partial"
+        Path(path).parent.mkdir(parents=True, exist_ok=True)
+        super().__init__(FileIO(self.partial, "w"))
+
+    def close(self) -> None:
+        """Sync the file, and rename it to its path."""
+        if not self.closed:
+            self.flush()
+            os.fsync(self.fileno())
+            super().close()
+            os.replace(self.partial, self.path)
+
+    def __del__(self) -> None:
+        """A file that the program never closed may be incomplete, so it is not renamed."""
+        super().close()
+
+
 class Chunker:
     """Splits records into files of at least `chunk_size` bytes."""
 
@@ -127,6 +149,7 @@ def unzipped(archive: bytes) -> dict[str, bytes]:
 
 
 __all__ = [
+    "AtomicFile",
     "CHUNK_SIZE",
     "Chunker",
     "DiscoOutput",

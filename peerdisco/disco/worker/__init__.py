@@ -30,6 +30,7 @@ from peerdisco.job_options import FILES_DIRECTORY
 
 READ = "read the records with `Worker.input(task)`"
 IDedInput = unsupported("IDedInput", READ)
+active_task = Task
 
 
 class Worker(dict[str, Any]):
@@ -181,4 +182,5 @@ __all__ = [
     "ReplicaIter",
     "SerialInput",
     "Worker",
+    "active_task",
 ]

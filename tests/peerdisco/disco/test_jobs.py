@@ -5,6 +5,7 @@ import io
 import pytest
 
 import peerdisco
+from peerdisco.disco import comm
 from peerdisco.disco.comm import post_control
 from peerdisco.disco.core import Disco, Job, result_iterator
 from peerdisco.disco.error import CommError, DiscoError
@@ -117,3 +118,11 @@ def test_functions_find_the_helpers_for_text_and_errors_without_an_import(master
 
     job = Job(master=master).run(input=["raw://a"], map=converted)
     assert [("a", "DataError")] == records(job)
+
+
+def test_a_plain_request_returns_its_response_or_raises_with_the_status(master):
+    with comm.request("GET", f"{master.master}/disco/version") as response:
+        assert (200, b'"0.5.4"') == (response.status, response.read())
+    with pytest.raises(CommError) as raised:
+        comm.request("GET", f"{master.master}/ddfs/tag/missing")
+    assert 404 == raised.value.code

@@ -9,10 +9,11 @@ import time
 import pytest
 
 from peerdisco.client.errors import NotFound
-from peerdisco.disco import ddfs, util
+from peerdisco.disco import comm, compat, ddfs, util, worker
 from peerdisco.disco.core import Continue, Disco
 from peerdisco.disco.error import CommError, DataError, DiscoError, JobError
 from peerdisco.disco.fileutils import (
+    AtomicFile,
     Chunker,
     DiscoOutput,
     DiscoOutputStream,
@@ -24,6 +25,7 @@ from peerdisco.disco.job import PARAMETERS, Job
 from peerdisco.disco.jobpack import JobPack
 from peerdisco.disco.nodes import named_modules
 from peerdisco.disco.settings import DEFAULTS, DiscoSettings
+from peerdisco.disco.task import Task
 from peerdisco.disco.worker.arguments import adapted
 from peerdisco.disco.worker.classic import modutil
 from peerdisco.disco.worker.classic import worker as classic
@@ -318,3 +320,18 @@ def test_an_output_stream_leaves_its_file_open(version):
 def test_urls_may_be_bytes_as_the_lines_of_a_map_are():
     assert ["raw", "a"] == util.schemesplit(b"raw://a")
     assert ("http", ("host", "1"), "path") == util.urlsplit(b"http://host:1/path")
+
+
+def test_an_atomic_file_appears_only_when_it_is_closed(tmp_path):
+    path = tmp_path / "new" / "file"
+    AtomicFile(str(path)).write(b"abandoned")
+    with AtomicFile(str(path)) as file:
+        file.write(b"whole")
+        assert not path.exists()
+    with comm.open_local(str(path)) as file:
+        assert (5, f"file://{path}", b"whole") == (len(file), file.url, file.read())
+
+
+def test_the_persistent_hash_and_the_active_task_are_disco_s():
+    assert 0x0CC175B9C0F1B6A831C399E269772661 == compat.persistent_hash("a")
+    assert worker.active_task is Task
