@@ -78,7 +78,7 @@ def prepare(modules: tuple[str, ...], environment: Mapping[str, str] = {}) -> No
 
 def named_modules(functions: Iterable[Any]) -> Iterator[str]:
     """The modules that functions refer to although their own module has not imported them."""
-    for name in dict.fromkeys(name for one in functions for name in _unknown_names(one)):
+    for name in dict.fromkeys(name for one in functions for name in unknown_names(one)):
         try:
             import_module(name)
         except Exception:  # noqa: S112 - not a module, but an injected name or a typo
@@ -86,11 +86,17 @@ def named_modules(functions: Iterable[Any]) -> Iterator[str]:
         yield name
 
 
-def _unknown_names(function: Any) -> Iterator[str]:
+def plain_function(function: Any) -> FunctionType | None:
+    """The Python function inside partials and bound methods; None for any other callable."""
     while isinstance(function, functools.partial):
         function = function.func
     function = getattr(function, "__func__", function)
-    if not isinstance(function, FunctionType):
+    return function if isinstance(function, FunctionType) else None
+
+
+def unknown_names(function: Any) -> Iterator[str]:
+    """The global names of a function that are neither defined nor injected."""
+    if (function := plain_function(function)) is None:
         return
     known = {*function.__globals__, *vars(builtins), *NAMES, *MODULES}
     for code in codes(function.__code__):

@@ -38,7 +38,7 @@ MODULES = """
 core job util ddfs error func settings compat task test schemes schemes.scheme_http comm worker
 worker.task_io worker.simple worker.classic worker.classic.func worker.classic.worker
 worker.classic.external worker.pipeline worker.pipeline.worker eventmonitor fileutils
-worker.classic.modutil
+worker.classic.modutil worker.modutil
 """
 
 
@@ -335,3 +335,17 @@ def test_an_atomic_file_appears_only_when_it_is_closed(tmp_path):
 def test_the_persistent_hash_and_the_active_task_are_disco_s():
     assert 0x0CC175B9C0F1B6A831C399E269772661 == compat.persistent_hash("a")
     assert worker.active_task is Task
+
+
+def test_modules_are_found_with_what_they_import_and_a_missing_one_is_an_error(
+    tmp_path, monkeypatch
+):
+    (tmp_path / "outer_one.py").write_text("import json, inner_one")
+    (tmp_path / "inner_one.py").write_text("")
+    monkeypatch.syspath_prepend(tmp_path)
+    outer, inner = ((name, f"{tmp_path}/{name}.py") for name in ("outer_one", "inner_one"))
+    uses = lambda: (outer_one.x, time.time(), random.random(), util.key)  # noqa: E731, F821
+    assert [outer, inner, "time", "random"] == modutil.find_modules([uses])
+    assert [outer, "time", "random"] == modutil.find_modules([uses], recurse=False)
+    with pytest.raises(modutil.ModUtilImportError, match="misspelt"):
+        modutil.find_modules([lambda: misspelt.x])  # noqa: F821

@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
+import dis
 import sysconfig
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from importlib.util import find_spec
+from itertools import pairwise
+from pathlib import Path
+from types import ModuleType
 from typing import Any
 
-from peerdisco.disco.nodes import named_modules
+from peerdisco.disco.error import DiscoError
+from peerdisco.disco.nodes import MODULES, named_modules, plain_function, unknown_names
+from peerdisco.program_modules import codes
 
 ModuleSpec = str | tuple[str, str]
 """For `required_modules`: a name, or that of a local module and its file."""
+
+
+class ModUtilImportError(DiscoError, ImportError):
+    """A function uses a name like a module, but there is no such module."""
 
 
 def find_modules(
@@ -19,21 +29,70 @@ def find_modules(
     recurse: bool = True,
     exclude: Iterable[str] = (),
 ) -> list[ModuleSpec]:
-    """A value for `required_modules`, with the files of local modules if `send_modules`."""
-    del recurse  # a module's imports are always sent with it
-    names = [name for name in named_modules(functions) if name not in (*exclude,)]
-    return locate_modules(names) if send_modules else list(names)
+    """A value for `required_modules`, with the files of local modules if `send_modules`.
+
+    Raises ModUtilImportError.
+    """
+    excluded = set(exclude)
+    found: list[ModuleSpec] = []
+    for function in functions:
+        used = (*named_modules([function]), *parse_function(function))
+        names = [name for name in used if name not in excluded]
+        try:
+            found += locate_modules(names, recurse) if send_modules else names
+        except ImportError as error:
+            raise ModUtilImportError(
+                f"{function!r} uses a module that cannot be found: {error}"
+            ) from None
+    return list(dict.fromkeys(found))
 
 
-def locate_modules(modules: Iterable[str]) -> list[ModuleSpec]:
-    """Modules by their names, local ones with their files."""
+def parse_function(function: Callable[..., Any]) -> list[str]:
+    """The modules whose attributes a function uses, whether or not they are imported."""
+    plain = plain_function(function)
+    if plain is None:
+        return []
+    unbound, found = {*unknown_names(plain), *MODULES}, []
+    for code in codes(plain.__code__):
+        for load, use in pairwise(dis.get_instructions(code)):
+            if load.opname == "LOAD_GLOBAL" and use.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+                bound = plain.__globals__.get(load.argval)
+                if isinstance(bound, ModuleType):
+                    found.append(bound.__name__)
+                elif load.argval in unbound and load.argval not in plain.__globals__:
+                    found.append(load.argval)
+    return [name for name in dict.fromkeys(found) if name.partition(".")[0] != "peerdisco"]
+
+
+def locate_modules(modules: Iterable[str], recurse: bool = True) -> list[ModuleSpec]:
+    """Modules by their names, local ones with their files. Raises ImportError.
+
+    With `recurse`, the modules that these import from their own directory follow.
+    """
     installed = tuple(sysconfig.get_paths().values())
     found: list[ModuleSpec] = []
     for name in modules:
         spec = find_spec(name)
-        file = spec.origin if spec is not None and spec.has_location else None
-        found.append(name if file is None or file.startswith(installed) else (name, file))
-    return found
+        if spec is None:
+            raise ModuleNotFoundError(f"No module named {name!r}", name=name)
+        file = spec.origin if spec.has_location else None
+        if file is None or file.startswith(installed):
+            found.append(name)
+        else:
+            found += [(name, file), *(_imported_siblings(file) if recurse else ())]
+    return list(dict.fromkeys(found))
 
 
-__all__ = ["find_modules", "locate_modules"]
+def _imported_siblings(file: str) -> Iterator[tuple[str, str]]:
+    from modulefinder import ModuleFinder  # rarely needed
+
+    if not file.endswith(".py") or Path(file).name == "__init__.py":
+        return
+    finder = ModuleFinder([str(Path(file).parent)])
+    finder.run_script(file)
+    for name, module in finder.modules.items():
+        if (path := vars(module)["__file__"]) and name != "__main__" and "." not in name:
+            yield name, path
+
+
+__all__ = ["ModUtilImportError", "find_modules", "locate_modules", "parse_function"]
