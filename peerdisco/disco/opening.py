@@ -6,6 +6,7 @@ from typing import IO
 
 from peerdisco.client.opening import open_url
 from peerdisco.client.resolve import connect
+from peerdisco.disco.settings import peer_of
 from peerdisco.functions import Task
 
 REPLACED = {
@@ -21,7 +22,7 @@ def open_input(url: str) -> IO[bytes]:
     """
     if reason := refusal(url):
         raise ValueError(reason)
-    return open_url(connect(), input_url(url))[0]
+    return open_url(connect(peer_of(None)), input_url(url))[0]
 
 
 def refusal(url: object) -> str:

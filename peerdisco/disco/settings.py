@@ -9,8 +9,11 @@ from typing import Any, cast
 from peerdisco.addresses import format_address
 from peerdisco.client.names import owner
 from peerdisco.client.resolve import Peer, configured_peer, connect
-from peerdisco.client.target import DEFAULT_PORT
+from peerdisco.client.target import DEFAULT_PORT, LOCAL
+from peerdisco_common.urls import HTTP
 
+ADDRESS = ("DISCO_MASTER_HOST", "DISCO_PORT")
+"""The settings that name the master if DISCO_MASTER does not."""
 DEFAULTS = {
     "DISCO_HOME": os.path.expanduser("~/disco"),
     "DISCO_ROOT": "{DISCO_HOME}/root",
@@ -50,7 +53,7 @@ class DiscoSettings(dict[str, Any]):
 
     def __missing__(self, name: str) -> Any:
         if name == "DISCO_MASTER":
-            return master()
+            return master(peer_of(None, self))
         if name in os.environ:
             return os.environ[name]
         if name == "DISCO_JOB_OWNER":
@@ -65,16 +68,28 @@ class DiscoSettings(dict[str, Any]):
 
 def master(peer: Any = None) -> str:
     """The address by which another client reaches the same cluster; any node serves as master."""
+    peer = peer_of(peer)
     if text := peer if isinstance(peer, str) else configured_peer():
         return text
     return f"http://{format_address(connect(peer).session.addresses[0])}"
 
 
 def peer_of(master: Any, settings: DiscoSettings | None = None) -> Peer:
-    """Convert Disco's `master`, a URL or a `Disco`, to the `peer` of peerdisco's clients."""
-    if settings is not None:
-        master = master or settings.get("DISCO_MASTER")
+    """Convert Disco's `master`, a URL or a `Disco`, to the `peer` of peerdisco's clients.
+
+    Without one, the given settings decide, then peerdisco's own configuration, and last Disco's
+    host and port in the environment.
+    """
+    given: dict[str, Any] = settings or {}
+    master = master or given.get("DISCO_MASTER")
+    if not master and (given.keys() & ADDRESS or _only_address_in_environment()):
+        host, port = (given.get(name) or os.environ.get(name) for name in ADDRESS)
+        master = f"{HTTP}{format_address((host or LOCAL[0], int(port or DEFAULT_PORT)))}"
     return cast("Peer", getattr(master, "peer", master) or None)
+
+
+def _only_address_in_environment() -> bool:
+    return any(map(os.environ.get, ADDRESS)) and not configured_peer()
 
 
 def _own_name() -> str:

@@ -134,7 +134,7 @@ def external(files: Iterable[str]) -> dict[str, bytes]:
 
 def inputlist(inputs: Iterable[Any], **_: Any) -> list[Any]:
     """The URLs of inputs, each with its replicas; tags are expanded."""
-    return list(expand(connect(), inputs, token=default_token(write=False)))
+    return list(expand(connect(peer_of(None)), inputs, token=default_token(write=False)))
 
 
 def inputexpand(input: Any, **_: Any) -> list[Any]:  # noqa: A002 - Disco's name
@@ -144,14 +144,14 @@ def inputexpand(input: Any, **_: Any) -> list[Any]:  # noqa: A002 - Disco's name
 
 def deref(inputs: Iterable[Any], resolve: bool = False) -> Iterator[list[str]]:
     """The URLs of the replicas of each input; with `resolve`, as HTTP URLs."""
-    cluster = connect()
+    cluster = connect(peer_of(None))
     for replicas in indexes.expand_indexes(cluster, inputlist(inputs)):
         yield indexes.resolved(cluster, replicas) if resolve else replicas
 
 
 def read_index(dir: str) -> Iterator[tuple[int, str, int]]:  # noqa: A002 - Disco's name
     """(label, URL, size) of each file that a `dir://` URL names."""
-    yield from indexes.read_index(connect(), dir)
+    yield from indexes.read_index(connect(peer_of(None)), dir)
 
 
 def parse_dir(dir: str, label: int | None = None) -> list[str]:  # noqa: A002 - Disco's name

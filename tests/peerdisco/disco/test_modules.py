@@ -349,3 +349,15 @@ def test_modules_are_found_with_what_they_import_and_a_missing_one_is_an_error(
     assert [outer, "time", "random"] == modutil.find_modules([uses], recurse=False)
     with pytest.raises(modutil.ModUtilImportError, match="misspelt"):
         modutil.find_modules([lambda: misspelt.x])  # noqa: F821
+
+
+def test_the_host_and_the_port_name_the_master_unless_more_is_said(monkeypatch):
+    for name in ("PEERDISCO", "DISCO_MASTER"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("DISCO_MASTER_HOST", "far")
+    assert "http://far:8989" == DiscoSettings()["DISCO_MASTER"] == Disco().master
+    monkeypatch.setenv("DISCO_PORT", "7")
+    assert "http://far:7" == Disco().master
+    monkeypatch.setenv("DISCO_MASTER", "http://named:1")
+    assert "http://named:1" == Disco().master
+    assert "http://given:7" == Disco(settings=DiscoSettings(DISCO_MASTER_HOST="given")).master
