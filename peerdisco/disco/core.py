@@ -14,6 +14,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.resolve import connect
 from peerdisco.disco import util
 from peerdisco.disco.comm import get_control, post_control
+from peerdisco.disco.compat import str_to_bytes
 from peerdisco.disco.ddfs import DDFS
 from peerdisco.disco.error import CommError, DataError, DiscoError
 from peerdisco.disco.job import Continue, Job, JobChain, JobError, JobPack, SimpleJob
@@ -86,13 +87,23 @@ class Disco:
             raise DiscoError(f"Failed to submit jobpack: {text}")
         return text
 
-    def request(self, url: str, data: bytes | None = None, offset: int = 0) -> bytes:
+    def request(
+        self, url: str, data: str | bytes | None = None, offset: int = 0, as_bytes: bool = False
+    ) -> str | bytes:
         """The response to a request to Disco's REST API: a GET, or a POST of `data`."""
         session = self.cluster.session
         if data is not None:
-            return bytes(session.call("POST", url, msgspec.Raw, body=data))
-        with session.stream("GET", url, headers={"Range": f"bytes={offset}-"}) as response:
-            return response.read()
+            body = bytes(session.call("POST", url, msgspec.Raw, body=str_to_bytes(data)))
+        else:
+            headers = {"Range": f"bytes={offset}-"} if offset else {}
+            with session.stream("GET", url, headers=headers) as response:
+                body = response.read()
+        if as_bytes:
+            return body
+        try:
+            return body.decode()
+        except UnicodeDecodeError:  # such as a job pack
+            return body
 
     def joblist(self) -> list[list[Any]]:
         """[time of submission, status, name] of each job, newest first. Raises CommError."""

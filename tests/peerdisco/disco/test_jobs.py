@@ -126,3 +126,9 @@ def test_a_plain_request_returns_its_response_or_raises_with_the_status(master):
     with pytest.raises(CommError) as raised:
         comm.request("GET", f"{master.master}/ddfs/tag/missing")
     assert 404 == raised.value.code
+
+
+def test_a_request_takes_and_returns_text(master):
+    assert '"0.5.4"' == master.request("/disco/version")
+    assert b'"0.5.4"' == master.request("/disco/version", as_bytes=True)
+    assert "unknown job" in master.request("/disco/ctrl/get_results", '[0, ["none@1"]]')
