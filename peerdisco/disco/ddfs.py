@@ -6,6 +6,7 @@ import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -15,15 +16,44 @@ from peerdisco.client.opening import open_any
 from peerdisco.client.tagging.tagnames import InvalidTag, canonizetag, istag, relativizetag, tagname
 from peerdisco.disco.opening import input_url
 from peerdisco.disco.settings import DiscoSettings, peer_of
+from peerdisco.disco.settings import master as master_of
 from peerdisco.disco.util import iterify
 from peerdisco.disco.worker.files import describing
 from peerdisco.worker.streams import chained
 from peerdisco_common.urls import DISCO, RAW, unwrap_text, wrap_text
-from peerdisco_webui.rest.disco_urls import disco_tag_url
+from peerdisco_webui.rest.disco_urls import as_disco, disco_tag_url
+from peerdisco_webui.rest.messages import TagView
 
 Entries = list[list[str]]
 
 BAD_REQUEST, NOT_FOUND = 400, 404
+DELETED = "deleted"
+
+
+class _Tag(dict[str, Any]):
+    """A tag as Disco's JSON, which also has the attributes of peerdisco's tags."""
+
+    def __init__(self, view: TagView) -> None:
+        super().__init__(as_disco(view))
+        vars(self).update(msgspec.structs.asdict(view))
+
+
+class _Blobs(Entries):
+    """A list that also supports `next`, since Disco's `blobs` is a generator."""
+
+    _taken = 0
+
+    def __next__(self) -> list[str]:
+        if self._taken >= len(self):
+            raise StopIteration
+        self._taken += 1
+        return self[self._taken - 1]
+
+    def __iter__(self) -> Iterator[list[str]]:
+        return iter(self[self._taken :])
+
+    def __reduce__(self) -> tuple[type[Entries], tuple[Entries]]:
+        return list, (list(self),)
 
 
 class DDFS:
@@ -48,7 +78,13 @@ class DDFS:
         self, master: Any = None, proxy: Any = None, settings: DiscoSettings | None = None
     ) -> None:
         del proxy
-        self._files = client.DDFS(peer_of(master, settings))
+        self.peer = peer_of(master, settings)
+        self._files = client.DDFS(self.peer)
+
+    @property
+    def master(self) -> str:
+        """The address by which another client reaches the cluster."""
+        return master_of(self.peer)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._files, name)
@@ -56,7 +92,7 @@ class DDFS:
     def get(self, tag: Any, token: str | None = None) -> Any:
         """The tag, with `urls` and `user-data`."""
         found = self._files.get(tag, token)
-        return msgspec.structs.replace(found, urls=tuple(map(_outward, found.urls)))
+        return _Tag(msgspec.structs.replace(found, urls=tuple(map(_outward, found.urls))))
 
     def urls(self, tag: Any, token: str | None = None) -> Entries:
         """The entries of a tag, newest first."""
@@ -64,7 +100,7 @@ class DDFS:
 
     def blobs(self, tag: Any, ignore_missing: bool = True, token: str | None = None) -> Entries:
         """The entries of a tag and of all tags that it links to."""
-        return list(map(_outward, self._files.blobs(tag, ignore_missing, token)))
+        return _Blobs(map(_outward, self._files.blobs(tag, ignore_missing, token)))
 
     def walk(self, tag: Any, ignore_missing: bool = True, token: str | None = None) -> Any:
         """(tags from the root to this one, the tags it names, its blobs), depth first."""
@@ -90,6 +126,22 @@ class DDFS:
             return False
         except InvalidTag:
             return False
+
+    def delete(self, tag: Any, token: str | None = None, *, now: bool = False) -> str:
+        """Delete a tag, if it exists."""
+        self._files.delete(tag, token, now=now)
+        return DELETED
+
+    def delattr(self, tag: Any, attribute: str, token: str | None = None) -> str:
+        """Delete an attribute of a tag, if it exists."""
+        self._files.delattr(tag, attribute, token)
+        return DELETED
+
+    def _download(self, url: str) -> Any:
+        """GET the path of a URL from Disco's REST API. Private in Disco, but programs call it."""
+        parts = urlsplit(url)
+        path = f"{parts.path}?{parts.query}" if parts.query else parts.path
+        return self._files.cluster.session.call("GET", path, object)
 
     def setattr(self, tag: Any, attr: str, val: str, token: str | None = None) -> None:
         """Set an attribute of a tag. Raises CommError, with 404 for an unknown `ddfs:` name."""

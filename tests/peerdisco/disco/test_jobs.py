@@ -1,6 +1,7 @@
 """Jobs of Disco's programs, submitted from this process."""
 
 import io
+import json
 
 import pytest
 
@@ -8,6 +9,7 @@ import peerdisco
 from peerdisco.disco import comm
 from peerdisco.disco.comm import post_control
 from peerdisco.disco.core import Disco, Job, result_iterator
+from peerdisco.disco.ddfs import DDFS
 from peerdisco.disco.error import CommError, DiscoError
 from peerdisco.disco.worker.classic import func
 from peerdisco.disco.worker.pipeline.worker import Stage
@@ -132,3 +134,12 @@ def test_a_request_takes_and_returns_text(master):
     assert '"0.5.4"' == master.request("/disco/version")
     assert b'"0.5.4"' == master.request("/disco/version", as_bytes=True)
     assert "unknown job" in master.request("/disco/ctrl/get_results", '[0, ["none@1"]]')
+
+
+def test_the_file_system_returns_what_disco_s_did(master):
+    DDFS(master.ddfs.master).put("shapes", [["raw://a"], ["raw://b"]])
+    tag, blobs = master.ddfs.get("shapes"), master.ddfs.blobs("shapes")
+    assert [["raw://a"], ["raw://b"]] == json.loads(json.dumps(tag))["urls"] == blobs
+    assert ("shapes", ["raw://a"], [["raw://b"]]) == (tag.name, next(blobs), list(blobs))
+    assert tag == master.ddfs._download(f"{master.master}/ddfs/tag/shapes")
+    assert "deleted" == master.ddfs.delattr("shapes", "none") == master.ddfs.delete("shapes")
