@@ -39,4 +39,4 @@ class EventMonitor:
             else:
                 sys.stderr.write(" ".join(map(escape_line, event)) + "\n")
         if not self._is_json:
-            self._lines.update(self._job.status())
+            self._lines.update(self._job._native.status())  # noqa: SLF001 - it serves Job

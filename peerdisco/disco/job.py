@@ -35,6 +35,8 @@ PARAMETERS = frozenset(OPTIONS)
 """The arguments of `run` that have an effect."""
 FROM_JOBDICT = ("input", "owner", "scheduler", "save_results")
 """The arguments of `run` that are taken from the worker's `jobdict`."""
+NATIVE_STATE = ("_peer", "_inline", "_arguments")
+"""The attributes by which `peerdisco.Job` knows its job, besides the name."""
 UNKNOWN = "unknown job"
 INVALID_IN_NAME = re.compile(r"[^A-Za-z0-9_\-]")
 """Characters that Disco allowed in the names of jobs, and peerdisco does not."""
@@ -45,6 +47,13 @@ TIME_FORMAT = "%Y/%m/%d %H:%M:%S"
 
 class Continue(Exception):
     """The job is still running: poll again."""
+
+
+class _Cluster:
+    """`Job.cluster`, which unlike a property can be replaced on an instance."""
+
+    def __get__(self, job: Job | None, owner: type) -> Any:
+        return self if job is None else job._native.cluster  # noqa: SLF001 - part of Job
 
 
 class Job(client.Job):
@@ -84,11 +93,27 @@ class Job(client.Job):
         super().__init__(name, peer_of(master, self.settings))
         self.worker = self.Worker() if worker is None else worker
 
+    cluster = _Cluster()
+
     @property
     def disco(self) -> Any:
-        """The cluster, as a `Disco`."""
+        """The cluster, as a `Disco`; assigning one moves the job to its cluster."""
         # Disco's interface is circular here: a `Disco` makes jobs, and a job has its `Disco`.
-        return import_module("peerdisco.disco.core").Disco(self.cluster, self.settings)
+        return import_module("peerdisco.disco.core").Disco(self._native.cluster, self.settings)
+
+    @disco.setter
+    def disco(self, master: Any) -> None:
+        self._peer = peer_of(master)
+
+    @property
+    def _native(self) -> client.Job:
+        """This job as a plain `peerdisco.Job`, to which its methods delegate.
+
+        A program may have its own `cluster` or `status`, which inherited methods would then use.
+        """
+        native = client.Job(self.name)
+        vars(native).update({name: vars(self).get(name) for name in NATIVE_STATE})
+        return native
 
     def run(self, **jobargs: Any) -> Self:
         """Submit the job. Arguments that Disco did not have either are ignored with a warning."""
@@ -124,8 +149,8 @@ class Job(client.Job):
                 name = f"{type(self.worker).__name__}.{own[0]}"
                 warn(f"{name} is not called: tasks of a pipeline run the functions of its stages")
         if is_stageless(arguments):
-            arguments = listing(self.cluster, arguments)
-        return self.submit(arguments)
+            arguments = listing(self._native.cluster, arguments)
+        return Job.submit(self, arguments)  # a program may have its own `submit`
 
     def wait(  # type: ignore[override]  # Disco's order
         self,
@@ -145,7 +170,7 @@ class Job(client.Job):
             left = max(0.0, deadline - time.monotonic())
             try:
                 pause = min(left, poll_interval or POLL_S) if monitor.is_enabled else left
-                super().wait(show=False, timeout=None if pause == float("inf") else pause)
+                self._native.wait(show=False, timeout=None if pause == float("inf") else pause)
             except TimedOut:
                 monitor.refresh()
                 if time.monotonic() >= deadline:
@@ -163,8 +188,9 @@ class Job(client.Job):
 
     def results(self, timeout: float = 2000) -> tuple[str, list[Any]]:  # type: ignore[override]
         """The status and the result URLs, after waiting up to `timeout` ms for the job to end."""
+        host = self._native._host  # noqa: SLF001 - of the base class
         try:
-            job = self._host.job(self.name, since=VERSION_NEVER, wait_s=timeout / 1000)
+            job = host.job(self.name, since=VERSION_NEVER, wait_s=timeout / 1000)
         except NotFound:
             return UNKNOWN, []
         if job.state is JobState.READY:
@@ -192,17 +218,15 @@ class Job(client.Job):
         raise Continue
 
     def _urls(self, job: JobView) -> list[Any]:
-        if (inputs := listed(self.cluster, job)) is not None:
+        if (inputs := listed(self._native.cluster, job)) is not None:
             return inputs
         tag = RESULTS_TAG + self.name
         try:
-            self.cluster.attributes(tag)
+            self._native.cluster.attributes(tag)
         except NotFound:
-            urls = client.results.ResultUrls(job.results, self.cluster)
+            urls = client.results.ResultUrls(job.results, self._native.cluster)
             for replicas in urls:
-                vars(replicas)["job"] = (
-                    self.name
-                )  # for `jobname`, since the URL does not name the job
+                vars(replicas)["job"] = self.name  # for `jobname`: the URL does not name it
             return urls
         return [tag_url(tag)]
 
@@ -212,49 +236,50 @@ class Job(client.Job):
         A job that is ready has deleted all outputs but its results. So the earlier stages run
         again, as a separate job; only the program that submitted this job can do that.
         """
-        job = self.status()
+        job = self._native.status()
         names = [one.name for one in job.stages]
         if job.state is not JobState.READY or stage not in names or self._arguments is None:
-            return super().stageresults(stage)
+            return self._native.stageresults(stage)
         if stage == names[-1]:
             return self._urls(job)
         first = Job(
-            f"{self.name.partition('@')[0]}_{INVALID_IN_NAME.sub('_', stage)}", self.cluster
+            f"{self.name.partition('@')[0]}_{INVALID_IN_NAME.sub('_', stage)}", self._native.cluster
         )
         return first.submit(up_to_stage(self._arguments, names.index(stage))).wait()
 
     def submit(self, arguments: dict[str, Any]) -> Self:
         """Submit a job with arguments that have been adapted already."""
-        return super()._submit(arguments)
+        submitted = self._native._submit(arguments)  # noqa: SLF001 - of the base class
+        vars(self).update(vars(submitted))
+        return self
 
     def events(self, offset: int = 0) -> Iterator[tuple[int, tuple[Any, str, str]]]:
         """The history from an offset on, as (next offset, (time, node, text))."""
-        for following, (at, node, text) in super().events(offset):
-            yield (
-                following,
-                (time.strftime(TIME_FORMAT, time.localtime(at)), node or "master", text),
-            )
+        for following, (at, node, text) in self._native.events(offset):
+            timestamp = time.strftime(TIME_FORMAT, time.localtime(at))
+            yield following, (timestamp, node or "master", text)
 
     def jobinfo(self) -> dict[str, Any]:
         """What the cluster knows of the job."""
-        return get_control(self.cluster, "jobinfo", name=self.name)  # type: ignore[no-any-return]
+        info: dict[str, Any] = get_control(self._native.cluster, "jobinfo", name=self.name)
+        return info
 
     def jobpack(self) -> JobPack:
         """The job's pack. It refers to the job's functions, which stay in the cluster."""
-        return reference_pack(self.cluster, self.name)
+        return reference_pack(self._native.cluster, self.name)
 
     def oob_list(self) -> list[str]:
         """The keys of what tasks have `put`, and of what programs saved with `save_oob`."""
-        return oob.keys(self)
+        return oob.keys(self._native)
 
     def oob_get(self, key: str) -> bytes | None:  # type: ignore[override]
         """The side result under a key; None when there is none."""
-        return oob.load(self, key)
+        return oob.load(self._native, key)
 
     def profile_stats(self, mode: str = "", stream: Any = None) -> Any:
         """The profile of the job's functions, which prints to `stream`."""
         try:
-            stats = super().profile_stats(mode)
+            stats = self._native.profile_stats(mode)
         except NotFound:
             raise JobError(self, "No profile data") from None
         if stream is not None:
@@ -264,7 +289,7 @@ class Job(client.Job):
     def kill(self) -> None:
         """Stop the job, if there is one."""
         try:
-            super().kill()
+            self._native.kill()
         except NotFound:
             pass
 
@@ -276,13 +301,13 @@ class Job(client.Job):
     def purge(self) -> None:
         """Stop and forget the job and delete its results, if there is one; a saved tag stays."""
         try:
-            super().purge()
+            self._native.purge()
         except NotFound:
             pass
 
     def __getstate__(self) -> dict[str, Any]:
-        """A job is pickled when its methods are its functions; client-side state is left out."""
-        state = {**super().__getstate__(), "worker": None, "settings": None}
+        """Pickle a job whose methods are its functions, without client state or tokens."""
+        state = {**super().__getstate__(), "worker": None, "settings": DiscoSettings()}
         return {name: one for name, one in state.items() if name not in ("_extra", "_jobargs")}
 
 

@@ -17,7 +17,7 @@ def save(peer: Peer, job: str, key: str, value: bytes, token: str | None = None)
 def keys(job: Job) -> list[str]:
     """The keys of both kinds, saved ones first."""
     saved = map(name_in, DDFS(job.cluster).blobs(DDFS.job_oob(job.name)))
-    return list(dict.fromkeys([*saved, *Job.oob_list(job)]))
+    return list(dict.fromkeys([*saved, *job.oob_list()]))
 
 
 def load(job: Job, key: str) -> bytes | None:
@@ -26,4 +26,4 @@ def load(job: Job, key: str) -> bytes | None:
     if files.blobs(tag):
         for file in files.pull(tag, lambda blob: blob == name):
             return bytes(file.read())
-    return Job.oob_get(job, key) if key in Job.oob_list(job) else None
+    return job.oob_get(key) if key in job.oob_list() else None

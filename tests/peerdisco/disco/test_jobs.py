@@ -143,3 +143,20 @@ def test_the_file_system_returns_what_disco_s_did(master):
     assert ("shapes", ["raw://a"], [["raw://b"]]) == (tag.name, next(blobs), list(blobs))
     assert tag == master.ddfs._download(f"{master.master}/ddfs/tag/shapes")
     assert "deleted" == master.ddfs.delattr("shapes", "none") == master.ddfs.delete("shapes")
+
+
+def test_a_job_may_use_the_names_of_peerdisco_s_own_attributes(master):
+    class Own(Job):
+        status = "nightly"
+
+        def submit(self, urls):
+            return self.run(input=urls)
+
+        def map(self, entry, params):
+            yield entry, (self.cluster, self.settings["DISCO_DEBUG"])
+
+    job = Own()
+    job.disco, job.cluster = master, 3
+    assert [("a", (3, "off"))] == sorted(result_iterator(job.submit(["raw://a"]).wait(show=True)))
+    assert job.stageresults("map")
+    assert ([], "ready") == (job.oob_list(), job.jobinfo()["active"])
