@@ -227,8 +227,9 @@ def result_iterator(
     """
 
     def read(file: Any, size: int, url: str) -> Iterator[Any]:
-        if url.startswith(RAW):  # it is text, as in tasks
-            file = io.StringIO(file.read().decode())
+        if url.startswith(RAW):  # it is text, and not percent-decoded, as in tasks
+            file = io.StringIO(text := url.removeprefix(RAW))
+            size = len(text.encode())
         try:
             if reader is chain_reader and tuple(input_stream) in ((), (func.map_input_stream,)):
                 yield from entries(file, trusted=trusted)

@@ -14,6 +14,7 @@ from peerdisco import client
 from peerdisco.client.ddfs import TOKENS, URLS
 from peerdisco.client.opening import open_any
 from peerdisco.client.tagging.tagnames import InvalidTag, canonizetag, istag, relativizetag, tagname
+from peerdisco.disco.inputs import literal_raw
 from peerdisco.disco.opening import input_url
 from peerdisco.disco.settings import DiscoSettings, peer_of
 from peerdisco.disco.settings import master as master_of
@@ -187,7 +188,9 @@ class DDFS:
         **more: Any,
     ) -> Any:
         """Store inputs as chunks of lines, or of what the streams and the reader yield."""
-        urls = [input_url(url) if isinstance(url, str) else url for url in iterify(urls)]
+        urls = [
+            input_url(literal_raw(url)) if isinstance(url, str) else url for url in iterify(urls)
+        ]
         if reader is not None or input_stream:
             reader = partial(_read, (*describing(input_stream, reader), reader), params)
         elif all(isinstance(url, str) and url.startswith(RAW) for url in urls):

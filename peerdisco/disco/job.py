@@ -19,6 +19,7 @@ from peerdisco.disco.comm import get_control
 from peerdisco.disco.error import CommError, JobError
 from peerdisco.disco.eventmonitor import EventMonitor
 from peerdisco.disco.fileutils import unzipped
+from peerdisco.disco.inputs import with_literal_raw, without_dead_links
 from peerdisco.disco.jobpack import JobPack, reference_pack
 from peerdisco.disco.settings import DiscoSettings, peer_of
 from peerdisco.disco.stageless import is_stageless, listed, listing
@@ -141,7 +142,10 @@ class Job(client.Job):
             return self._extra.get(name, getattr(self, name, None))
 
         environment = self.worker.jobenvs(self, **self._jobargs)
+        if overridden(self.worker) or not is_stageless(arguments):  # else they are only listed
+            arguments = with_literal_raw(arguments)
         arguments = adapted(arguments, extra, environment)
+        arguments["input"] = without_dead_links(lambda: self._native.cluster, arguments["input"])
         if own := overridden(self.worker):
             if arguments["pipeline"] is None:
                 arguments = as_pipeline(arguments, self.worker, self, self._jobargs)

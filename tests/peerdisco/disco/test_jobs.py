@@ -160,3 +160,22 @@ def test_a_job_may_use_the_names_of_peerdisco_s_own_attributes(master):
     assert [("a", (3, "off"))] == sorted(result_iterator(job.submit(["raw://a"]).wait(show=True)))
     assert job.stageresults("map")
     assert ([], "ready") == (job.oob_list(), job.jobinfo()["active"])
+
+
+def test_a_raw_url_is_not_decoded_and_an_empty_one_has_no_entry(master):
+    texts = ["100%25", "a%2Fb"]
+    urls = [f"raw://{text}" for text in texts]
+    job = Job(master=master).run(input=[urls[0], [urls[1]], "raw://"], map=once)
+    assert [(text, 1) for text in texts] == records(job)
+    assert texts == list(master.result_iterator([*urls, "raw://"]))
+    assert texts == list(master.result_iterator(master.ddfs.chunk("literal", urls)[1]))
+
+
+def test_a_link_to_a_deleted_tag_is_skipped_but_a_missing_input_is_not(master):
+    master.ddfs.put("day:2", [["raw://kept"]])
+    master.ddfs.put("week", [["tag://day:1"], ["tag://day:2"]])
+    with pytest.warns(Warning, match="day:1"):
+        job = Job(master=master).run(input=["tag://week"], map=once)
+    assert [("kept", 1)] == records(job)
+    with pytest.raises(DiscoError, match="day:1"):
+        Job(master=master).run(input=["tag://day:1"], map=once).wait()
