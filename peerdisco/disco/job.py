@@ -22,7 +22,7 @@ from peerdisco.disco.fileutils import unzipped
 from peerdisco.disco.inputs import with_literal_raw, without_dead_links
 from peerdisco.disco.jobpack import JobPack, reference_pack
 from peerdisco.disco.settings import DiscoSettings, peer_of
-from peerdisco.disco.stageless import is_stageless, listed, listing
+from peerdisco.disco.stageless import is_stageless, listed, listing, with_process
 from peerdisco.disco.util import iterify
 from peerdisco.disco.worker import simple
 from peerdisco.disco.worker.arguments import ELSEWHERE, WITHOUT_EFFECT, adapted, up_to_stage
@@ -146,6 +146,7 @@ class Job(client.Job):
             arguments = with_literal_raw(arguments)
         arguments = adapted(arguments, extra, environment)
         arguments["input"] = without_dead_links(lambda: self._native.cluster, arguments["input"])
+        arguments["pipeline"] = with_process(arguments["pipeline"])
         if own := overridden(self.worker):
             if arguments["pipeline"] is None:
                 arguments = as_pipeline(arguments, self.worker, self, self._jobargs)

@@ -7,6 +7,7 @@ Any client can then find the results from the job's name.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from copy import copy
 from pathlib import Path
 from typing import Any
 
@@ -50,10 +51,21 @@ def listed(cluster: Cluster, job: JobView) -> ResultUrls | None:
     return ResultUrls([urls for _, urls in records], cluster)
 
 
+def with_process(pipeline: Any) -> Any:
+    """A pipeline in which stages without a `process`, which Disco allows, have an empty one."""
+    if not isinstance(pipeline, list | tuple):
+        return pipeline
+    completed = [(grouping, copy(stage), *more) for grouping, stage, *more in pipeline]
+    for _, stage, *_ in completed:
+        if isinstance(stage, Stage) and stage.process is None:
+            stage.process = _nothing
+    return completed
+
+
 def _write(interface: Any, inputs: list[list[str]]) -> None:
     for number, urls in enumerate(inputs):
         interface.output(0).add(number, urls)
 
 
 def _nothing(*_: Any) -> None:
-    """The task has no input."""
+    """A `process` that reads nothing."""

@@ -179,3 +179,9 @@ def test_a_link_to_a_deleted_tag_is_skipped_but_a_missing_input_is_not(master):
     assert [("kept", 1)] == records(job)
     with pytest.raises(DiscoError, match="day:1"):
         Job(master=master).run(input=["tag://day:1"], map=once).wait()
+
+
+def test_a_stage_needs_no_process(master):
+    stage = Stage("make", done=lambda interface, state: interface.output(0).add("a", 1))
+    job = Job(master=master).run(input=["raw://x"], pipeline=[("split", stage)])
+    assert [("a", 1)] == records(job)
