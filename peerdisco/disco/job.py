@@ -15,7 +15,7 @@ from peerdisco.client.errors import NotFound, TimedOut
 from peerdisco.client.jobs.future import VERSION_NEVER
 from peerdisco.client.warnings import warn
 from peerdisco.disco import JOBPACK_VERSION1, JOBPACK_VERSION2, oob, worker
-from peerdisco.disco.comm import get_control
+from peerdisco.disco.comm import get_control, post_control
 from peerdisco.disco.error import CommError, JobError
 from peerdisco.disco.eventmonitor import EventMonitor
 from peerdisco.disco.fileutils import unzipped
@@ -29,7 +29,7 @@ from peerdisco.disco.worker.arguments import ELSEWHERE, WITHOUT_EFFECT, adapted,
 from peerdisco.disco.worker.classic import worker as classic
 from peerdisco.disco.worker.stages import as_pipeline, overridden, own_items
 from peerdisco.job_options import FUNCTION_OPTIONS, OPTIONS
-from peerdisco_common.urls import RESULTS_TAG, tag_url
+from peerdisco_common.urls import CLEANED_TAG, RESULTS_TAG, tag_url
 from peerdisco_webui.rest.jobs import JobState, JobView
 
 PARAMETERS = frozenset(OPTIONS)
@@ -187,9 +187,12 @@ class Job(client.Job):
                 monitor.refresh()
                 raise JobError(self, error.message, error.error) from None
             monitor.refresh()
+            status, urls = self.results()
+            if status == UNKNOWN:
+                raise JobError(self, f"Status {UNKNOWN}")
             if clean:
                 self.clean()
-            return self.results()[1]
+            return urls
 
     def results(self, timeout: float = 2000) -> tuple[str, list[Any]]:  # type: ignore[override]
         """The status and the result URLs, after waiting up to `timeout` ms for the job to end."""
@@ -197,6 +200,8 @@ class Job(client.Job):
         try:
             job = host.job(self.name, since=VERSION_NEVER, wait_s=timeout / 1000)
         except NotFound:
+            return UNKNOWN, []
+        if job.state.is_final and self._is_cleaned():
             return UNKNOWN, []
         if job.state is JobState.READY:
             return "ready", self._urls(job)
@@ -226,14 +231,12 @@ class Job(client.Job):
         if (inputs := listed(self._native.cluster, job)) is not None:
             return inputs
         tag = RESULTS_TAG + self.name
-        try:
-            self._native.cluster.attributes(tag)
-        except NotFound:
-            urls = client.results.ResultUrls(job.results, self._native.cluster)
-            for replicas in urls:
-                vars(replicas)["job"] = self.name  # for `jobname`: the URL does not name it
-            return urls
-        return [tag_url(tag)]
+        if _exists(self._native.cluster, tag):
+            return [tag_url(tag)]
+        urls = client.results.ResultUrls(job.results, self._native.cluster)
+        for replicas in urls:
+            vars(replicas)["job"] = self.name  # for `jobname`: the URL does not name it
+        return urls
 
     def stageresults(self, stage: str = "map") -> list[Any]:  # type: ignore[override]
         """The URLs of a finished stage's outputs, as inputs for another job.
@@ -299,9 +302,12 @@ class Job(client.Job):
             pass
 
     def clean(self) -> None:
-        """Stop the job. It stays listed until it is purged."""
-        if self.results(0)[0] == "active":
-            self.kill()
+        """Stop the job and hide it from Disco's clients; its results stay until it is purged."""
+        if self._inline is None:
+            post_control(self._native.cluster, "clean_job", self.name)
+
+    def _is_cleaned(self) -> bool:
+        return self._inline is None and _exists(self._native.cluster, CLEANED_TAG + self.name)
 
     def purge(self) -> None:
         """Stop and forget the job and delete its results, if there is one; a saved tag stays."""
@@ -314,6 +320,14 @@ class Job(client.Job):
         """Pickle a job whose methods are its functions, without client state or tokens."""
         state = {**super().__getstate__(), "worker": None, "settings": DiscoSettings()}
         return {name: one for name, one in state.items() if name not in ("_extra", "_jobargs")}
+
+
+def _exists(cluster: client.Cluster, tag: str) -> bool:
+    try:
+        cluster.attributes(tag)
+    except NotFound:
+        return False
+    return True
 
 
 class SimpleJob(Job):

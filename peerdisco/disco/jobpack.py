@@ -93,6 +93,10 @@ def reference_pack(cluster: Cluster, name: str) -> JobPack:
         "scheduler": {"max_cores": spec.options.max_cores} if spec.options.max_cores else {},
         "save_results": spec.save_results,
     }
+    names = {stage.name for stage in spec.stages}
+    if names <= {"map", "reduce"}:
+        jobdict |= {f"{stage}?": stage in names for stage in ("map", "reduce")}
+        jobdict |= {"input": job["inputs"], "nr_reduces": spec.partitions or 1}
     return JobPack(JOBPACK_VERSION2, jobdict, {}, b"", REFERENCE + name.encode())
 
 

@@ -56,6 +56,8 @@ UNKNOWN = "unknown job"
 ACCEPT, FAILURES = "accept_new_jobs", "max_failure_rate"
 DIGITS_MAX = 9
 """Maximum length of a setting's value."""
+PYTHON_WORKER = "peerdisco.worker"
+"""The `worker` of a job of Python functions."""
 INPUT_STAGE = "input"
 """The only stage of a job whose pack has none. It has no tasks."""
 UNCONFIRMED_MAX = 100
@@ -163,7 +165,10 @@ class DiscoJobs:
         worker = ""
         with suppress(ApiError, jobpack.BadPack):  # it may just have been purged
             spec = await self._spec(status)
-            inputs, worker = [url for urls in spec.inputs for url in urls], spec.worker
+            inputs, worker = (
+                [url for urls in spec.inputs for url in urls],
+                spec.worker or PYTHON_WORKER,
+            )
         results = await self._results(request, status)
         return json_response(
             {

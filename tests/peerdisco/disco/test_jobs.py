@@ -185,3 +185,18 @@ def test_a_stage_needs_no_process(master):
     stage = Stage("make", done=lambda interface, state: interface.output(0).add("a", 1))
     job = Job(master=master).run(input=["raw://x"], pipeline=[("split", stage)])
     assert [("a", 1)] == records(job)
+
+
+def test_a_cleaned_job_is_unknown_but_its_results_stay(master):
+    job = Job(master=master).run(input=["raw://a"], map=once)
+    urls = job.wait(clean=True)
+    assert [("a", 1)] == list(result_iterator(urls))
+    assert ("unknown job", []) == job.results()
+    assert job.name not in [name for _, _, name in master.joblist()]
+
+
+def test_a_classic_job_is_described_by_disco_s_keys(master):
+    job = Job(master=master).run(input=["raw://a"], map=once, reduce=func.nop_reduce, partitions=3)
+    expected = {"input": ["raw://a"], "map?": True, "reduce?": True, "nr_reduces": 3}
+    assert expected.items() <= job.jobpack().jobdict.items()
+    assert "peerdisco.worker" == job.jobinfo()["worker"]
