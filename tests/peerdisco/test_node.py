@@ -50,7 +50,7 @@ def test_a_disk_filled_by_others_first_refuses_data_and_then_stops_the_node() ->
         assert "ok" == ready.nodes["n1"].api.cluster.members()[0].space
         world.run_until_done(machine.spawn(storage.blobs.put_bytes(b"x")), 10)
 
-        files.foreign_bytes += files.room_bytes
+        files.foreign_bytes += files.unused_bytes
         with contextlib.suppress(StorageError, OSError):
             world.run_until_done(machine.spawn(storage.tags.append("t", [["raw://y"]])), 10)
         world.run_for(5.0)

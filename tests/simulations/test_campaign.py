@@ -113,7 +113,7 @@ def test_an_installed_package_has_every_schedule_that_is_kept(tmp_path):
     installed = tmp_path / "installed"
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(installed)
-    program = "from peerdisco_sim.campaign import campaign as c; print(*c.corpus_jobs())"
+    program = "from peerdisco_sim.campaign import campaign as c; print(*c.corpus_runs())"
     found = subprocess.run(
         [sys.executable, "-c", program],
         cwd=tmp_path,
