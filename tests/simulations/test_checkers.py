@@ -161,7 +161,7 @@ def test_a_bad_disk_excuses_only_what_is_said_of_it_at_the_time(at, detail, rule
 def test_a_node_that_ends_long_after_an_error_of_its_disk_is_a_violation(
     monkeypatch,
 ):
-    be_node = daemon._be_node
+    run_node = daemon._run_node
 
     async def wrong(sim, *args):
         disk = disk_of(sim)
@@ -170,7 +170,7 @@ def test_a_node_that_ends_long_after_an_error_of_its_disk_is_a_violation(
         disk.faults = DiskFaults()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(15.0):
-                await be_node(sim, *args)
+                await run_node(sim, *args)
         raise StorageError("a bug")
 
     monkeypatch.setattr(daemon, "_run_node", wrong)
