@@ -32,6 +32,11 @@ async def disco(whole_node):
         yield client
 
 
+def subject(whole_node, path):
+    """The object that handles a path."""
+    return next(one.handler.__self__ for one in whole_node.node.api.routes() if one.path == path)
+
+
 async def entries(disco, tag):
     """The entries of the tag as peerdisco's own API returns them."""
     return (await ask(disco, "GET", f"/api/v1/tags/{tag}"))[1]["urls"]
@@ -85,7 +90,7 @@ async def test_an_excluded_node_is_not_offered_again(disco, whole_node, monkeypa
         member("node-c", http="10.0.0.3:8989", free_bytes=3, space="read-only"),
         member("node-d", http="10.0.0.4:8989", free_bytes=4, state=MemberState.DEAD),
     ]
-    monkeypatch.setattr(whole_node.node.api.disco_blobs, "_members", lambda: listed)
+    monkeypatch.setattr(subject(whole_node, "/ddfs/new_blob/{name}"), "_members", lambda: listed)
 
     async def place(query):
         status, answer = await ask(disco, "GET", f"/ddfs/new_blob/x?{query}")
@@ -217,7 +222,7 @@ async def test_where_the_api_needs_a_token_a_password_is_not_a_token_of_a_tag(
     def verify(token):
         return Access.ADMIN if token == "cluster" else Access.PUBLIC
 
-    monkeypatch.setattr(whole_node.node.api.disco_tags, "_verify", verify)
+    monkeypatch.setattr(subject(whole_node, "/ddfs/tag/{name}"), "_verify", verify)
     async with whole_node.client(whole_node.app(authorize=by_token(verify))) as client:
         assert (await ask(client, "POST", "/ddfs/tag/people", b"[]", "cluster"))[0] == 200
         status, tag = await ask(client, "GET", "/api/v1/tags/people", token="cluster")
