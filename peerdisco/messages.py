@@ -8,11 +8,8 @@ them. `encode` and `decode` are the only way in and out, and the only error is `
 from __future__ import annotations
 
 import enum
-from typing import TypeVar
 
 from peerdisco_common.codec import Message
-
-T = TypeVar("T")
 
 INPUTS_MAX = 100_000
 """Of one job, tags expanded."""
@@ -89,7 +86,6 @@ class JobSpec(Message, frozen=True, array_like=True):
         temporary: Whether the results stay on the nodes that made them, until the job is purged.
         keep_s: How long the outputs of finished stages stay if the job dies.
         labels: Of the inputs, for a first stage that groups them; none means 0 for all.
-        options: See RunOptions.
         worker: The program in another language that runs the tasks, for people.
         protected_tags: Tags that were read with a token, and whose entries are among the inputs.
     """
@@ -147,15 +143,12 @@ class Assignment(Message, frozen=True, array_like=True):
     """One attempt of one task, handed to one node.
 
     Attributes:
-        job: Name of the job.
         pack: Id of the job pack: that of a blob, unless `Jobs.logged_pack` finds it in the log.
         stage: Index in the pipeline.
-        stage_name: Its name.
         task: Number of the task within its stage.
         attempt: Number of the attempt within the job; unique, so repeats are harmless.
         label: The label that a grouped task works on, else 0.
         inputs: What to read, in any order.
-        partitions: As in the JobSpec.
         final: Whether outputs go to DDFS (last stage) or stay on the node as segments.
         wire: The job's wire version, which also says how keys are partitioned.
         timeout_s: As in the job's RunOptions.
@@ -204,8 +197,6 @@ class Output(Message, frozen=True, array_like=True):
     Attributes:
         label: Partition number.
         url: `segment://node/path` of an intermediate, `blob:b3-...` of a result.
-        size: Bytes on disk.
-        records: Number of records.
         by_url: Whether a worker in another language named it by a URL, not as a local file.
     """
 
@@ -229,7 +220,6 @@ class TaskError(Message, frozen=True, array_like=True):
     """Why an attempt failed, in words for the user.
 
     Attributes:
-        kind: Whose fault it was.
         message: One line.
         traceback: The user's traceback with the frames on the node; empty when there is none.
         input: The URL that was being read, when known.
@@ -238,7 +228,6 @@ class TaskError(Message, frozen=True, array_like=True):
         stage: Name of the stage, once the error ended the job; empty when no task is to blame.
         task: Number of the task, likewise; -1 when no task is to blame.
         origin: What people call the input.
-        out_of_memory: Whether the attempt ended because memory ran out.
         exception: The exception of the user's code as data, see `peerdisco/worker/failure.py`.
         is_transient: Whether a retry may succeed, as after an outage of a server or of a node.
     """
@@ -262,7 +251,6 @@ class SideResults(Message, frozen=True, array_like=True):
 
     Attributes:
         url: As of an Output of the last stage.
-        size: Bytes on disk.
         keys: In the order of the stream.
         stage: That of the task; set only in a job's status.
     """
@@ -278,12 +266,8 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
 
     Attributes:
         outputs: In label order.
-        records_in: Records read.
-        records_out: Records written.
-        cpu_s: CPU seconds of the worker.
         log: The last lines that the user's code printed.
         warnings: Warnings about the input or the node; equal ones are reported once.
-        side_results: What its functions `put`.
         bytes_in: Size of what it read, as stored.
         logged_results: The bytes of the outputs, if the coordinator is to make the blobs.
         digest: Of the index of the outputs, if the Assignment asks for one.
@@ -305,9 +289,7 @@ class Failed(Message, frozen=True, array_like=True, tag="failed"):
     """The attempt failed by itself.
 
     Attributes:
-        error: Why.
         log: The last lines that the user's code printed.
-        warnings: As of Finished.
     """
 
     error: TaskError

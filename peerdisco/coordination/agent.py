@@ -74,7 +74,6 @@ class _Job(Claim):
     """A job as this node knows it.
 
     Attributes:
-        route: To its coordinator.
         heard_at: Time of the last response.
         reports: Outcomes that no coordinator has acknowledged.
         uncommitted: Those of them that the coordinator has received and will acknowledge later.

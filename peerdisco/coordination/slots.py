@@ -31,9 +31,7 @@ class Claim:
     """A job's use of a node's slots, and its demand.
 
     Attributes:
-        name: Of the job.
         submitted: Wall time of its submission.
-        priority: Of the job.
         running: Tasks of its attempts on this node.
         asking: Attempts that the heartbeat in transit has asked for.
         width: So many attempts fit into a slot, one after the other.

@@ -37,11 +37,7 @@ Respond = Callable[[InterimResponse], Awaitable[bytes | None]]
 
 
 class WorkerLost(Exception):
-    """The process ended during a task. Its outputs are incomplete.
-
-    Attributes:
-        out_of_memory: Whether the system killed it because memory ran out.
-    """
+    """The process ended during a task. Its outputs are incomplete."""
 
     def __init__(self, reason: str, *, out_of_memory: bool = False) -> None:
         super().__init__(reason)

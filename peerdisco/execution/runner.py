@@ -124,11 +124,7 @@ class Running:
     """An attempt that runs on this node now, for status pages.
 
     Attributes:
-        assignment: The attempt.
         started_at: On the loop's clock.
-        records_in: Entries read so far.
-        records_out: Records produced so far.
-        printed: The lines that its code prints.
         forgotten: Whether its job is over, so that none of its files may stay.
     """
 

@@ -60,7 +60,6 @@ class SegmentRead(Message, frozen=True, array_like=True):
     """Requests a segment.
 
     Attributes:
-        path: As in its URL.
         offset: The first byte to send, to resume after a broken connection.
         digest: Of the index beside it; empty if there is none.
     """

@@ -57,7 +57,6 @@ class SpoolFile:
 
     Attributes:
         path: Relative to the data directory.
-        size: Bytes written.
     """
 
     def __init__(self, spool: Spool, path: str, writer: Writer) -> None:

@@ -53,7 +53,6 @@ class Unreadable:
     """An input that no replica could serve.
 
     Attributes:
-        input: The input.
         reasons: That of each replica.
         is_gone: Whether no replica exists any more, so that a retry is useless.
     """
@@ -93,12 +92,12 @@ class Stager:
         return file.path
 
     def segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
-        """See SegmentFetcher.stream. Raises ValueError for any other URL."""
+        """Stream a segment of any node, unchecked. Raises ValueError for any other URL."""
         node, path = split_segment_url(url)
         return self._segments.stream(node, SegmentRead(path, offset))
 
     async def check_segment(self, url: str, digest: str, offset: int = 0) -> None:
-        """See SegmentFetcher.check."""
+        """Have a node check its segment. Raises OSError: SegmentMissing unless it is intact."""
         node, path = split_segment_url(url)
         await self._segments.check(node, SegmentRead(path, offset, digest))
 

@@ -35,11 +35,7 @@ class TasksRequest(JobRequest, frozen=True, array_like=True):
     """Asks for a page of tasks.
 
     Attributes:
-        job: Name of the job.
-        stage: Number of the stage.
-        only: Which tasks to show.
         first: How many of these come before the page.
-        limit: The length of the page.
     """
 
     stage: int
@@ -53,19 +49,14 @@ class TaskDetail(Message, frozen=True, array_like=True):
 
     Attributes:
         number: Within its stage.
-        state: Its state.
         input: A description of its inputs.
         input_node: The node whose outputs it reads, if they are grouped by node.
         inputs: How many it reads.
         bytes_in: Their size; 0 until it is done.
-        records_in: Records read.
-        records_out: Records written.
-        cpu_s: CPU seconds.
         tries: How many attempts it has had.
         attempts: The last of them, those that run last.
         results: URLs of its results in DDFS (the first ones).
         outputs: How many outputs it has.
-        bytes_out: Their size.
     """
 
     number: int
@@ -95,9 +86,7 @@ class StageSurvey(Message, frozen=True, array_like=True):
     """A summary of a stage's tasks.
 
     Attributes:
-        name: Of the stage.
         opened_at: Wall time.
-        tasks: How many it has.
         median_s: The median duration of its tasks; 0 when none is done.
         median_bytes: The median size of their inputs.
         slowest: Numbers of the tasks that took longest (the first hundred).
@@ -117,11 +106,9 @@ class Span(Message, frozen=True, array_like=True, gc=False):
     """Attempts that a node ran one after the other, mostly a single one.
 
     Attributes:
-        node: Their node.
         since: Wall time of the first one's beginning.
         until: Wall time of the last one's end; 0 while it runs.
         stage: Number of the first one's stage.
-        task: Number of its task.
         state: How they ended; of several, the worst.
         attempts: How many they are.
         bad: How many of them failed or were lost.
@@ -147,10 +134,6 @@ class SlowTask(Message, frozen=True, array_like=True, gc=False):
     """A task that takes, or took, much longer than most of its stage.
 
     Attributes:
-        stage: Number of the stage.
-        task: Number of the task.
-        node: Its node.
-        took_s: Its duration.
         runs: Whether it still runs.
         bytes_in: How much it read; 0 when unknown.
         backup: Node that runs a second copy of it.
@@ -187,7 +170,6 @@ class TaskArchive(Message, frozen=True, array_like=True):
     """The details of an ended job.
 
     Attributes:
-        survey: Of all its attempts.
         blocks: For each stage its tasks, encoded in blocks of `BLOCK_TASKS`.
     """
 

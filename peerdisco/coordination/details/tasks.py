@@ -29,15 +29,7 @@ def task_page(
     tasks: int,
     read: Callable[[int], TaskDetail],
 ) -> TaskPage:
-    """The requested page.
-
-    Args:
-        request: Of the client.
-        survey: Of the job.
-        running: Numbers of the tasks of the stage that run.
-        tasks: How many tasks the stage has.
-        read: Describes one of them.
-    """
+    """The requested page."""
     numbers: Sequence[int] = range(tasks)
     if request.only is TaskFilter.RUNNING:
         numbers = running

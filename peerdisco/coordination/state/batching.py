@@ -35,7 +35,6 @@ class CommitBatcher:
     """The uncommitted events of a draft.
 
     Attributes:
-        events: In order.
         due_at: When they are committed at the latest; None without any.
         is_first: Whether they are the first of their log.
     """

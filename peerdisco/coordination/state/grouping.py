@@ -25,7 +25,6 @@ class Part(msgspec.Struct, frozen=True, gc=False):
 
     Attributes:
         producer: Number of that task (or of the job's input, before the first stage).
-        label: Its label.
         node: The node that holds it; empty when there is no particular one.
     """
 

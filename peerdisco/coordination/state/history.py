@@ -29,8 +29,6 @@ class History:
 
     Attributes:
         is_muted: Whether nothing is recorded, as in a draft, whose history is never read.
-        events: What happened to the job.
-        printed: Lines that its tasks printed.
         warnings: Warnings for the user, each once.
         events_total: How many events there have been: the number of the last one.
     """

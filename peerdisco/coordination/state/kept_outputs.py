@@ -27,8 +27,6 @@ class OutputsRequest(JobRequest, frozen=True, array_like=True):
     """Requests outputs of a stage from a coordinator.
 
     Attributes:
-        job: Name of the job.
-        stage: Number of the stage.
         tasks: Numbers of the tasks; empty for all.
         lost: URLs of outputs that cannot be read any more.
     """
@@ -51,7 +49,6 @@ class KeptOutputs(Message, frozen=True, array_like=True):
     """The outputs that can be read now.
 
     Attributes:
-        outputs: Task by task.
         complete: Whether none of the requested ones is missing.
         ended_by: Why the job does not make lost ones again; empty while it does.
         is_unfinished: Whether any task of the stage still has to run.

@@ -40,7 +40,6 @@ class JobSubmitted(Message, frozen=True, array_like=True, tag="submitted"):
     """The job was accepted.
 
     Attributes:
-        spec: The job's specification.
         pack: Id of the job pack, which holds its functions.
         at: Wall time at the leader.
         wire: The wire version that the job uses, until a `JobRestarted`.
@@ -61,7 +60,6 @@ class InputsResolved(Message, frozen=True, array_like=True, tag="inputs"):
         inputs: One per task of a `split` first stage.
         nodes: For each input the node that it belongs to when a stage groups by node; empty when it
             has none.
-        at: Wall time at the leader.
     """
 
     inputs: tuple[Input, ...]
@@ -74,11 +72,9 @@ class InputsListed(Message, frozen=True, array_like=True, tag="listed"):
 
     Attributes:
         data: The inputs, encoded (`input_list.py`).
-        count: Number of these inputs.
         nodes: As in `InputsResolved`, if the first stage groups by node.
         is_first: The list begins, again if an earlier coordinator did not complete it.
         is_last: The list is complete.
-        at: Wall time at the leader.
     """
 
     data: bytes
@@ -111,8 +107,6 @@ class AttemptEnded(Message, frozen=True, array_like=True, tag="ended"):
     """The node that ran an attempt reported its outcome.
 
     Attributes:
-        attempt: Number of the attempt.
-        outcome: The outcome.
         at: Wall time of the report at the leader.
         since: When it began to run, by the leader's clock; 0 when its node has not reported that.
         until: When it ended, likewise.
@@ -137,9 +131,7 @@ class Printed(Message, frozen=True, array_like=True):
     """Lines that an attempt printed.
 
     Attributes:
-        attempt: Number of the attempt.
         first: How many lines it had printed before; those that were not reported are omitted.
-        lines: In order.
     """
 
     attempt: int

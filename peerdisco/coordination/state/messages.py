@@ -19,7 +19,6 @@ class Event(Message, frozen=True, array_like=True):
     Attributes:
         at: Wall time, in seconds since the epoch.
         node: Where it happened; empty for the coordinator's own decisions.
-        message: One line.
         number: From 1, in order; a missing number is an omitted event. 0 in what the first release
             wrote, which numbered events by their position.
     """
@@ -34,15 +33,11 @@ class StageStatus(Message, frozen=True, array_like=True):
     """A stage in Disco's five counts, and what it has processed so far.
 
     Attributes:
-        name: Of the stage.
         pending: Tasks whose inputs are missing.
         waiting: Tasks that wait for a free slot.
         running: Tasks with an attempt that runs.
-        done: Tasks that have succeeded.
         failed: Attempts that failed.
         records_in: Records that the done tasks read.
-        records_out: Records that they wrote.
-        cpu_s: CPU seconds of their workers.
         opened: Whether its tasks are known yet.
     """
 
@@ -83,8 +78,6 @@ class TaskAttempt(Message, frozen=True, array_like=True, gc=False):
     """An attempt of a task.
 
     Attributes:
-        number: Of the attempt.
-        node: Where it ran.
         since: Wall time of the assignment.
         until: Wall time of its end; 0 while it runs.
         state: DONE for the one whose outputs count. LOST: its node or its inputs went away.
@@ -107,7 +100,6 @@ class ResultSource(Message, frozen=True, array_like=True):
 
     Attributes:
         task: Its number in the last stage.
-        label: Of the output.
         size: In bytes; -1 if it is not known.
         by_url: See Output.
     """
@@ -122,18 +114,13 @@ class JobStatus(Message, frozen=True, array_like=True):
     """The status of a job.
 
     Attributes:
-        name: The submission's unique name.
-        owner: The user who submitted it.
-        status: The phase, in Disco's terms.
         version: Grows with every change, across coordinators; ask for changes since one.
         stages: All stages, opened or not.
         records: Records read by the first stage so far.
         coordinator: Node that leads the job's group; for an archived job, the last leader.
-        term: Term of the group's leader.
         voters: Nodes that hold the job's log.
         submitted: Wall time of acceptance.
         ended: Wall time of the end; 0 while it is active.
-        error: Why it is dead.
         results: URLs, one list of replicas for each result.
         events: The latest of each kind, oldest first.
         events_total: How many there have been, including omitted ones.
@@ -172,9 +159,7 @@ class JobHandle(Message, frozen=True, array_like=True):
     """The acknowledgement of a submission.
 
     Attributes:
-        name: Of the job.
         coordinator: The leader of its group; empty when it had ended already.
-        voters: The nodes that hold its log.
     """
 
     name: str
@@ -186,7 +171,6 @@ class ArchivedJob(Message, frozen=True, array_like=True):
     """A job that has ended, as stored in DDFS.
 
     Attributes:
-        status: Its last status, including events and results.
         spec: The job's specification; None when it was never received.
         pack: Id of the job pack.
         tasks: The details of its tasks, encoded (`TaskArchive`), if they are few.
@@ -214,7 +198,6 @@ class JobRecord(Message, frozen=True, array_like=True):
     """The value of the register `job/<name>`, created once per submission.
 
     Attributes:
-        state: Where the job is.
         voters: Members of the job's group, first leader first.
         digest: SHA-256 of the pack, which distinguishes a repeated submission from another job of
             the same name.
@@ -249,7 +232,6 @@ class Response(Message, frozen=True, array_like=True):
     Attributes:
         code: OK with a body, or why there is none. UNKNOWN: this node has no such group.
             DAMAGED: its log of the group cannot be read.
-        body: The encoded response.
         leader: The group's leader, as far as this node knows.
         voters: The group's members, as far as this node knows.
         reason: Why the request was refused or cannot be served yet, as a message for users.
@@ -306,11 +288,8 @@ class Offer(Message, frozen=True, array_like=True):
     """A coordinator has work, or asks for a heartbeat about its attempts on this node.
 
     Attributes:
-        job: Name of the job.
-        leader: The coordinator.
         voters: The nodes to call if it does not respond.
         submitted: Wall time of the submission, by which `first-come` orders jobs.
-        priority: Of the job.
         wire: The job's wire version; coordinators of releases before version 3 leave it out.
     """
 
@@ -326,9 +305,6 @@ class InputsRequest(JobRequest, frozen=True, array_like=True):
     """An attempt has read all inputs that it had, and needs those that the others have made since.
 
     Attributes:
-        job: Name of the job.
-        stage: The task's stage.
-        task: Its number.
         missing: As in its Assignment, or in the last `MoreInputs`.
         attempt: Its number; 0 from nodes below wire version 3.
     """
@@ -343,8 +319,6 @@ class Report(Message, frozen=True, array_like=True):
     """The outcome of an attempt.
 
     Attributes:
-        attempt: Number of the attempt.
-        outcome: The outcome.
         began_s: How many seconds ago it began to run; 0 when unknown.
         ended_s: How many seconds ago it ended.
     """
@@ -359,7 +333,6 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
     """A node reports its attempts of one job to the coordinator, and requests more.
 
     Attributes:
-        job: Name of the job.
         session: Identifies the current run of the node's daemon.
         number: Grows with each heartbeat of a session; the coordinator ignores older ones.
         slots: How many assignments it can take now.

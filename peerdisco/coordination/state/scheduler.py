@@ -101,7 +101,6 @@ class Choice:
     """The task that a node gets.
 
     Attributes:
-        task: The task, or None for nothing now.
         backup: Whether it is a second copy of a running attempt.
         again_at: Without a task, the time at which there may be one.
     """

@@ -53,9 +53,6 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True):
     """One run of a task on one node.
 
     Attributes:
-        stage: Stage of the task.
-        task: Number of the task within it.
-        node: The node that runs it.
         at: Wall time of the assignment.
         version: The job's version at the assignment, and so of the inputs that it was given.
         backup: Whether it is a second copy of a slow attempt.
