@@ -47,15 +47,15 @@ CALL_TIMEOUT_S = 5.0
 PROPOSE_TIMEOUT_S = 10.0
 UPKEEP_INTERVAL_S = 0.5
 LEADERLESS_S = 10.0
-"""After so long without a leader, a node that is no voter in the layout asks if it is one."""
+"""Time without a leader after which a node that the layout does not list asks if it still votes."""
 LIVING = (MemberState.ALIVE, MemberState.SUSPECT)
 ANNOUNCERS_SHARE = 32
-"""One of so many nodes announces the epoch of the newest layout: if all did, each change would cost
-as many gossip updates as there are nodes."""
+"""One in this many nodes announces the epoch of the newest layout: if all did, each change would
+cost as many gossip updates as there are nodes."""
 
 
 class Join(Message, frozen=True, array_like=True):
-    """Keep the log of the layout's group too.
+    """Asks a node to keep a replica of the layout's log.
 
     Attributes:
         recoveries: Recovery generation of the group; see `peerdisco_election.recovery`.
@@ -254,7 +254,7 @@ class LayoutGroup:
         return encode(self._storage.layout)
 
     async def _on_form(self, _: str, body: bytes) -> bytes:
-        """Keep the log too; the leader sends the voters."""
+        """Start a replica of the log; the leader sends the voters."""
         self._leaderless_since = None
         group = self._groups.get(GROUP)
         try:
@@ -274,7 +274,7 @@ class LayoutGroup:
         return b""
 
     async def _on_is_out(self, peer: str, _: bytes) -> bytes:
-        """Only the leader can say so, and not while the peer may be rejoining."""
+        """Whether the peer is no voter. Only the leader knows, and not during a change."""
         group = self._groups.get(GROUP)
         if group is None or not group.is_leader or group.is_changing:
             return b""
@@ -315,7 +315,7 @@ class LayoutGroup:
     async def _leave_when_out(self) -> None:
         """Leave a group that removed this node while it was partitioned.
 
-        Otherwise it would campaign for ever. That the layout does not name it as a voter is not
+        Otherwise it would campaign forever. That the layout does not name it as a voter is not
         enough: it may be one again, and needed, before the layout says so.
         """
         group, now = self._groups.get(GROUP), asyncio.get_running_loop().time()
@@ -343,7 +343,7 @@ class LayoutGroup:
     async def recreate_log(self, confirmed: bool) -> Recovery:
         """Start a new log on this node from the layout that it has; without `confirmed`, only plan.
 
-        For when no log is left: the voters are lost for good, or their logs are corrupt. Every
+        For when no log is left: the voters are lost permanently, or their logs are corrupt. Every
         recovery generation began with other voters, which is a change of the layout: so the epoch
         is higher than all of them.
         """
@@ -360,7 +360,7 @@ class LayoutGroup:
         return recovery
 
     async def _resume(self, group: Group) -> None:
-        """Teach the log a layout that was in force, when what led to it was lost with a voter."""
+        """Commit the layout that is in force, if its entries were lost with a voter."""
         if self._machine.layout.epoch < self._storage.layout.epoch:
             await group.read_index(timeout=PROPOSE_TIMEOUT_S)
         if self._machine.layout.epoch < self._storage.layout.epoch:
@@ -398,9 +398,9 @@ class LayoutGroup:
             await self._propose(group, SetVoters(tuple(sorted(group.voters))))
 
     async def _within_reach(self, nodes: Sequence[StorageNode], now: float) -> AddNodes | None:
-        """Add the nodes that accept calls; the others wait as long again.
+        """Add the nodes that accept calls; for the others, the waiting time starts again.
 
-        A living node may not: a firewall lets the responses to its own datagrams in.
+        A live node may not accept calls: a firewall still admits responses to its own datagrams.
         """
 
         async def takes_calls(node: StorageNode) -> bool:
@@ -420,7 +420,7 @@ class LayoutGroup:
         return AddNodes(reached) if reached else None
 
     def _electable(self, members: Sequence[MemberView], now: float) -> list[MemberView]:
-        """Without nodes that an operator removed: they may be switched off at any time."""
+        """The members, except those that an operator removed: they may be switched off."""
         gone = {node.id for node in self._machine.layout.nodes if node.state is NodeState.GONE}
         return [
             replace(member, alive=member.alive and self._unfit.get(member.node.id, now) <= now)

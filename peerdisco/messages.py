@@ -1,6 +1,6 @@
-"""What a job is made of, as it crosses wires and disks.
+"""The messages that describe jobs, tasks and their outcomes, on the wire and on disk.
 
-Clients write a `JobSpec`, coordinators hand out `Assignment`s, nodes answer with an `Outcome`.
+Clients write a `JobSpec`, coordinators hand out `Assignment`s, nodes respond with an `Outcome`.
 Every value is a frozen Struct carried as CBOR arrays: append fields with a default, never reorder
 them. `encode` and `decode` are the only way in and out, and the only error is `BadMessage`.
 """
@@ -12,10 +12,10 @@ import enum
 from peerdisco_common.codec import Message
 
 INPUTS_MAX = 100_000
-"""Of one job, tags expanded."""
+"""Maximum number of inputs of one job, tags expanded."""
 
 LOGGED_BYTES_MAX = 64 << 10
-"""A smaller job pack travels in the job's log; likewise results that are smaller together."""
+"""A smaller job pack is stored in the job's log, and so are results whose total is smaller."""
 
 WIRE = 3
 """The highest wire version of this release, which supports all since 1; see `wire_versions.py`."""
@@ -54,7 +54,7 @@ class RunOptions(Message, frozen=True, array_like=True):
         retries: How often a failed task is tried again.
         timeout_s: An attempt that takes longer is ended and counts as failed; 0 for no limit.
         memory_bytes: What the process of a task may take; 0 for no limit.
-        max_failed_inputs: The share of the inputs whose tasks may fail for good.
+        max_failed_inputs: The share of the inputs whose tasks may fail permanently.
         max_cores: How many of its tasks may run at the same time; 0 for no limit.
         priority: Jobs of a higher one get free slots first, where the nodes' policy says so.
     """
@@ -72,21 +72,21 @@ class JobSpec(Message, frozen=True, array_like=True):
 
     Attributes:
         name: The submission's unique name, made by the client: repeating it is the same job.
-        owner: Who asked for it, `user@host`.
+        owner: Who submitted it, `user@host`.
         stages: The pipeline, first to last.
         inputs: For each input, the URLs of its replicas; `tag://` stands for all blobs of a tag.
         partitions: How many labels the first stage may write; 0 means unpartitioned.
         python: The `major.minor` that pickled the functions; only such workers may run it.
-        attempts_max: How often one task may fail by itself before a job of wire 1 fails.
-        submitted_at: Wall time at the client, for people.
+        attempts_max: How often one task may fail before a job of wire 1 fails.
+        submitted_at: Wall time at the client, for display.
         temporary_tag: A tag that the client pushed its own files to, deleted with the job.
         save_results: Whether the results also get the tag `disco:results:<name>`.
-        origins: For each input what people call it, such as a file and where in it; or nothing.
+        origins: For each input its display name, such as a file and a position in it; may be empty.
         wire: The lowest wire version whose nodes understand all that was asked for.
         temporary: Whether the results stay on the nodes that made them, until the job is purged.
         keep_s: How long the outputs of finished stages stay if the job dies.
         labels: Of the inputs, for a first stage that groups them; none means 0 for all.
-        worker: The program in another language that runs the tasks, for people.
+        worker: The program in another language that runs the tasks, for display.
         protected_tags: Tags that were read with a token, and whose entries are among the inputs.
     """
 
@@ -119,7 +119,7 @@ class Input(Message, frozen=True, array_like=True):
         size: Bytes, 0 when unknown.
         producer: The task of the previous stage that made it, or -1.
         records: Number of records, 0 when unknown.
-        origin: What people call it, for messages; empty when its URLs say it all.
+        origin: Its display name, for messages; empty when its URLs are enough.
         digest: As its producer reported it; empty when it has no index.
     """
 
@@ -133,7 +133,7 @@ class Input(Message, frozen=True, array_like=True):
 
     @property
     def described(self) -> str:
-        """What people call it, also if a task made it; empty when its URLs say it all."""
+        """Its display name, also if a task made it; empty when its URLs are enough."""
         if self.origin or self.producer < 0:
             return self.origin
         return f"the output of task {self.producer} of the stage before"
@@ -152,9 +152,9 @@ class Assignment(Message, frozen=True, array_like=True):
         final: Whether outputs go to DDFS (last stage) or stay on the node as segments.
         wire: The job's wire version, which also says how keys are partitioned.
         timeout_s: As in the job's RunOptions.
-        memory_bytes: Likewise.
+        memory_bytes: As in the job's RunOptions.
         missing: Tasks of the stage before that still run: their outputs follow as `MoreInputs`.
-        logged_bytes_max: Results that are smaller together are reported with their bytes.
+        logged_bytes_max: Results whose total size is smaller are reported with their bytes.
         indexed: Whether the outputs get an index (`output_index.py`). Results need none: they
             become blobs, which are named by their hash.
     """
@@ -192,7 +192,7 @@ class MoreInputs(Message, frozen=True, array_like=True):
 
 
 class Output(Message, frozen=True, array_like=True):
-    """What a task left behind under one label.
+    """A file that a task wrote under one label.
 
     Attributes:
         label: Partition number.
@@ -217,7 +217,7 @@ class ErrorKind(enum.StrEnum):
 
 
 class TaskError(Message, frozen=True, array_like=True):
-    """Why an attempt failed, in words for the user.
+    """Why an attempt failed, as reported to the user.
 
     Attributes:
         message: One line.
@@ -226,8 +226,8 @@ class TaskError(Message, frozen=True, array_like=True):
         record: Number of the record in that input, from 0; -1 when unknown.
         node: Name of the node.
         stage: Name of the stage, once the error ended the job; empty when no task is to blame.
-        task: Number of the task, likewise; -1 when no task is to blame.
-        origin: What people call the input.
+        task: Number of the task, once the error ended the job; -1 when no task is to blame.
+        origin: The display name of the input.
         exception: The exception of the user's code as data, see `peerdisco/worker/failure.py`.
         is_transient: Whether a retry may succeed, as after an outage of a server or of a node.
     """
@@ -286,7 +286,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
 
 
 class Failed(Message, frozen=True, array_like=True, tag="failed"):
-    """The attempt failed by itself.
+    """The attempt failed, as opposed to losing its inputs.
 
     Attributes:
         log: The last lines that the user's code printed.
@@ -302,7 +302,7 @@ class InputsLost(Message, frozen=True, array_like=True, tag="inputs_lost"):
 
     Attributes:
         producers: Task numbers of the previous stage.
-        unreached: Those of them whose node gave no answer: others may still read what it holds.
+        unreached: Those of them whose node did not respond: others may still read what it holds.
     """
 
     producers: tuple[int, ...]
@@ -310,7 +310,7 @@ class InputsLost(Message, frozen=True, array_like=True, tag="inputs_lost"):
 
 
 RECOMPUTING = InputsLost((), (-1,))
-"""An input is an output of another job, which makes it again."""
+"""An input is an output of another job, which recomputes it."""
 YIELDED = InputsLost((), (-2,))
 """The attempt waited for inputs, and something else needed its slot."""
 

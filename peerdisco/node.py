@@ -73,7 +73,7 @@ STOP_GRACE_S = 2.0
 STORE_CHECK_INTERVAL_S = 1.0
 UDP_PORTS = {UdpLibrary.AIOUDP: open_aioudp_port, UdpLibrary.ASYNCIO: open_asyncio_port}
 JOIN_AFTER_S = {True: 2.0, False: 30.0}
-"""How long a node lives before it holds data, on one machine and on a network."""
+"""How long a node must be alive before it stores data, on one machine and on a network."""
 
 
 async def run_node(
@@ -341,7 +341,7 @@ class Node:
         )
 
     def _clients(self) -> contextlib.AbstractAsyncContextManager[None]:
-        """Serve REST and pages within."""
+        """Serve REST and pages within the block."""
         logins = Logins(
             lambda: self.web_address,
             self._access.token,
@@ -431,7 +431,7 @@ class Node:
     # -- events between components
 
     def _on_member(self, change: MemberChanged) -> None:
-        """Tell elections which members are suspected."""
+        """Report suspected members to the Raft groups."""
         member = change.member
         if member.id == self.identity.node_id or member.state is change.previous:
             return

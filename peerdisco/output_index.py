@@ -6,7 +6,7 @@ The index is the file `index` beside the outputs, with a line for each:
 
 The worker writes it. The job's log holds only its digest, so its size does not depend on the number
 of partitions. Readers check each output against the index, and the index against the digest
-(`execution/segments.py`). Nothing is synced: what a power cut damages is made again.
+(`execution/segments.py`). Nothing is synced: what a power cut damages is recomputed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from blake3 import blake3
 
 INDEX = "index"
 CHECKSUM_BYTES = 8
-"""Enough against accidents, which is all that it is for."""
+"""Enough to detect accidental corruption; it is no protection against tampering."""
 
 
 class Contents(NamedTuple):
@@ -36,13 +36,13 @@ class Checksum:
         self._size = len(data)
 
     def add(self, piece: bytes) -> None:
-        """Take the next piece."""
+        """Add the next piece."""
         self._hash.update(piece)
         self._size += len(piece)
 
     @property
     def contents(self) -> Contents:
-        """Those of all pieces so far."""
+        """The size and checksum of all pieces so far."""
         return Contents(self._size, self._hash.digest(CHECKSUM_BYTES))
 
 

@@ -10,12 +10,12 @@ from typing import TypeVar, cast
 A = TypeVar("A")
 B = TypeVar("B")
 AT_ONCE_MAX = 16
-"""Items that `each` works on at a time."""
+"""Maximum number of items that `each` works on at a time."""
 Work = Callable[[], Coroutine[None, None, A]]
 """An async function, not its coroutine: a task that is cancelled before it starts would leave a
 coroutine unawaited."""
 Spawn = Callable[[Coroutine[None, None, None]], "asyncio.Future[None]"]
-"""Starts a child task; one that comes when the block is ending counts as cancelled at once."""
+"""Starts a child task; one that is started while the block is ending is cancelled at once."""
 
 
 @asynccontextmanager
@@ -124,12 +124,12 @@ class Bell:
         self._event = asyncio.Event()
 
     def ring(self) -> None:
-        """Wake all who wait now."""
+        """Wake all tasks that are waiting now."""
         event, self._event = self._event, asyncio.Event()
         event.set()
 
     async def wait(self, timeout: float) -> bool:
-        """Whether it rang within so many seconds."""
+        """Whether it rang before the timeout, in seconds."""
         event = self._event
         try:
             async with asyncio.timeout(timeout):

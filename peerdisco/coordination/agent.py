@@ -171,7 +171,7 @@ class Agent:
         self._forget(name)
 
     def _forget(self, name: str) -> None:
-        """The same, but the job may be offered again."""
+        """Stop a job's attempts and delete their files; it may be offered again."""
         job = self._jobs.pop(name, None)
         if job is not None:
             for task in list(job.running.values()):
@@ -447,7 +447,7 @@ class Agent:
     def _set_width(self, job: _Job, outcome: Outcome, took_s: float) -> None:
         """Set how many attempts of the job a slot takes, by the duration of the last one.
 
-        A slow one delays those that wait after it; idle nodes get backups of these.
+        A slow attempt delays those queued behind it; idle nodes get backups of these.
         """
         fitting = self._config.slot_work_s / max(took_s, self._config.slot_work_s / WIDTH_MAX)
         is_good = isinstance(outcome, Finished)

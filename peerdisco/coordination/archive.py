@@ -8,8 +8,8 @@ asked for it, its results are also listed by Disco's `disco:results:<name>`, so 
 not delete them.
 
 Disco's programs keep values beside a job under `disco:job:oob:<name>` and
-`disco:job:results:<name>`, which could as well be the archives of jobs whose names begin so. The
-owner of the tag tells them apart: that of an archive is its job.
+`disco:job:results:<name>`, which could also be the archives of jobs whose names have these
+prefixes. The tag's owner distinguishes them: an archive is owned by its job.
 """
 
 from __future__ import annotations
@@ -46,9 +46,9 @@ TASKS_BYTES_MAX = 64 * 1024
 """Task details up to this size are part of the `ArchivedJob`; larger ones have their own blob."""
 NAMES_PER_PAGE = 1000
 NAME_PAGES_MAX = 100
-"""Pages of names that are read; jobs beyond them are missing in lists."""
+"""Maximum number of pages that are read; jobs beyond them are missing from lists."""
 KINDS_MAX = NAMES_PER_PAGE * NAME_PAGES_MAX
-"""Ambiguous names whose kind stays cached: those of a whole list."""
+"""Maximum number of ambiguous names whose kind is cached: enough for a whole list."""
 ORDERED_MAX = 16_384
 """Sort keys of job names that stay cached."""
 
@@ -108,11 +108,11 @@ class Archive:
         return found, False
 
     async def _jobs_in(self, names: Sequence[str]) -> tuple[list[str], bool]:
-        """Those of the names after `JOB_TAG` that are jobs', and whether each could be told."""
+        """The names after `JOB_TAG` that belong to jobs, and whether all could be classified."""
         kinds = {name: self._is_job.get(name) for name in names if name.startswith(AMBIGUOUS)}
 
         async def look_up(name: str) -> None:
-            with suppress(Exception):  # the storage's own errors: the list is incomplete then
+            with suppress(Exception):  # the list is then reported as incomplete
                 owner = await self._owner(name)
                 kinds[name] = owner == name
                 if owner is not None:
@@ -122,7 +122,7 @@ class Archive:
         return [name for name in names if kinds.get(name, True)], None not in kinds.values()
 
     async def _owner(self, name: str) -> str | None:
-        """That of the tag with this name after `JOB_TAG`; None if there is no such tag."""
+        """The owner of the tag with this name after `JOB_TAG`; None if there is no such tag."""
         try:
             return (await self._tags.get(JOB_TAG + name)).owner
         except LookupError:

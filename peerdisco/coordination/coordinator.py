@@ -58,7 +58,7 @@ FIRST_TERM = 1
 PACED_TASKS = 10_000
 """The status of a larger job is sent less often in proportion, since it takes longer to make."""
 PACED_ATTEMPTS = 20
-"""Likewise the inputs for attempts that wait, when more run."""
+"""When more attempts run, those that wait for inputs get them less often in proportion."""
 OWN_STEPS_MAX = 50
 """Steps of the event loop in which this node may request work of a new job."""
 FAILED = float("-inf")
@@ -66,7 +66,7 @@ FAILED = float("-inf")
 
 
 class Deposed(Exception):
-    """This node does not lead the job any more, or cannot answer yet; a message says why not.
+    """This node does not lead the job any more, or cannot respond yet; the message says why.
 
     The request may have taken effect.
     """
@@ -113,7 +113,7 @@ class Coordinator:
         self._commits: list[asyncio.Future[None]] = []
         self._fitness = ALL_FIT
         self._fitness_until = float("-inf")
-        """When to update that: a node announces its Python version shortly after it has joined."""
+        """When `_fitness` expires: a node announces its Python version shortly after it joins."""
         self._closed = False
         self._is_first = is_first
         self._is_new = False

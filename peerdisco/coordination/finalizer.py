@@ -1,4 +1,4 @@
-"""`Finalizer`: what a coordinator leaves in DDFS: the results that are in the log, and the archive.
+"""`Finalizer`: stores the results that are in a job's log, and archives the job in DDFS.
 
 Small results travel in the job's log, and become blobs while they are committed. A status says
 that a job is ready only when its results can be read, by their URLs and under their tag. Every step
@@ -35,10 +35,10 @@ logger = logging.getLogger(__name__)
 
 
 class Finalizer:
-    """The end of one job. `on_saved` is called when more of its results can be read.
+    """Finalizes one job. `on_saved` is called when more of its results can be read.
 
     Attributes:
-        released: Set it when the job is killed or purged: outputs that it keeps can go.
+        released: Set it when the job is killed or purged: its kept outputs can be deleted.
         stall_reason: Why the results are not stored yet, once that has failed.
     """
 
@@ -77,7 +77,7 @@ class Finalizer:
 
     @cached_property
     def _may_be_killed(self) -> bool:
-        """Whether the job may have been killed as lost before it got ready; decided at its end."""
+        """Whether the job may have been killed as lost before it was ready; computed once."""
         is_doubtful = asyncio.get_running_loop().time() >= self._doubtful_at
         return is_doubtful and not self._replica.state.ready_at
 
@@ -204,7 +204,7 @@ class Finalizer:
 
     async def _store(self, data: bytes) -> None:
         if data not in self._stored:
-            # Vital: the node that made it had room, and the job cannot end without it.
+            # Vital: the node that made it had free space, and the job cannot end without it.
             await self._ports.blobs.put_bytes(data, owner=self._job, vital=True)
             self._stored[data] = None
             self._on_saved()

@@ -46,7 +46,7 @@ from peerdisco_election import CorruptLog, Group
 logger = logging.getLogger(__name__)
 
 FAULTS_MAX = 3
-"""A job ends when so many of its coordinators on this node have crashed."""
+"""Crashes of a job's coordinator on this node after which the job fails."""
 OVER_REMEMBERED_MAX = 4096
 """Ended jobs that stay known, so that a late message does not start them again."""
 
@@ -266,10 +266,10 @@ class JobGroups:
     async def _complete(self, hosted: _Hosted) -> None:
         """Ask the other voters to join a group that cannot elect a leader.
 
-        It may have been formed by a bare majority, of which one node is lost for good. This is safe
-        only while the job record lists all voters of the group and none of them was ever removed:
-        then a node that has not joined has never voted in the group. A change of voters may be in
-        progress: the first leader may have died during it.
+        It may have been formed by a bare majority, of which one node is lost permanently. This is
+        safe only while the job record lists all voters of the group and none of them was ever
+        removed: then a node that has not joined has never voted in the group. A change of voters
+        may be in progress: the first leader may have died during it.
         """
         record = await self.job_records.read(hosted.job)
         group = hosted.group

@@ -24,11 +24,11 @@ from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import Registers
 
 PREFIX = "job/"
-"""Of register keys and of group names."""
+"""The prefix of the keys of job records, and of the names of their groups."""
 CREATED = 1
 """The version of a register that was created and never changed."""
 CHANGES_MAX = 10
-"""Lost races before a change fails; there is one writer at a time, so a second is rare."""
+"""Maximum compare-and-set attempts; there is one writer at a time, so a retry is rare."""
 CREATED_REMEMBERED_MAX = 1000
 """Records whose first value is cached: the first change of such a record need not read it."""
 

@@ -151,7 +151,7 @@ class Jobs:
     async def _handle_of_ended(self, name: str) -> JobHandle:
         """The handle of a job that has ended already, unless it was abandoned before acceptance.
 
-        In that case no client was told that it was accepted.
+        In that case its submission was never acknowledged.
         """
         try:
             status = (await self.archived(name)).status
@@ -235,7 +235,7 @@ class Jobs:
         return await self._form_followers(form, enough + 1) > enough
 
     async def _form_followers(self, request: Form, enough: int) -> int:
-        """Ask all but the first to join; returns how many have once these are enough, or all."""
+        """Ask the followers to join; returns their count once enough have, or all responded."""
         followers = request.voters[1:]
         if not followers:
             return 0
@@ -265,11 +265,11 @@ class Jobs:
     # Watching.
 
     async def status(self, name: str) -> JobStatus:
-        """The job as it stands now."""
+        """The current status of a job."""
         return await self.wait(name, since=-1, timeout_s=0.0)
 
     async def wait(self, name: str, *, since: int, timeout_s: float) -> JobStatus:
-        """The job once its version is above `since` or it has ended, or after so many seconds.
+        """The status once its version is above `since`, the job has ended, or on timeout.
 
         A change of coordinator in the meantime takes longer, by `status_timeout_s` at most.
         """

@@ -36,7 +36,7 @@ HOPS_MAX = 3
 
 @dataclass(slots=True)
 class Route:
-    """The last known leader and voters of a job's group, and why that could not answer."""
+    """The last known leader and voters of a job's group, and why the leader did not serve."""
 
     leader: str = ""
     voters: tuple[str, ...] = ()
@@ -134,7 +134,7 @@ class LeaderClient:
         return [node for node in away if node in removed or node not in awaited]
 
     def unreachable(self, job: str, route: Route) -> JobUnreachable:
-        """Why no coordinator responds, as far as this node knows."""
+        """The error that says why no coordinator responds, as far as this node knows."""
         if self.is_lost(route.voters):
             return JobLost(self._loss(job, route.voters))
         if route.reason:

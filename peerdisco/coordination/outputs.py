@@ -1,9 +1,9 @@
 """`OutputReader`: lets attempts read what other jobs keep on the nodes that made it.
 
-The URL of such an output identifies its version, but not its node: its job's coordinator knows
-that, and makes a lost one again. An attempt that misses one ends, to leave its slot for that.
-If the output comes back in another version, reading it fails: the reader may have had part of the
-first.
+The URL of such an output identifies its version, but not its node: its job's coordinator knows the
+node, and recomputes a lost output. An attempt that misses one ends, to free its slot for the
+recomputation. If the output comes back in another version, reading it fails: the reader may have
+had part of the first.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from peerdisco.messages import (
 from peerdisco_common.urls import JOB, blob_id
 
 STORED_BYTES_MAX = 3 * SIDE_BYTES_MAX // 2
-"""Of a task's side results with their keys; a worker process accepts frames of that size."""
+"""Maximum size of a task's side results with their keys: what a worker accepts as one frame."""
 
 
 class OutputReader:
@@ -87,7 +87,7 @@ class OutputReader:
         return RECOMPUTING
 
     async def locate(self, url: str) -> Input | None:
-        """Where an output is now; None while it is being made again. Raises LookupError."""
+        """Where an output is now; None while it is being recomputed. Raises LookupError."""
         places = await self._places([url])
         if places and len(places) > 1:  # of a job below wire version 3
             raise LookupError(f"{url} stands for {len(places)} files, which only a job can read")
@@ -109,7 +109,7 @@ class OutputReader:
             raise LookupError(f"job {job} keeps no outputs of this stage") from None
 
     async def side_result(self, assignment: Assignment, key: str) -> bytes | None:
-        """The side results among which is what a task `put` under a key last: a record stream.
+        """The record stream of side results that has the last value `put` under a key.
 
         A task that runs again does not see what later stages have put meanwhile.
         """
@@ -124,9 +124,9 @@ class OutputReader:
         return None
 
     async def report(self, url: str, place: Input, *, is_gone: bool) -> None:
-        """Tell a job that its output cannot be read. Raises LookupError unless it may come back.
+        """Report an unreadable output to its job. Raises LookupError unless it may come back.
 
-        One that is only unreachable is made again when its node is known to be dead.
+        One that is only unreachable is recomputed when its node is known to be dead.
         """
         address = output_address(url)
         try:
@@ -141,7 +141,7 @@ class OutputReader:
             raise _lost(address.job, f"{url} {what}", found.ended_by or ended_by(None))
 
     async def _places(self, urls: Sequence[str]) -> list[tuple[str, Input]] | None:
-        """Where outputs can be read now, with their URLs; None while one is being made again.
+        """Where outputs can be read now, with their URLs; None while one is being recomputed.
 
         Each has its position as its producer number, so that an attempt can report which of them it
         could not read. Raises LookupError.
@@ -181,7 +181,7 @@ class OutputReader:
         missing = next((url for url, address in addresses.items() if address not in kept), None)
         if missing is None:
             return [(url, one) for url, address in addresses.items() for one in kept[address]]
-        # Whoever learns of a change asks for new URLs, so these must be there.
+        # A reader that learns of a change asks for new URLs, so these must exist by then.
         if not found.ended_by and (found.is_unfinished or not found.complete):
             return None
         if not found.complete:
@@ -203,7 +203,7 @@ class OutputReader:
 
 
 def changed(job: str) -> str:
-    """Why the URL of an output is of no use any more."""
+    """The message for a URL whose version of an output no longer exists."""
     return (
         f"the outputs of job {job} have changed: some were lost, and its functions wrote other "
         "records when they ran again. Ask the job for its results again, and read them from the "

@@ -4,8 +4,9 @@ It decodes log entries, applies their events and reports the change. The rules a
 `state/transitions.py`.
 
 A job that was restarted on a newer release may still have voters of an older one. These must
-neither meet what they cannot decode, nor continue the job with their own workers. So from then on
-every entry and snapshot tells them that the job died, and has the truth in a field that they skip.
+neither receive what they cannot decode, nor continue the job with their own workers. So from then
+on every entry and snapshot says to them that the job died, and has the real contents in a field
+that they skip.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ class Claim:
         submitted: Wall time of its submission.
         running: Tasks of its attempts on this node.
         asking: Attempts that the heartbeat in transit has asked for.
-        width: So many attempts fit into a slot, one after the other.
+        width: How many attempts one slot takes, to run them one after the other.
         has_work: Whether its coordinator may have tasks for another slot.
         lost: Whether the last heartbeat found no coordinator.
         is_paused: Whether it waits for a moment after a failure.
@@ -93,7 +93,7 @@ class Shares:
         self._place(claim, is_waiting=False)
 
     def resize(self, slots: int, claims: Iterable[Claim]) -> None:
-        """Share another number of slots among these claims, which are all."""
+        """Change the number of slots; `claims` must be all claims on this node."""
         self._slots = slots
         counted = [claim.counted for claim in claims]
         self._crowding = sum(count > slots for count in counted)
@@ -189,7 +189,7 @@ class SlotQueue:
         return not self._waiting
 
     def resize(self, slots: int) -> None:
-        """Have another number of slots. Attempts keep theirs, so less than none may be free."""
+        """Change the number of slots. Attempts keep theirs, so the free count may be negative."""
         more, self._slots = slots - self._slots, slots
         self._free += min(more, 0)
         for _ in range(more):

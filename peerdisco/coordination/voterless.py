@@ -1,4 +1,4 @@
-"""`VoterlessJobs`: active jobs that no group speaks for, since most of their voters are down.
+"""`VoterlessJobs`: active jobs that no group reports, since most of their voters are down.
 
 Only the job record is left of such a job, so the nodes that have a replica of it report the job, in
 lists and in the status of the cluster. It continues when its voters return. Once these are lost

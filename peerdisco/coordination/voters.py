@@ -30,10 +30,10 @@ from peerdisco_election import Group
 logger = logging.getLogger(__name__)
 
 FIRST_CALLS = (2, 4)
-"""The checks at which a new leader may call other nodes: the first calls are often still on their
-way when the cluster is busy, and many jobs end before."""
+"""The checks at which a new leader may call other nodes. Not the first: in a busy cluster the calls
+that form the group are often still in transit, and many jobs end before the second."""
 CALLS_EVERY = 8
-"""Later it may do so at each check whose number this divides."""
+"""After those, the leader may call at every check whose number is a multiple of this."""
 
 
 def choose_voters(
@@ -91,7 +91,7 @@ def plan_voters(
 def _filled(
     voters: Sequence[str], candidates: Sequence[str], zones: Mapping[str, str], size: int
 ) -> list[str]:
-    """The voters and as many candidates as make `size`; of equal ones the first.
+    """The voters, filled up to `size` with candidates; ties go to the earlier candidate.
 
     Nodes that store data are preferred, since others come and go, and then those in new zones.
     """

@@ -12,7 +12,7 @@ from peerdisco.execution.spool import PIECE_BYTES, SpoolFile
 from peerdisco.proxies import parsed, proxy_for, via_proxy
 
 TRANSIENT = (407, 408, 425, 429)
-"""Refusals that may be temporary, or caused by this node's proxy."""
+"""HTTP statuses that may be transient, or caused by this node's proxy."""
 
 REDIRECTS = (301, 302, 303, 307, 308)
 REDIRECTS_MAX = 10

@@ -1,8 +1,8 @@
 """Processes for tasks: each runs one, or several short ones of the same job.
 
 An attempt takes an idle process of its job or starts one. A process is killed if it crashed, if its
-task was cancelled or long, or when it has run `worker_tasks_max` tasks. Once a job has used one up,
-the next is started in advance: most small jobs need only one. Next: `runner.py`.
+task was cancelled or long, or when it has run `worker_tasks_max` tasks. Once a job has lost or
+retired one, the next is started in advance: most small jobs need only one. Next: `runner.py`.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class Pool:
             self._slots.release()
 
     def allow(self, slots: int) -> None:
-        """Have at least so many slots; to use fewer is up to the caller."""
+        """Raise the number of slots to at least this; the caller may use fewer."""
         while self._slots_max < slots:
             self._slots_max += 1
             self._slots.release()
@@ -290,7 +290,7 @@ class Pool:
 
 
 async def _untimed(waiting: Awaitable[bytes | None], limit: asyncio.Timeout) -> bytes | None:
-    """Wait for others, which does not count as the task's own time."""
+    """Wait for other tasks; that does not count towards this task's timeout."""
     loop, end = asyncio.get_running_loop(), limit.when()
     began = loop.time()
     limit.reschedule(None)

@@ -17,7 +17,7 @@ from peerdisco_common.urls import blob_url
 from peerdisco_dht import Blobs
 
 LOGGED_OUTPUTS_MAX = 16
-"""Of one attempt: each becomes a blob of its own."""
+"""Maximum number of an attempt's results in the log: each becomes a separate blob."""
 
 
 class PublishFailed(Exception):
@@ -38,7 +38,7 @@ class Publisher:
         if (side := outcome.side_results) is not None:
             try:
                 stored = await self._store(job, Output(0, side.url, side.size, 0))
-            except Exception as error:  # the blobs' own errors
+            except Exception as error:  # any error of the storage
                 raise PublishFailed(f"cannot store the side results: {error}") from error
             outcome = replace(outcome, side_results=replace(side, url=stored.url))
         if not assignment.final:
@@ -49,7 +49,7 @@ class Publisher:
             if fits and len(outputs) <= LOGGED_OUTPUTS_MAX:
                 return await self._logged(outcome)
             return replace(outcome, outputs=tuple([await self._store(job, one) for one in outputs]))
-        except Exception as error:  # the blobs' own errors
+        except Exception as error:  # any error of the storage
             raise PublishFailed(f"cannot store the result: {error}") from error
 
     async def _store(self, job: str, output: Output) -> Output:

@@ -68,8 +68,8 @@ class PrintBuffer:
 
     Arguments:
         lines_max: How many of the last lines are kept.
-        taken_max: How many of them `take` returns at most...
-        characters_max: ...each cut to this length.
+        taken_max: How many of them `take` returns at most.
+        characters_max: The maximum length of a line; longer ones are cut.
     """
 
     def __init__(self, lines_max: int, taken_max: int, characters_max: int) -> None:
@@ -150,7 +150,7 @@ class _Pack:
 
 
 RECORDS_SHARE = 4
-"""Of the memory that a job allows each task, such a part is for records: the rest is for Python,
+"""A task's memory limit, divided by this, is for records: the rest is for Python,
 libraries and the user's functions."""
 
 SideResult = Callable[[Assignment, str], Awaitable[bytes | None]]
@@ -190,10 +190,10 @@ class Runner:
 
     Attributes:
         side_result: Finds what tasks of a job have `put`; set by `node.py`.
-        more_inputs: Finds inputs that are made while the attempt runs; likewise.
-        logged_pack: Finds the pack of a job that has it in its log; likewise.
+        more_inputs: Finds inputs that are made while the attempt runs; set by `node.py`.
+        logged_pack: Finds the pack of a job that has it in its log; set by `node.py`.
         client: Where clients in tasks reach the cluster, if they need no client string.
-        ended: How many attempts have succeeded, failed in a way that may pass, and failed for good.
+        ended: How many attempts have succeeded, failed transiently, and failed permanently.
 
     Arguments:
         me: This node.
@@ -238,7 +238,7 @@ class Runner:
         return self._slots
 
     def resize(self, slots: int) -> None:
-        """Have another number of slots."""
+        """Change the number of slots."""
         self._slots = slots
         self._pool.allow(slots)
 
@@ -336,7 +336,7 @@ class Runner:
             return self._failed(ErrorKind.NODE, "the node is not ready to run tasks")
         try:
             pack = await self._pack(assignment)
-        except Exception as error:  # the blobs' own errors
+        except Exception as error:  # any error of the storage
             kind = ErrorKind.INPUT if isinstance(error, GONE) else ErrorKind.NODE
             return self._failed(kind, f"cannot read the job pack: {error}")
         try:

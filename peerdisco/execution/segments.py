@@ -38,12 +38,12 @@ from peerdisco_common.codec import BadMessage, Message, decode, encode
 GONE = "its node no longer has it"
 DAMAGED = "it is damaged"
 INDEXES_BYTES_MAX = 32 << 20
-"""Of the indexes that stay in memory: each is needed once for every task that reads from it."""
+"""Maximum size of the cached indexes: each is needed once for every task that reads from it."""
 INDEXES_MAX = 50_000
 CHECKED_MAX = 1000
 """Segments whose check is remembered, for clients that read them range by range."""
 UNREADABLE = (errno.EIO, errno.EBADMSG, errno.EACCES, errno.ENOTDIR, errno.EISDIR)
-"""Errors of a file that another try does not mend, unlike a lack of memory or descriptors."""
+"""Errors of a file that a retry does not fix, unlike a lack of memory or descriptors."""
 
 METHOD = "segments/read"
 SMALL_METHOD = "segments/small"
@@ -112,7 +112,7 @@ class LocalSegments:
     async def check(self, path: str, digest: str) -> AsyncGenerator[None, None]:
         """Compare a segment with its index, pausing after each piece of a large one.
 
-        Raises OSError: SegmentMissing when it has to be made again.
+        Raises OSError: SegmentMissing when it has to be recomputed.
         """
         if not digest:
             await self._size(path)
@@ -195,7 +195,7 @@ class LocalSegments:
             if request.digest:
                 written, checksum = await self._expected(request.path, request.digest)
                 if size != written:
-                    raise SegmentMissing(DAMAGED)  # noqa: TRY301 - one answer for all reasons
+                    raise SegmentMissing(DAMAGED)  # noqa: TRY301 - one response for all reasons
         except SegmentMissing:
             yield MISSING.to_bytes(SIZE_BYTES, "big")
             return
@@ -264,7 +264,7 @@ class SegmentFetcher:
             raise SegmentMissing(DAMAGED)
 
     async def fetch(self, node: str, request: SegmentRead, spool: Spool, name: str) -> str:
-        """The path of the copy. Raises OSError: SegmentMissing when it has to be made again."""
+        """The path of the copy. Raises OSError: SegmentMissing when it has to be recomputed."""
         file, checksum = await spool.create(name), Checksum()
 
         async def fetch_rest() -> None:

@@ -189,7 +189,7 @@ class Stager:
                 return await self._open(url, one, spool, name)
             except SpoolFull:
                 raise
-            except Exception as error:  # the components behind the ports have their own errors
+            except Exception as error:  # any error of a source; the next replica may work
                 reasons.append(f"{_scheme(url)}: {error}" if str(error) else type(error).__name__)
                 is_gone = is_gone and isinstance(error, GONE)
         return Unreadable(one, tuple(reasons) or ("it has no replica",), is_gone)

@@ -16,7 +16,7 @@ from peerdisco_common.codec import encode
 T = TypeVar("T")
 
 TASKS_PER_S = 5_000
-"""A survey is cached for a second for so many tasks, since making it takes time."""
+"""A survey is cached for one second per this many tasks, since making it takes time."""
 ARCHIVED_BYTES_MAX = 48 << 20
 """Limit for the archived details of tasks; readers refuse more than `RECORD_BYTES_MAX` in all."""
 

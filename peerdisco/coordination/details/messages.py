@@ -54,7 +54,7 @@ class TaskDetail(Message, frozen=True, array_like=True):
         inputs: How many it reads.
         bytes_in: Their size; 0 until it is done.
         tries: How many attempts it has had.
-        attempts: The last of them, those that run last.
+        attempts: The latest attempts; running ones come last.
         results: URLs of its results in DDFS (the first ones).
         outputs: How many outputs it has.
     """

@@ -23,7 +23,7 @@ from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import decode
 
 CACHED_MAX = 4
-"""Archived jobs whose details stay in memory; those of a large one take 20 MB."""
+"""Maximum number of archived jobs whose details are cached; a large job's take 20 MB."""
 
 
 class DetailReader:

@@ -21,17 +21,17 @@ STEP_TASKS = 1000
 SPANS_MAX = 3000
 """Spans of all nodes together, as long as no node has more than a few lanes of them."""
 TASKS_MAX = 200_000
-"""Of a job with more tasks, only attempts that failed have spans, and those that replaced them."""
+"""In a job with more tasks, only failed attempts, their retries and backups have spans."""
 SLOWEST_MAX = 100
 FAILED_MAX = 10_000
 SLOW_SHOWN_MAX = 5
 
 SLOW_FACTOR = 3.0
-"""A task is slow when it takes so many medians of its stage,"""
+"""A slow task takes at least this multiple of its stage's median duration."""
 SLOW_S = 2.0
-"""and so much longer than the median,"""
+"""A slow task also exceeds the median by at least this many seconds."""
 KNOWN_MIN = 3
-"""of so many tasks at least."""
+"""Minimum number of successful tasks in a stage before any counts as slow."""
 
 BAD = (AttemptState.FAILED, AttemptState.LOST)
 SEVERITY = (
@@ -41,7 +41,7 @@ SEVERITY = (
     AttemptState.LOST,
     AttemptState.FAILED,
 )
-"""Ways to end, the worst last."""
+"""The states of attempts, the most severe last."""
 
 
 class _Success(NamedTuple):

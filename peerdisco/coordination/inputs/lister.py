@@ -1,4 +1,4 @@
-"""`InputLister`: finds out what a job reads, and lists it in the job's log some at a time.
+"""`InputLister`: resolves a job's inputs, and commits them to its log in pieces.
 
 A job of a million inputs runs its first tasks while the others are still being listed.
 """
@@ -50,7 +50,7 @@ class InputLister:
     async def list_all(
         self, core: CoordinatorCore, spec: JobSpec, commit: Callable[[], Awaitable[None]]
     ) -> TaskError | None:
-        """List all inputs, as soon as the job's tags can be read; or say why the job must end."""
+        """List all inputs, as soon as the job's tags can be read; or return a fatal error."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._config.resolve_timeout_s
         backoff = self._config.backoff()

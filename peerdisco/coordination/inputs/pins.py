@@ -35,7 +35,7 @@ class InputPins:
         self._turn = asyncio.Lock()
 
     async def keep(self, replica: JobReplica, after_s: float) -> None:
-        """Pin the inputs, unless the job ends before that time; it is also the pause of retries."""
+        """Pin the inputs after a delay, which is also the pause between retries."""
         await asyncio.sleep(after_s)
         while True:
             state = replica.state

@@ -19,9 +19,9 @@ from peerdisco_dht import Tag
 from peerdisco_webui.rest.file_names import file_name, readable
 
 INPUTS_BYTES_MAX = 12 << 20
-"""Of their URLs and origins together: a job's log names each twice, in entries of limited size."""
+"""Maximum size of all URLs and origins: a job's log has each twice, in entries of limited size."""
 RESOLVED_MAX = 5_000_000
-"""Inputs of a job, tags expanded. Each takes up to a kilobyte of its coordinator's memory."""
+"""Maximum inputs of a job, tags expanded. Each takes up to 1 KB of its coordinator's memory."""
 TAGS_MAX = 10_000
 TAG_READS_MAX = 16
 LISTED_AT_A_TIME = 50_000
@@ -112,7 +112,7 @@ def in_one_entry(inputs: Sequence[Input]) -> list[Input]:
 
 
 def _within_size_limit(inputs: list[Input]) -> list[Input]:
-    """The same, without origins if these are too long: they are only for display."""
+    """The inputs, without origins if these are too long: they are only for display."""
     return (
         inputs
         if _size(inputs) <= INPUTS_BYTES_MAX
@@ -144,7 +144,7 @@ async def _read(urls: Sequence[str], get_tag: GetTag) -> _Contents:
     failed: dict[str, Exception] = {}
 
     async def read(url: str) -> None:
-        shown, _ = split_token(url)  # an entry of a tag may have one, and errors are for everybody
+        shown, _ = split_token(url)  # an entry of a tag may have one, and errors are public
         name = tag_name(shown)
         async with semaphore:
             try:

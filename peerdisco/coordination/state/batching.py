@@ -28,7 +28,7 @@ from peerdisco.messages import Finished
 
 AHEAD_MAX = 16
 """Only attempts up to this number run ahead. They may never be committed, so later coordinators
-skip these numbers: else the report of one could pass for that of another task."""
+skip these numbers: otherwise the report of one could be mistaken for that of another task."""
 
 
 class CommitBatcher:
@@ -80,7 +80,7 @@ class CommitBatcher:
             return False
         if any(stage.concurrent for stage in draft.spec.stages):  # they read the committed state
             return False
-        if draft.with_side_results:  # likewise
+        if draft.with_side_results:  # they are read from the committed state, too
             return False
         return all(
             event.node == draft.coordinator and event.attempt <= AHEAD_MAX

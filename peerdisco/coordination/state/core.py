@@ -131,12 +131,12 @@ class CoordinatorCore:
         self._able = 1
         """How many nodes can run the job."""
         self._is_paused = False
-        """Whether it was said that the job waits for a paused node."""
+        """Whether the job has warned that it waits for a paused node."""
         self._stranded_since: float | None = None
         """Since when the job has work that no node of its release can take."""
         self._lines_left = 0
         self._lines_left_until = now
-        """So many lines that tasks print may be committed until then."""
+        """How many printed lines may still be committed, and when that budget is renewed."""
         self._unreached: dict[str, dict[str, None]] = {}
         """For each node that holds outputs, the nodes that failed to read them."""
         self._faulty: dict[str, None] = {}
@@ -166,7 +166,7 @@ class CoordinatorCore:
 
     @property
     def submitted_at(self) -> float:
-        """Wall time of that."""
+        """Wall time of the submission."""
         return self._draft.submitted_at
 
     @property
@@ -238,7 +238,7 @@ class CoordinatorCore:
     def outputs_wanted(self, stage: int, tasks: Sequence[int], lost: Sequence[str]) -> bool:
         """A reader outside the job wants the outputs of some tasks, and could not read `lost`.
 
-        Those that are gone are made again; whether there are any.
+        Lost outputs are recomputed; returns whether there are any.
         """
         stages = self._draft.stages
         known = stages[stage].tasks if 0 <= stage < len(stages) else []
@@ -361,7 +361,7 @@ class CoordinatorCore:
         self._seen.update(present)
         is_stranded = not self._able and self._draft.keeps_results and self._draft.complete
         if is_stranded and fitness.has_absent:
-            return  # no node could make the same results again, and they may return with theirs
+            return  # no node could recompute the same results, and their holders may return
         for node in self._draft.holders():
             if self._is_dead(node) or (node not in present and self._overdue(node, now)):
                 self._record(NodeLost(node, self._wall))
@@ -556,7 +556,7 @@ class CoordinatorCore:
 
 
 def _may_fail_all(outcome: Outcome) -> bool:
-    """Whether it is a failure that the retries of one task have to clear up for all of them.
+    """Whether a failure may hit all tasks, so that one task's retries should probe it first.
 
     Faults of nodes are judged by `NodeFaults`. What the user's code waits for may return.
     """

@@ -44,7 +44,7 @@ def judge_fitness(
     """The fitness of the nodes for a job, as a coordinator of the version `own_wire` judges it."""
     same = nodes_of_release(alive, wires, job_wire)
     newer = nodes_of_release(alive, wires, own_wire) if own_wire > job_wire else []
-    # If none has the job's Python, they all get tasks: the failures tell the user what to do.
+    # If none has the job's Python, they all get tasks: the errors say what the user should do.
     if any(node not in other_python for node in (*same, *newer)):
         same = [node for node in same if node not in other_python]
         newer = [node for node in newer if node not in other_python]

@@ -23,7 +23,7 @@ NODE_FAILURES_MAX = 16
 MEMORY_FAILURES = 3
 """Nodes on which a task may run out of memory; in a smaller cluster, how often it may."""
 FAULTS_MIN = 8
-"""Failures in a row before it may be said that no node can run a job; a busy node tries seldom."""
+"""Consecutive failures before a job counts as unable to run anywhere; a busy node rarely tries."""
 
 
 class NodeFaults:

@@ -18,7 +18,7 @@ from peerdisco.coordination.state.messages import Event, JobStatus
 EVENTS_MAX = 200
 PRINTED_MAX = 200
 WARNINGS_MAX = 100
-"""Different ones; tasks may repeat each as often as they like."""
+"""Maximum number of distinct warnings; repetitions do not count."""
 LINE = re.compile(r"\bline \d+")
 MORE_WARNINGS = "WARNING: too many different warnings; the others are omitted"
 
@@ -59,7 +59,7 @@ class History:
             self._keep(self.printed, at, node, f"MSG: [{task}] {line}", PRINTED_MAX)
 
     def withdraw_event(self) -> None:
-        """Take back the last event, which no client has seen."""
+        """Remove the last event, which no client has seen."""
         if not self.is_muted:
             self.events.pop()
             self.events_total -= 1

@@ -32,7 +32,7 @@ class InputList(Sequence[Input]):
             self.add(*piece)
 
     def add(self, data: bytes, count: int) -> None:
-        """Append a piece with so many inputs."""
+        """Append an encoded piece that holds `count` inputs."""
         self.pieces.append((data, count))
         self._starts.append(self._count)
         self._count += count

@@ -50,7 +50,7 @@ class KeptOutputs(Message, frozen=True, array_like=True):
 
     Attributes:
         complete: Whether none of the requested ones is missing.
-        ended_by: Why the job does not make lost ones again; empty while it does.
+        ended_by: Why the job does not recompute lost outputs; empty while it does.
         is_unfinished: Whether any task of the stage still has to run.
     """
 
@@ -72,7 +72,7 @@ class OutputAddress(NamedTuple):
 
 
 def ended_by(error: TaskError | None) -> str:
-    """Why a job makes nothing again, for those who miss its outputs."""
+    """Why a job recomputes nothing, as a message for readers of its outputs."""
     return f"it has failed: {error.message}" if error else "it has ended"
 
 

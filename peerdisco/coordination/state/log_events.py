@@ -109,7 +109,7 @@ class AttemptEnded(Message, frozen=True, array_like=True, tag="ended"):
     Attributes:
         at: Wall time of the report at the leader.
         since: When it began to run, by the leader's clock; 0 when its node has not reported that.
-        until: When it ended, likewise.
+        until: When it ended, by the same clock; 0 when not reported.
     """
 
     attempt: int

@@ -144,13 +144,13 @@ class _Untried:
 
 
 class _Median:
-    """The median of the latest samples, about."""
+    """An approximate median in bounded memory."""
 
     def __init__(self) -> None:
         self._samples: list[float] = []
 
     def add(self, sample: float) -> None:
-        """Count another one."""
+        """Add a sample."""
         insort(self._samples, sample)
         if len(self._samples) > DURATIONS_MAX:
             del self._samples[::2]
@@ -205,7 +205,7 @@ class Scheduler:
         if self._probe is None or state.task(self._probe).done:
             self._probe = key
         if key == self._probe and state.ready(key):
-            self._wait(state, key, now)  # its pause begins now, not when a resting node asks again
+            self._wait(state, key, now)  # its pause begins now, not when a paused node asks again
 
     def inputs_complete(self, state: JobState, stage: int, now: float) -> None:
         """All inputs of a stage are there: attempts that waited for them begin now."""
@@ -495,5 +495,5 @@ class Scheduler:
 
 
 def _growing(first: float, factor: float, count: int, longest: float) -> float:
-    """The pause after so many failures."""
+    """The pause after `count` failures."""
     return min(first * factor ** min(count - 1, 16), longest) if count > 0 else 0.0

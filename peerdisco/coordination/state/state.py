@@ -73,7 +73,7 @@ class JobState:
         blocks: The encoded tasks.
         version: Number of events applied while the job was active.
         wire: The job's wire version.
-        failed_inputs: How many inputs the results lack, since their tasks failed for good.
+        failed_inputs: How many inputs the results lack, since their tasks failed permanently.
         input_error: Why the last one failed.
         ready_at: When a job with temporary results had them for the first time.
         coordinators: The last of them, each with the wall time from which it led.
@@ -115,7 +115,7 @@ class JobState:
         self.with_side_results: dict[TaskKey, None] = {}
         self.blocks = TaskBlocks()
         self._totals: dict[int, Totals] = {}
-        """Of the stages for which they were requested."""
+        """Cached for the stages whose totals were requested."""
         self._grouped: dict[int, dict[tuple[int, str], int]] = {}
         """For concurrent stages: the tasks by the label and node of their groups."""
 
@@ -308,7 +308,7 @@ class JobState:
         return is_dead and any(stage.complete and stage.tasks for stage in self.stages)
 
     def serves_readers(self, stage: int) -> bool:
-        """Whether lost outputs of a stage are made again for readers outside the job.
+        """Whether lost outputs of a stage are recomputed for readers outside the job.
 
         Once temporary results are ready, an earlier stage runs again only for their sake.
         """
@@ -319,7 +319,7 @@ class JobState:
         """The outputs of some tasks of a stage that can be read now.
 
         Without `tasks` it lists the whole stage, in one version. That includes lost outputs which
-        the job makes again when they are read.
+        the job recomputes when they are read.
         """
         why = ended_by(self.error) if self.ended else ""
         if self.keeps_results and stage < len(self.stages) - 1:

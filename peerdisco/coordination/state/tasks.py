@@ -99,7 +99,7 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
         side_results: What its functions stored with `put`.
         passed_on: Whether a concurrent stage has tasks for its outputs.
         attempts: How many it has had.
-        past: The last of them that have ended, for people.
+        past: Its latest attempts that have ended, for display.
         bytes_in: Size of what it read.
         digest: The version of its outputs that the next stage knows, also while it runs again.
             Empty before the first one, for results that are blobs, and below wire version 3.
@@ -140,7 +140,7 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def labels(self) -> Iterable[int]:
-        """Those of its outputs: each once, though a worker in another language may write more."""
+        """The distinct labels of its outputs; a worker in another language may repeat one."""
         return dict.fromkeys(output.label for output in self.outputs)
 
     @property
@@ -186,7 +186,7 @@ class Stage(msgspec.Struct, array_like=True):
 
     @property
     def numbers(self) -> Sequence[int]:
-        """Those of its tasks, in the order in which their outputs are read and listed."""
+        """Its task numbers, in the order in which their outputs are read and listed."""
         return self.order or range(len(self.tasks))
 
 

@@ -181,7 +181,7 @@ def _restarted(state: JobState, event: JobRestarted) -> None:
     if event.wire > state.wire:
         state.forget_tasks()
         state.wire, state.logged_results = event.wire, ()
-        state.ready_at, state.results = 0.0, ()  # temporary ones are made anew
+        state.ready_at, state.results = 0.0, ()  # temporary ones are recomputed
         state.history.add_event(event.at, "", RESTARTED)
 
 
@@ -239,7 +239,7 @@ def _add_complete(state: JobState, stage: int, at: float) -> None:
     for number in range(stage, len(state.stages)):
         state.history.add_event(at, "", "Stage %s finished", state.stage_name(number))
         if number + 1 == len(state.stages):
-            if state.ready_at and state.wire >= EXACT_WIRE:  # temporary results were made again
+            if state.ready_at and state.wire >= EXACT_WIRE:  # temporary results were recomputed
                 state.results = state.final_results()
             break
         following = state.stages[number + 1]
@@ -481,7 +481,7 @@ def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> N
 
 
 def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
-    """A task has failed for good: the job fails, too, or continues without the task's input."""
+    """A task has failed permanently: the job fails, or continues without the task's input."""
     if not state.may_lack(attempt):
         state.fatal_error = state.fatal_error or state.attributed(attempt, error)
         return
@@ -583,7 +583,7 @@ def _node_lost(state: JobState, event: NodeLost) -> None:
 
 
 def _job_ended(state: JobState, event: JobEnded) -> None:
-    # A job that cannot make its temporary results again has failed; one that is killed has not.
+    # A job that cannot recompute its temporary results has failed; a killed one has not.
     was_ready = state.keeps_results and (event.error is None or state.wire < EXACT_WIRE)
     state.phase = JobPhase.DEAD if event.phase is JobPhase.ACTIVE else event.phase
     state.error, state.ended_at = event.error, event.at
