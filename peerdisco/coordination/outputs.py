@@ -212,7 +212,7 @@ def changed(job: str) -> str:
 
 
 def _lost(job: str, what: str, why: str) -> LookupError:
-    return LookupError(f"{what}, and job {job} cannot make it again, since {why}")
+    return LookupError(f"{what}, and job {job} cannot recompute it, since {why}")
 
 
 def _is_kept(one: Input) -> bool:

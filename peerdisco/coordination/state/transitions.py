@@ -402,7 +402,7 @@ def _why_again(state: JobState, stage: int, changed: Sequence[int], begun: int) 
         what = f"the outputs of {state.task_name(stage - 1, changed[0])}{others}"
     tasks = "1 task" if begun == 1 else f"{begun} tasks"
     return (
-        f"{what} were made again and differ from the first time, so the work of {tasks} of "
+        f"{what} were recomputed and differ from the first version, so the work of {tasks} of "
         f"{state.stage_name(stage)} is discarded and done again"
     )
 

@@ -245,7 +245,7 @@ def test_a_task_that_writes_something_else_makes_its_readers_run_again_and_an_ev
     assert [(0, 0), (1, 0), (1, 1)] == sorted(job.run_out())
     assert_exact(job.records())
     [warning] = warnings(job)
-    assert "the outputs of map:0 were made again and differ" in warning
+    assert "the outputs of map:0 were recomputed and differ" in warning
     assert "1 task of reduce" in warning
     assert ["stopped", "done"] == [attempt.state for attempt in job.state.task((1, 0)).past]
 

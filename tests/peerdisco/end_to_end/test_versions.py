@@ -107,7 +107,7 @@ def test_reduces_run_again_only_if_the_maps_write_something_else(
     damage(three, job)
     (tmp_path / "go").touch()
     assert NUMBERS == numbers(job.result(timeout=WAIT_S))
-    assert (function is scatter) == ("were made again and differ" in events(job))
+    assert (function is scatter) == ("were recomputed and differ" in events(job))
     if function is scatter:
         with pytest.raises(PeerdiscoError, match=r"stream\(\) has yielded are outdated"):
             list(streamed)
