@@ -1,0 +1,28 @@
+"""The node of the differential tests, and the report of a long run."""
+
+import pytest
+
+from tests.differential import examples
+from tests.differential.entrances import site_of
+
+
+@pytest.fixture(scope="module")
+def site(whole_node, tmp_path_factory):
+    with site_of(whole_node, tmp_path_factory.mktemp("differential")) as made:
+        yield made
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items):
+    for item in items:
+        if examples.MINUTES and hasattr(getattr(item, "function", None), "is_differential"):
+            examples.selected.append(item)
+            item.add_marker(pytest.mark.timeout(0))
+
+
+def pytest_terminal_summary(terminalreporter):
+    if examples.MINUTES:
+        for name, number in examples.examples_run.items():
+            terminalreporter.write_line(f"{number:7} {name}")
+        total = examples.examples_run.total()
+        terminalreporter.write_line(f"{total:7} examples with FUZZ_SEED={examples.SEED}")

@@ -1,0 +1,21 @@
+"""The entrances themselves: each delivers, and those that split really do."""
+
+import pytest
+
+from tests.differential.entrances import ENTRANCES, SPLITTING
+from tests.differential.functions import itself
+
+
+@pytest.mark.parametrize("entrance", ENTRANCES)
+def test_files_arrive_and_are_split(site, entrance):
+    files = [("a.txt", b"one\ntwo\nthree\n"), ("b.txt", b"four\n")]
+    outcome = site.run(entrance, files, split_bytes=1, map=itself)
+    assert ("", []) == (outcome.refusal, outcome.warnings)
+    assert ["four\n", "one\n", "three\n", "two\n"] == sorted(line for line, _ in outcome.records)
+    assert (4 if entrance in SPLITTING else 2) == outcome.tasks
+
+
+@pytest.mark.parametrize("entrance", ["inline", "sent", "chunked", "file"])
+def test_warnings_are_seen(site, entrance):
+    outcome = site.run(entrance, [("a.txt", b"Z\xfcrich\n")], map=itself)
+    assert "UTF-8" in "".join(outcome.warnings).upper()
