@@ -4,7 +4,7 @@
 #   make test             all tests          make test-fast    without the slow ones
 #   make check            format, lint and types
 #   make simulate SEED=17 one seeded cluster make bench NAME=walking
-#   make storms SEEDS=100 so many clusters under seeded disasters, and every schedule ever kept
+#   make storms SEEDS=100 100 clusters under seeded disasters, and every schedule ever kept
 # STORMS=no keeps them out of make test.
 #   make reference        docs/reference/, from help texts and docstrings
 # PYTHON=python3.13 chooses the interpreter, WHEELS=DIR installs without a network.
@@ -18,7 +18,7 @@ SEED ?= 17
 # These seeds have been seen clean, on CPython 3.11; a change of the code makes other plays of them.
 SEEDS ?= 200
 STORMS ?= yes
-# No storm begins after so many.
+# No storm begins later than this.
 MINUTES ?= 25
 # Processors. Tests wait for processes and timers of theirs, so one more runs at a time.
 JOBS ?= 2

@@ -7,6 +7,7 @@ holds or is changed here, for all. To declare a module pure, let its path match 
 from __future__ import annotations
 
 import ast
+import graphlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
@@ -169,6 +170,11 @@ class Module:
 
     package: str
     path: PurePosixPath
+
+    @property
+    def name(self):
+        inner = self.path.relative_to(PACKAGES[self.package]).with_suffix("").parts
+        return ".".join((self.package, *inner)).removesuffix(".__init__")
 
     @cached_property
     def text(self):
@@ -511,36 +517,72 @@ def test_the_source_keeps_the_rule(rule, modules):
     assert [] == offences, "\n".join(offences)
 
 
+def test_no_file_is_in_an_import_cycle(modules):
+    """Imports inside functions count too: they defer a cycle, and do not remove it."""
+    assert [] == _cycle(_import_graph(modules))
+
+
 @pytest.mark.parametrize("package", PACKAGES)
-def test_no_import_runs_back_up_between_rooms(package, modules):
-    """The folders of a package have an order in which each knows only those before it."""
-    known: dict[str, dict[str, str]] = {}
+def test_the_folders_of_a_package_are_layers(package, modules):
+    """They have an order in which each imports only those before it."""
+    folders: dict[str, list[str]] = {}
+    for name, imported in _import_graph(modules).items():
+        if folder := _folder(package, name):
+            others = (_folder(package, other) for other in imported)
+            folders.setdefault(folder, []).extend(one for one in others if one not in ("", folder))
+    assert [] == _cycle(folders)
+
+
+def _folder(package, name):
+    """The folder of a package in which a module is; empty for one that lies loose or elsewhere."""
+    top, folder, *_ = *name.split("."), ""
+    return folder if top == package and (ROOT / PACKAGES[package] / folder).is_dir() else ""
+
+
+def _import_graph(modules):
+    """For each module, those of the product that it may import when it runs."""
+    names = {module.name for module in modules}
+    graph = {}
     for module in modules:
-        room = _room(package, ".".join(module.path.with_suffix("").parts))
-        if module.package != package or not room:
-            continue
-        for name in _imported_at_runtime(module):
-            other = _room(package, name)
-            if other not in ("", room):
-                known.setdefault(room, {}).setdefault(other, f"{module.path} imports {name}")
-    while known:
-        free = [room for room, others in known.items() if not others.keys() & known.keys()]
-        assert free, [why for others in known.values() for to, why in others.items() if to in known]
-        for room in free:
-            del known[room]
+        imported = []
+        for node in _executed(module.tree):
+            if isinstance(node, ast.Import):
+                imported += [alias.name for alias in node.names]
+            elif isinstance(node, ast.ImportFrom):
+                full = (f"{node.module}.{alias.name}" for alias in node.names)
+                imported += [name if name in names else node.module for name in full]
+        graph[module.name] = [name for name in imported if name in names and name != module.name]
+    return graph
 
 
-def _room(package, name):
-    """The folder of a package in which a module is; empty for one that lies loose."""
-    _, found, rest = f".{name}".partition(f".{package}.")
-    room = rest.partition(".")[0] if found else ""
-    return room if (ROOT / PACKAGES[package] / room).is_dir() else ""
+def _executed(node):
+    """Like `ast.walk`, without what only type checkers read."""
+    yield node
+    only_typing = isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING"
+    for child in node.orelse if only_typing else ast.iter_child_nodes(node):
+        yield from _executed(child)
 
 
-def _imported_at_runtime(module):
-    for node in module.tree.body:  # what a function imports, it needs later
-        if isinstance(node, ast.ImportFrom) and node.module:
-            yield from (f"{node.module}.{alias.name}" for alias in node.names)
+def _cycle(graph):
+    try:
+        graphlib.TopologicalSorter(graph).prepare()
+    except graphlib.CycleError as error:
+        return error.args[1]
+    return []
+
+
+@pytest.mark.parametrize(
+    ("source", "is_cycle"),
+    [
+        ("from peerdisco.a import name", True),
+        ("def f():\n    from peerdisco import a", True),
+        ("def f():\n    import peerdisco.a", True),
+        ("if TYPE_CHECKING:\n    import peerdisco.a", False),
+    ],
+)
+def test_a_cycle_is_found(source, is_cycle):
+    pair = [_module("import peerdisco.b", "peerdisco/a.py"), _module(source, "peerdisco/b.py")]
+    assert is_cycle == bool(_cycle(_import_graph(pair)))
 
 
 @pytest.mark.parametrize("glob", PURE + OUTSIDE_THE_SIMULATOR + DECODING)
@@ -548,10 +590,14 @@ def test_every_glob_names_something(glob, modules):
     assert any(module.matches((glob,)) for module in modules)
 
 
-def _judge(rule, source, path=""):
-    module = Module("peerdisco", PurePosixPath(path or "peerdisco/example.py"))
+def _module(source, path):
+    module = Module(next(p for p in PACKAGES if path.startswith(PACKAGES[p])), PurePosixPath(path))
     module.__dict__["text"] = source
-    return [what for _, what in rule(module)]
+    return module
+
+
+def _judge(rule, source, path="peerdisco/example.py"):
+    return [what for _, what in rule(_module(source, path))]
 
 
 WAITING = """
