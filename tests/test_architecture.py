@@ -103,6 +103,7 @@ OUTSIDE_THE_SIMULATOR = (
     "peerdisco/disco/**/*.py",
     "peerdisco/host/**/*.py",
     "peerdisco/native/build.py",
+    "peerdisco/socket_owner.py",
     "peerdisco/worker/__main__.py",
     "peerdisco/worker/local.py",
     "peerdisco/worker/process/*.py",

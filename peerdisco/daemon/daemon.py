@@ -51,7 +51,6 @@ from peerdisco.host.own_address import (
     own_host,
     wait_for_route,
 )
-from peerdisco.host.socket_owner import kernel_reports_users
 from peerdisco.host.worker_user import worker_user
 from peerdisco.joining.adoption import adopt, finish_adoption
 from peerdisco.joining.entrance import UDP_TIMEOUT_S, known_addresses, no_datagrams
@@ -70,6 +69,7 @@ from peerdisco.security.tokens import (
     parse_address,
     parse_token,
 )
+from peerdisco.socket_owner import kernel_reports_users
 from peerdisco_dht import NodeState
 from peerdisco_gossip import Datagrams, KeyRing, Seal
 

@@ -14,12 +14,12 @@ from pathlib import Path
 from peerdisco.disk_space import reserve_of
 from peerdisco.host.disk import HostDisk, sync_directory
 from peerdisco.host.reserve import Reserve
-from peerdisco.host.socket_owner import SocketOwners
 from peerdisco.host.store import SqliteStore
 from peerdisco.host.task_processes import HostProcesses
 from peerdisco.host.tls import MutualTls
 from peerdisco.machine import Machine, SettingLookup, default_setting
 from peerdisco.private_dirs import MODE, make_private
+from peerdisco.socket_owner import SocketOwners
 from peerdisco.worker.foreign.user import WorkerUser
 
 
