@@ -113,6 +113,11 @@ class Cluster:
         """The recommended chunk size for a job whose files have `total` bytes."""
         return size_for(total, self.slots())
 
+    @property
+    def real(self) -> Cluster:
+        """The cluster itself; kept for programs of earlier releases."""
+        return self
+
     def members(self) -> tuple[MemberView, ...]:
         """All members that the responding node remembers."""
         return self.session.call("GET", "/api/v1/members", MemberList).members

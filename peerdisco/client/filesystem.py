@@ -319,7 +319,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
     def rmdir(self, path: str) -> None:
         """Do nothing, like `mkdir`."""
 
-    def open_contents(self, path: str) -> tuple[TagFile, dict[str, Any]]:
+    def open_whole(self, path: str) -> tuple[TagFile, dict[str, Any]]:
         """A snapshot of a file's contents, and its `info`."""
         path = self._strip_protocol(path)
         tag = self._get(path)
@@ -371,7 +371,7 @@ class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
         self._earlier_error = sys.exception()
         self._is_leaked = False
         if mode == READ:
-            self._content, self._details = fs.open_contents(path)
+            self._content, self._details = fs.open_whole(path)
             options["size"] = self._content.size
         options["block_size"] = options.get("block_size") or "default"
         super().__init__(fs, path, mode, **options)
