@@ -20,7 +20,7 @@ from urllib.parse import quote
 
 from hypothesis import strategies as st
 
-from peerdisco import DDFS, Job
+from peerdisco import DDFS, Command, Job
 from peerdisco.client import Cluster
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
@@ -169,6 +169,9 @@ def as_results(trial, arguments, *, temporary):
     reader = earlier.get("map_reader")
     if getattr(reader, "func", reader) in (arrow_reader, parquet_reader):
         earlier["map"], later["map_reader"] = carry_table, arrow_reader
+    elif isinstance(later["map"], Command):
+        earlier["map"] = Command("cat")
+        later["encoding"] = "bytes" if earlier.get("encoding") == "bytes" else None
     else:
         earlier["map"], later["map"] = carry, partial(unpacked, later["map"])
     results = sent(trial, earlier | {"temporary": temporary}).wait(timeout=TIMEOUT_S)
@@ -189,6 +192,8 @@ ENTRANCES = {
 SPLITTING = ("inline", "sent", "chunked", "stored", "temporary")
 """The entrances that split texts."""
 
+entrances = st.sampled_from([*ENTRANCES, "inline", "inline", "inline", "chunked"])
+"""Most faults are where files are split, and inline jobs are the fastest."""
 split_sizes = st.sampled_from([1, 7, 20, 64, 300, UNSPLIT])
 partition_counts = st.sampled_from([1, 2, 3, 7])
 _stems = st.sampled_from(["a", "part-00000", "two words", "Zürich", "50%25", "a+b&c=d", "x.y#1"])
