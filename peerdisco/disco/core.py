@@ -232,7 +232,7 @@ def result_iterator(
             size = len(text.encode())
         try:
             if reader is chain_reader and tuple(input_stream) in ((), (func.map_input_stream,)):
-                yield from entries(file, trusted=trusted)
+                yield from entries(file, url, trusted=trusted)
             else:
                 streams = (*describing(input_stream, reader), reader)
                 yield from chained(streams, file, size, url, params)

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import io
+import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import CorruptRecords
-from peerdisco.dataflow.formats import PLAIN, ReadOptions, identify
-from peerdisco.dataflow.texts.streams import rewound
+from peerdisco.dataflow.formats import PLAIN, ReadOptions, detect
+from peerdisco.dataflow.texts.streams import HEAD_BYTES, peek, rewound
 from peerdisco.disco.opening import open_input
-from peerdisco.errors import DataError
+from peerdisco.errors import CommError, DataError
 from peerdisco.functions import (
     default_stream,
     disco_output_stream,
@@ -25,6 +26,7 @@ from peerdisco.functions.streams import PlainStream
 from peerdisco.worker.streams import chained
 
 LENGTH_DIGITS_MAX = 10
+_LENGTH = re.compile(rb"(0|[1-9][0-9]{0,9}) ")
 
 
 def chain_reader(
@@ -35,25 +37,49 @@ def chain_reader(
     *,
     ignore_corrupt: bool = False,
 ) -> Iterator[Any]:
-    """The records of a result or a chunk, or the lines of any other file.
+    """The records of a result, a chunk or a file of netstrings; the lines of any other file.
 
     Raises DataError where a file is damaged, unless `ignore_corrupt` skips the rest of it.
     """
     del size, params
     try:
-        yield from entries(stream, trusted=True)
+        yield from entries(stream, url, trusted=True)
     except CorruptRecords as error:
         if not ignore_corrupt:
             raise DataError(str(error), url) from error
+    except CommError:
+        raise
+    except DataError:
+        if not ignore_corrupt:
+            raise
 
 
-def entries(stream: BinaryIO, *, trusted: bool) -> Iterator[Any]:
+def entries(stream: BinaryIO, url: str = "", *, trusted: bool) -> Iterator[Any]:
     """What `chain_reader` yields; `trusted` as for `peerdisco.result_iterator`."""
     if isinstance(stream, io.TextIOBase):  # that of a `raw://` URL
         return iter(stream)
-    form, file = identify(stream)
+    head, file = peek(stream)
+    if _starts_with_netstrings(head):
+        return old_netstr_reader(file, None, url)
+    form = detect(head)
     options = ReadOptions(trusted=trusted, raw=True)
     return (form if form.is_chunk else PLAIN).records(file, options)
+
+
+def _starts_with_netstrings(head: bytes) -> bool:
+    """Whether a file starts with a record of `plain_output_stream`, as far as its head shows.
+
+    This is no row of `dataflow.formats`: the format has no magic, and to native jobs it is text.
+    """
+    key = _LENGTH.match(head)
+    if key is None:
+        return False
+    end = key.end() + int(key[1])
+    value = _LENGTH.match(head, end + 1)
+    if head[end : end + 1] != b" " or value is None:
+        return False
+    end = value.end() + int(value[1])
+    return head[end : end + 1] == b"\n" or end >= len(head) == HEAD_BYTES
 
 
 def gzip_line_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Iterator[bytes]:

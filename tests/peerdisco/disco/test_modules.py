@@ -361,3 +361,13 @@ def test_the_host_and_the_port_name_the_master_unless_more_is_said(monkeypatch):
     monkeypatch.setenv("DISCO_MASTER", "http://named:1")
     assert "http://named:1" == Disco().master
     assert "http://given:7" == Disco(settings=DiscoSettings(DISCO_MASTER_HOST="given")).master
+
+
+def test_a_chain_reader_tells_netstrings_from_lines_that_begin_with_a_number():
+    data = b"3 a b 600 " + b"x" * 600 + b"\n0  2 \n!\n"
+    assert [("a b", "x" * 600), ("", "\n!")] == list(chain_reader(io.BytesIO(data)))
+    with pytest.raises(DataError, match="truncated"):
+        list(chain_reader(io.BytesIO(data[:-2])))
+    assert 1 == len(list(chain_reader(io.BytesIO(data[:-2]), ignore_corrupt=True)))
+    for line in (b"2024 was a year\n", b"3 men 12 dogs\n", b"1 2 3 4 5 6\n"):
+        assert [line] == list(chain_reader(io.BytesIO(line)))
