@@ -132,7 +132,8 @@ def push(
     "--reader",
     metavar="KIND",
     help="Where to split: `lines`; `csv` for table rows, which may contain line ends in "
-    "quotes; or MODULE:FUNCTION, a map_reader that yields records.  [default: csv for "
+    "quotes; `tsv` for tab-separated rows without quoting; "
+    "or MODULE:FUNCTION, a map_reader that yields records.  [default: csv for "
     "files named .csv or .tsv, compressed or not, else lines]",
 )
 @click.option(

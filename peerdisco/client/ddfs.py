@@ -215,9 +215,11 @@ class DDFS:
             chunk_size: In bytes before compression; of format `disco` after it, as in Disco.
             max_record_size: A longer record is an error, which says where it is.
             reader: A function that yields records, like a map_reader; or where to split a text:
-                `csv` after table rows, which may contain line ends in quotes, `lines` after any
-                line. Default: `csv` for files named .csv or .tsv, compressed or not. The text is
-                not changed; a job with `map_reader=csv_reader` gets the rows by column name.
+                `csv` after table rows, which may contain line ends in quotes, `tsv` after
+                tab-separated rows without quoting, `lines` after any line. Only the parts of
+                tables know their header. Default: `csv` for files named .csv or .tsv, compressed or
+                not. The text is not changed; a job with `map_reader=csv_reader` gets the rows by
+                column name.
             format: `zstd` (compressed), `plain` (texts only) or `disco` (Disco's stream).
             durability: See `push`.
             encoding: Of the text; None for UTF-8, or as a byte order mark says.

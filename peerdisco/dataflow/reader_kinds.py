@@ -7,8 +7,10 @@ reader, whichever release made the pack.
 
 from __future__ import annotations
 
+import csv
 import enum
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -35,6 +37,24 @@ class ReaderKind(enum.StrEnum):
     TABLES = "tables"
 
 
+@dataclass(frozen=True, slots=True)
+class Dialect:
+    """What is known of a CSV table when it is split: options of `csv_reader`.
+
+    Attributes:
+        skip: None if the reader is not known yet. Then this and the delimiter are guessed.
+    """
+
+    delimiter: str | None = None
+    skip: int | None = None
+    quoting: bool = True
+
+
+def has_quoting(option: int | None) -> bool:
+    """What the option `quoting` says; it may also be a constant of `csv`, as in pandas."""
+    return option is not False and option != csv.QUOTE_NONE
+
+
 def reads(kind: ReaderKind) -> Callable[[F], F]:
     """A decorator that declares the kind of a reader."""
 
@@ -56,9 +76,11 @@ def kind_of(reader: object) -> ReaderKind:
     return ReaderKind(getattr(function, _ATTRIBUTE, ReaderKind.FILES))
 
 
-def splits_of(reader: object) -> tuple[bool, bool]:
-    """Whether the files of a reader may be split, and whether only at the ends of CSV rows."""
-    kind = kind_of(reader)
+def splits_of(reader: object) -> tuple[bool, Dialect | None]:
+    """Whether the files of a reader may be split, and their dialect if only between CSV rows."""
+    kind, options = kind_of(reader), getattr(reader, "keywords", {})
     # Splitting converts to UTF-8, but a reader with its own encoding needs the original bytes.
-    rows = kind is ReaderKind.ROWS and "encoding" not in getattr(reader, "keywords", {})
-    return rows or kind is ReaderKind.LINES, rows
+    if kind is not ReaderKind.ROWS or "encoding" in options:
+        return kind is ReaderKind.LINES, None
+    quoting = has_quoting(options.get("quoting"))
+    return True, Dialect(options.get("delimiter"), options.get("skip", 0), quoting)

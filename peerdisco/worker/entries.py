@@ -44,8 +44,8 @@ from peerdisco.dataflow.formats import (
 from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.texts.compression import wants_compressed
-from peerdisco.dataflow.texts.csv_rows import header_of
-from peerdisco.dataflow.texts.decoding import utf8
+from peerdisco.dataflow.texts.csv_parts import header_of
+from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.streams import READ_BYTES
 from peerdisco.disk_space import NO_SPACE
 from peerdisco.job_options import BYTES
@@ -235,7 +235,7 @@ class Entries:
             return read(file, local.size)
         text, size = file, _length(file)
         if form.is_compressed:
-            header = None if kind is ReaderKind.ROWS else partial(self._header_of, name)
+            header = partial(self._header_of, name) if kind is ReaderKind.FILES else None
             options = ReadOptions(name=name, archives=True, random_access=True, header_of=header)
             text = form.text(file, options)
         is_decompressed = text is not file
@@ -250,10 +250,17 @@ class Entries:
 
     def _header_of(self, name: str, beginning: bytes) -> bytes:
         header, is_sure = header_of(beginning)
-        if not is_sure:
+        file = origin_of(name)[0]
+        if header and not is_sure:
             self._warn(
-                f"{name}: each part of this table begins with its first row, which is taken for a "
+                f"{file}: each part of this table begins with its first row, which is taken for a "
                 "header; if it is data, store the file with `ddfs chunk --reader lines`"
+            )
+        elif not is_sure:
+            self._warn(
+                f"{file}: only the first part of this table has its first row, which is taken for "
+                "data; if it is a header, use `csv_reader`, or store the file whole with `ddfs "
+                "push`. If it is data, `ddfs chunk --reader lines` avoids this warning"
             )
         return header
 

@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from glob import glob
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
@@ -27,6 +28,9 @@ from peerdisco_common.urls import BLOB, DIR, READ_BY_NODES, TAG, has_scheme, is_
 from peerdisco_webui.rest.disco_urls import blob_of
 from peerdisco_webui.rest.file_names import Part, file_name, printable_name, readable
 from peerdisco_webui.rest.messages import BlobView
+
+if TYPE_CHECKING:
+    from peerdisco.dataflow.reader_kinds import Dialect
 
 Input = str | Path | Sequence[str]
 """One input: a name or URL, or the URLs of its replicas."""
@@ -86,13 +90,14 @@ def push_inputs(
     found: Sequence[Location],
     *,
     split: bool,
-    rows: bool = False,
+    rows: Dialect | None = None,
     encoding: str | None = None,
 ) -> PackInputs:
     """Upload the local files, keeping the order of the inputs; no tag refers to them yet.
 
-    With `split`, files are chunked by lines, or by `rows`, as `DDFS.chunk` does, and each chunk is
-    one task. Otherwise the job's own reader gets them whole. `encoding` is that of their text.
+    With `split`, files are chunked by lines, or by the `rows` of a dialect, as `DDFS.chunk` does;
+    each chunk is one task. Otherwise the job's own reader gets them whole. `encoding` is that of
+    their text.
     """
     paths = [entry for entry in found if isinstance(entry, Path)]
     if rows and len(paths) >= FILES_PER_SLOT * cluster.slots():
@@ -131,7 +136,7 @@ def _whole(cluster: Cluster, job: str, paths: Sequence[Path]) -> Pushed:
 
 
 def _chunked(
-    cluster: Cluster, job: str, paths: Sequence[Path], encoding: str | None, rows: bool
+    cluster: Cluster, job: str, paths: Sequence[Path], encoding: str | None, rows: Dialect | None
 ) -> Pushed:
     from peerdisco.client.storage.chunk_contents import Chunking  # these load zstandard
     from peerdisco.client.storage.chunking import store
@@ -140,7 +145,8 @@ def _chunked(
     chunking = Chunking(
         chunk_bytes=cluster.chunk_bytes(total),
         encoding=None if encoding == BYTES else encoding,
-        rows=rows,
+        rows=rows is not None,
+        dialect=rows,
         for_job=True,
         is_raw=encoding == BYTES,
     )

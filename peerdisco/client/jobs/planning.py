@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sized
 from functools import wraps
 from types import FunctionType
-from typing import Any, NamedTuple, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, TypeVar
 
 from peerdisco.client.errors import BadJob
 from peerdisco.client.submitting.stages import accepts, described_stages
@@ -28,6 +28,9 @@ from peerdisco.job_options import (
 from peerdisco.messages import Grouping, RunOptions, Stage
 from peerdisco.util import argument_count
 
+if TYPE_CHECKING:
+    from peerdisco.dataflow.reader_kinds import Dialect
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -39,7 +42,7 @@ class Plan(NamedTuple):
         values: The checked values of the options that are set, by name.
         functions: The functions and options that are pickled for the workers, by name.
         splits: Whether the first stage reads lines or rows, so that files may be split.
-        rows: Whether the first stage reads the rows of tables.
+        rows: The dialect of the tables, if the first stage reads rows.
         worker: The display name of the program, if a worker in another language runs the tasks.
     """
 
@@ -47,7 +50,7 @@ class Plan(NamedTuple):
     values: dict[str, Any]
     functions: dict[str, Any]
     splits: bool
-    rows: bool = False
+    rows: Dialect | None = None
     worker: str = ""
 
     @property
@@ -166,8 +169,8 @@ def _unused_options(values: Mapping[str, Any]) -> tuple[str, ...]:
     )
 
 
-def _splits(arguments: Mapping[str, Any]) -> tuple[bool, bool]:
-    """Whether the files of a classic job may be split, and whether they are tables."""
+def _splits(arguments: Mapping[str, Any]) -> tuple[bool, Dialect | None]:
+    """Whether the files of a classic job may be split, and their dialect if they are tables."""
     from peerdisco.dataflow.reader_kinds import splits_of  # its package loads zstandard
 
     splits, rows = splits_of(arguments.get("map_reader"))

@@ -27,11 +27,12 @@ from peerdisco.client.storage.chunk_writers import (
 )
 from peerdisco.client.storage.chunks import CHUNK_BYTES, LINE_BYTES_MAX, too_long
 from peerdisco.client.storage.sources import Source
+from peerdisco.dataflow.reader_kinds import Dialect
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.compression import DAMAGE_ERRORS
-from peerdisco.dataflow.texts.csv_rows import beginning_of, blocks_of_rows
-from peerdisco.dataflow.texts.decoding import utf8
-from peerdisco.dataflow.texts.lines import FRAME_BYTES, FRAME_BYTES_MAX
+from peerdisco.dataflow.texts.csv_parts import BEGINNING_BYTES, Layout
+from peerdisco.dataflow.texts.decoding import MARK_BYTES, utf8
+from peerdisco.dataflow.texts.lines import FRAME_BYTES, FRAME_BYTES_MAX, START_BYTES_MAX
 from peerdisco.dataflow.texts.streams import LongLine, blocks_of_lines
 from peerdisco.util import call_reader
 from peerdisco_common.plural import plural
@@ -47,8 +48,12 @@ MakeWriter = Callable[[BinaryIO, int], Writer]
 Contents = tuple[Iterator[Any], MakeWriter]
 """Indivisible items, and the factory for their writers."""
 
-TEXT_READERS = {"csv": True, "lines": False}
-"""Names that say whether a text has rows."""
+TEXT_READERS: dict[str, dict[str, Any]] = {
+    "csv": {"rows": True},
+    "tsv": {"rows": True, "dialect": Dialect("\t", quoting=False)},
+    "lines": {"rows": False},
+}
+"""Names for kinds of text, with what they say about its `Chunking`."""
 
 _TABLE = re.compile(r"\.(csv|tsv)(\.[a-z0-9]{1,4})?$", re.IGNORECASE)
 COUNT_BYTES = 1 << 20
@@ -66,6 +71,7 @@ class Chunking:
         encoding: Of the text; None for UTF-8, or as a byte order mark says.
         rows: Whether the text is a table, whose rows may have several lines; None for what the
             names of files say.
+        dialect: Of a table, as far as it is known.
         for_job: Whether the chunks are the input of one job, which reads lines, not rows, and
             reports invalid UTF-8 itself.
         former: Whether to make the chunks that the first release made, to recognise them.
@@ -78,6 +84,7 @@ class Chunking:
     record_bytes_max: int = LINE_BYTES_MAX
     encoding: str | None = None
     rows: bool | None = None
+    dialect: Dialect | None = None
     for_job: bool = False
     former: bool = False
     is_raw: bool = False
@@ -118,10 +125,10 @@ def chunking_of(
         return Chunking(Format.of(form), reader, size, record_max, encoding)
     if reader not in TEXT_READERS:
         raise BadInput(
-            f"invalid reader {reader!r}: use 'csv', 'lines' or a function "
+            f"invalid reader {reader!r}: use 'csv', 'tsv', 'lines' or a function "
             "(MODULE:FUNCTION in a shell)"
         )
-    return Chunking(Format.of(form), None, size, record_max, encoding, TEXT_READERS[reader])
+    return Chunking(Format.of(form), None, size, record_max, encoding, **TEXT_READERS[reader])
 
 
 def contents(
@@ -154,6 +161,8 @@ def lines(
         )
     if not chunking.for_job:
         blocks = warnings.checked(blocks, source.name, start, source.path)
+    if start <= MARK_BYTES:
+        blocks = warnings.sampled(blocks, source.name)
     if chunking.format is Format.DISCO:
         return ([line] for block in blocks for line in io.BytesIO(block)), _disco(chunking)
     return blocks, lambda chunk, _: TextChunk(chunk, chunking.format)
@@ -175,20 +184,20 @@ def line_blocks(
 def _rows(source: Source, file: BinaryIO, chunking: Chunking, warnings: TextWarnings) -> Contents:
     """The rows of a table; its later chunks know how it began."""
     text = utf8(file, chunking.encoding, name=source.name, warn=warnings.add)
-    blocks = _row_blocks(text, source.name, chunking.record_bytes_max, chunking.block_bytes)
-    blocks = warnings.checked(_terminated(blocks), source.name)
-    first = b""
-    for block in blocks:
-        first += block
-        if first.strip():  # the header may follow empty lines
-            break
-    blocks = chain([first] if first else [], blocks)
+    sample, text = streams.peek(text, START_BYTES_MAX)
     inherited = streams.beginning_of(file)
-    beginning = inherited or beginning_of(first)
+    layout = Layout(inherited or sample, chunking.dialect or Dialect())
+    blocks = warnings.checked(_terminated(_row_blocks(layout, text, source, chunking)), source.name)
+    first = next(blocks, b"")
+    blocks = chain([first] if first else [], blocks)
+    beginning = inherited or layout.beginning(first)
 
     def begin(chunk: BinaryIO, number: int) -> Writer:
         if chunking.format is Format.ZSTD:
-            return TextChunk(chunk, chunking.format, beginning if number or inherited else b"")
+            # A header that is too long to be stored with each part keeps the table whole.
+            is_only = not (layout.header_end or inherited)
+            known = beginning if number or inherited else b""
+            return TextChunk(chunk, chunking.format, known, is_only=is_only)
         if number:
             warnings.add(
                 f"{source.name}: only its first chunk has the header, because the chunks "
@@ -201,14 +210,24 @@ def _rows(source: Source, file: BinaryIO, chunking: Chunking, warnings: TextWarn
     return map(io.BytesIO, blocks) if chunking.format is Format.DISCO else blocks, begin
 
 
-def _row_blocks(file: BinaryIO, name: str, limit: int, size: int) -> Iterator[bytes]:
+def _row_blocks(
+    layout: Layout, text: BinaryIO, source: Source, chunking: Chunking
+) -> Iterator[bytes]:
+    name, limit = source.name, chunking.record_bytes_max
     try:
-        yield from blocks_of_rows(file, limit, size)
+        yield from layout.blocks(text, limit, chunking.block_bytes)
     except LongLine as row:
+        remedy = (
+            "pass quoting=False"
+            if chunking.for_job
+            else (
+                "use `--reader tsv` (reader='tsv') if it is tab-separated, "
+                "else `--reader lines` (reader='lines')"
+            )
+        )
         raise BadInput(
             f"{name}: the row at byte {row.offset} exceeds {limit} bytes; it may contain "
-            "an unclosed quote. If quotes have no special meaning in this file, split it "
-            "at line ends (`--reader lines`, reader='lines')"
+            f"an unclosed quote. If quotes have no special meaning in this file, {remedy}"
         ) from None
 
 
@@ -265,11 +284,28 @@ class TextWarnings:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._messages: dict[str, None] = {}
+        self._samples: dict[str, bytes] = {}
         self._first: dict[str, tuple[int, int, Path | None]] = {}
 
     def add(self, message: str) -> None:
         """Add a warning; duplicates are dropped."""
         self._messages[message] = None
+
+    def check_split(self, source: Source, chunking: Chunking) -> None:
+        """Warn if a text that has become several chunks of lines looks like a table."""
+        if chunking.rows is not None or chunking.reader or chunking.has_rows(source):
+            return
+        if Layout(self._samples.get(source.name, b""), Dialect()).is_table():
+            self.add(
+                f"{source.name} looks like a table, but only its first chunk has the header. Store "
+                "it with `--reader csv` (reader='csv'), or with `--reader lines` if it is no table"
+            )
+
+    def sampled(self, blocks: Iterator[bytes], name: str) -> Iterator[bytes]:
+        """The same blocks; the start of the first is kept for `check_split`."""
+        for block in blocks:
+            self._samples.setdefault(name, block[:BEGINNING_BYTES])
+            yield block
 
     def without_zeros(self, blocks: Iterator[bytes], name: str) -> Iterator[bytes]:
         """The same blocks; where the first has zero bytes, the text may be in UTF-16."""

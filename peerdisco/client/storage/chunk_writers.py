@@ -55,15 +55,18 @@ class Writer(Protocol):
 
 
 class TextChunk:
-    """Blocks of text, each of whole lines, compressed or plain."""
+    """Blocks of text, each of whole lines, compressed or plain. With `is_only` it is never full."""
 
-    def __init__(self, file: BinaryIO, form: Format, beginning: bytes = b"") -> None:
+    def __init__(
+        self, file: BinaryIO, form: Format, beginning: bytes = b"", *, is_only: bool = False
+    ) -> None:
+        self._is_only = is_only
         self._file = file
         self._lines = LinesWriter(file, beginning) if form is Format.ZSTD else None
         self.size = 0
 
     def write(self, block: bytes, /) -> int:
-        self.size += len(block)
+        self.size += 0 if self._is_only else len(block)
         if self._lines is None:
             self._file.write(block)
         else:

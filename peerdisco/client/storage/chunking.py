@@ -124,6 +124,9 @@ def _make(
             makers.shutdown(cancel_futures=True)
             uploads.shutdown(cancel_futures=True)
             raise maker.failure from None
+    for source, chunks in zip(sources, stored, strict=True):
+        if len(chunks) > 1:
+            maker.warnings.check_split(source, chunking)
     for message in maker.warnings.messages():
         warn(message)
     unit = "lines" if chunking.reader is None else "records"

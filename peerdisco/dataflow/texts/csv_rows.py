@@ -1,7 +1,7 @@
-"""CSV tables: their reader, and how to split them at row ends.
+"""The reader of CSV tables; `csv_parts.py` splits them.
 
 Quoted fields may contain newlines, so a row is not a line. The standard library's parser finds the
-rows in both cases. Ambiguous input is an error whose message names the remedy.
+rows. Ambiguous input is an error whose message names the remedy.
 """
 
 from __future__ import annotations
@@ -11,34 +11,26 @@ import io
 import re
 import warnings
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from itertools import chain, islice
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRow
-from peerdisco.dataflow.formats import ReadOptions, identify
-from peerdisco.dataflow.reader_kinds import ReaderKind, reads
+from peerdisco.dataflow.formats import TEXT_CHUNK, ReadOptions, identify
+from peerdisco.dataflow.reader_kinds import ReaderKind, has_quoting, reads
 from peerdisco.dataflow.texts import streams
-from peerdisco.dataflow.texts.decoding import lines
-from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, START_BYTES_MAX
-from peerdisco.dataflow.texts.streams import LongLine, blocks_of_lines
+from peerdisco.dataflow.texts.decoding import lines, origin_of
+from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, LinesFile
 
 DELIMITERS = ",;\t|"
 """The candidates that are detected in the first row."""
 LINES_AHEAD = 20
 """Lines examined to decide whether a first row without a delimiter is the header."""
-BEGINNING_BYTES = 4096
-"""Enough for a header and any lines above it."""
 
-_QUOTED = re.compile(r'"[^"]*("|$)')
-_SEPARATOR = re.compile(r"sep=(.)\s", re.IGNORECASE)
+SEPARATOR = re.compile(r"sep=(.)(\r\n|\s)", re.IGNORECASE)
 """The first line with which spreadsheets declare their delimiter."""
+_QUOTED = re.compile(r'"[^"]*("|$)')
 
-_COMMAS = bytes.maketrans(DELIMITERS.encode() + b"\r", b",,,,,")
-
-_ON_ONE_LINE = re.compile(rb'"(?<=[,\n]")[^"\n]*"(?=[,\n]|\Z)')
-"""A quoted field without a line end. It begins with the quote, since that is found fast."""
-
+_NO_QUOTING = "if quotes are ordinary characters in this table, pass quoting=False"
 _MEANINGS = {
     "unexpected end": "a quote in the row that starts here is never closed",
     "field larger": "a quote in the row that starts here is probably never closed",
@@ -58,11 +50,12 @@ def csv_reader(
     delimiter: str | None = None,
     skip: int = 0,
     encoding: str | None = None,
+    quoting: bool | None = None,
 ) -> Iterator[Any]:
     """A `map_reader` for tables: each row is a dictionary, by the names in the first row.
 
-    Values are text. Empty rows are left out. `functools.partial` gives options, as in
-    `map_reader=partial(csv_reader, delimiter=";")`.
+    Values are text. Rows whose fields are all blank are left out. `functools.partial` gives
+    options, as in `map_reader=partial(csv_reader, delimiter=";")`.
 
     Args:
         fd: The table, compressed or not, or a chunk of it.
@@ -74,100 +67,76 @@ def csv_reader(
             first row.
         skip: Number of lines to skip before the first row.
         encoding: Of the text; when left out, UTF-8 or as a byte order mark says.
+        quoting: False if quotes are ordinary characters, as in many tab-separated files. When left
+            out, quotes enclose fields, and a warning says if they join lines of such a file.
 
     Raises BadRow, UnreadableKind and CorruptRecords.
     """
     name = url or str(getattr(fd, "name", "a table"))
     form, fd = identify(fd, name)
+    stored = form is TEXT_CHUNK or isinstance(getattr(fd, "raw", None), LinesFile)
     if form.is_compressed:
         fd = form.text(fd, ReadOptions(name=name))
-    text = _split(fd, encoding, name)
-    first = list(islice(text, 1))
-    table = _Table(name, chain(first, text))
+    text = lines(fd, encoding, name=name, warn=_warn, stored=stored, exact_ends=True)
+    first = list(islice(text, 1))  # a stream knows its beginning after the first read
+    table = top = Table(name, chain(first, text), quoting)
     beginning = streams.beginning_of(fd)
-    top = _Table(name, _split(io.BytesIO(beginning), encoding)) if beginning else table
-    top.begin(skip, delimiter)
+    file, lines_before = origin_of(name)
+    if beginning or lines_before:
+        above = list(lines(io.BytesIO(beginning), encoding, stored=stored, exact_ends=True))
+        top = Table(file, above, quoting)
+        if top.begin(skip, delimiter):
+            table.delimiter, table.spaced = top.delimiter, top.spaced
+        elif header is True or skip > max(lines_before, len(above)):
+            raise BadRow(_without_header(name, is_table=bool(beginning)))
+        else:
+            table.begin(0, delimiter)
+    else:
+        table.begin(skip, delimiter)
     columns = top.columns() if header is True else header
-    table.delimiter, table.spaced = top.delimiter, top.spaced
     if columns is False:
         yield from table.rows()
     else:
         yield from table.records(list(columns))
 
 
-def blocks_of_rows(file: BinaryIO, limit: int, size: int) -> Iterator[bytes]:
-    """Like `blocks_of_lines`, but the blocks consist of whole rows.
-
-    A caller that stores them as separate chunks must store `beginning_of` the first block with the
-    later ones, so that `csv_reader` finds the header. The delimiter need not be known: an opening
-    quote follows one of DELIMITERS. Raises LongLine for a row of more than `limit` bytes.
-    """
-    held, scanned, offset = b"", 0, 0
-    for block in blocks_of_lines(file, limit, size):
-        held += block
-        if len(held) < min(2 * scanned, limit):
-            continue  # a row of many lines is not scanned again for each of them
-        end = _end_of_rows(held) if b'"' in held else len(held)
-        if end:
-            yield held[:end]
-        offset, held = offset + end, held[end:]
-        scanned = len(held)
-        if scanned > limit:
-            raise LongLine(offset)
-    if held:
-        yield held
+def _without_header(name: str, *, is_table: bool) -> str:
+    remedy = (
+        "the header is too far down. Store the file whole, with `peerdisco ddfs push`"
+        if is_table
+        else "it was split as plain lines. Store the original file with `peerdisco ddfs chunk "
+        "--reader csv` (reader='csv') in the format zstd, or name the columns, as in "
+        "header=['one', 'two'], skip=1"
+    )
+    return f"{name}: this part of the table was stored without the header, because {remedy}"
 
 
-def beginning_of(block: bytes) -> bytes:
-    """The first lines of a table, header included, out of its first block."""
-    end = block.rfind(b"\n", 0, BEGINNING_BYTES) + 1
-    return block[: end or block.find(b"\n", 0, START_BYTES_MAX) + 1]
+def _warn(message: str) -> None:
+    """Unlike `warnings.warn`, also warns the next job that runs in this process."""
+    warnings.warn_explicit(message, UserWarning, "csv_reader", 0)
 
 
-def header_of(beginning: bytes) -> tuple[bytes, bool]:
-    """The lines up to and including a table's header, and whether the detection is certain.
-
-    The first row is data if it has numbers in the columns where later rows do; then there is no
-    header. A table without numbers gives no evidence, and its first row counts as the header.
-    """
-    table = _Table("", _split(io.BytesIO(beginning), None))
-    rows: list[list[str]] = []
-    lines = 0
-    with suppress(BadRow):  # the last row may be truncated
-        table.begin(0, None)
-        for row in table.rows():
-            lines = lines or table.passed
-            rows.append(row)
-    votes = 0
-    for name, *values in zip(*rows, strict=False):
-        if values and all(map(_is_number, values)):
-            votes += -1 if _is_number(name) else 1
-    header = b"".join(islice(io.BytesIO(beginning), lines)) if votes >= 0 else b""
-    return header, votes != 0
+def unquoted(line: str) -> str:
+    """A line without its quoted parts."""
+    return _QUOTED.sub("", line)
 
 
-def _is_number(text: str) -> bool:
-    try:
-        return bool(text) and float(text) is not None
-    except ValueError:
-        return False
-
-
-class _Table:
+class Table:
     """A parser for the lines of a table; `passed` counts the lines read."""
 
-    def __init__(self, name: str, text: Iterable[str]) -> None:
+    def __init__(self, name: str, text: Iterable[str], quoting: bool | None) -> None:
         self._name = name
         self._text = iter(text)
+        self._quoting = quoting
         self._begin = self.passed = 0  # `_begin`: lines before the current row
         self.delimiter = ","
         self.spaced = False
 
-    def begin(self, skip: int, delimiter: str | None) -> None:
-        """Go to the first row, and find out what separates the fields."""
+    def begin(self, skip: int, delimiter: str | None) -> bool:
+        """Go to the first row, and find out what separates the fields. False if there is none."""
         self.passed += sum(1 for _ in islice(self._text, skip))
         first_line = next(self._text, "")
-        if declared := _SEPARATOR.fullmatch(first_line):
+        if declared := SEPARATOR.fullmatch(first_line):
             delimiter = delimiter or declared[1]
             self.passed += 1
         else:
@@ -180,7 +149,9 @@ class _Table:
             self.passed += 1
         self._begin = self.passed
         self._text = chain(ahead, self._text)
-        first, *later = [_QUOTED.sub("", line) for line in ahead] or [""]
+        first, *later = (list(map(unquoted, ahead)) if has_quoting(self._quoting) else ahead) or [
+            ""
+        ]
         found = [each for each in DELIMITERS if each in first]
         if delimiter is None and len(found) > 1:
             raise self._bad(
@@ -195,6 +166,18 @@ class _Table:
             )
         self.delimiter = delimiter or "".join(found) or ","
         self.spaced = 0 < first.count(self.delimiter) == first.count(self.delimiter + " ")
+        return bool(ahead)
+
+    def parser(self, text: Iterable[str], *, strict: bool = False) -> Any:
+        """A `csv.reader` in the dialect of this table."""
+        csv.field_size_limit(max(csv.field_size_limit(), FRAME_BYTES_MAX))
+        return csv.reader(
+            text,
+            delimiter=self.delimiter,
+            skipinitialspace=self.spaced,
+            quoting=csv.QUOTE_MINIMAL if has_quoting(self._quoting) else csv.QUOTE_NONE,
+            strict=strict,
+        )
 
     def columns(self) -> list[str]:
         """The names in the first row."""
@@ -225,43 +208,46 @@ class _Table:
             yield dict(zip(columns, fields, strict=True))
 
     def rows(self) -> Iterator[list[str]]:
-        """The fields of each row that is not empty."""
-        csv.field_size_limit(max(csv.field_size_limit(), FRAME_BYTES_MAX))
-        parser = csv.reader(
-            self._text, delimiter=self.delimiter, skipinitialspace=self.spaced, strict=True
-        )
+        """The fields of each row that is not blank."""
+        parser = self.parser(self._text, strict=True)
         above = self.passed
+        is_doubtful = self._quoting is None and self.delimiter == "\t"
         try:
-            for fields in parser:
+            for fields in self._watched(parser) if is_doubtful else parser:
                 self._begin, self.passed = self.passed, above + parser.line_num
                 if any(map(str.strip, fields)):
                     yield fields
         except csv.Error as error:
             self._begin = self.passed
-            meanings = (words for part, words in _MEANINGS.items() if part in str(error))
-            raise self._bad(next(meanings, str(error))) from error
+            raise self._bad(self._meaning(str(error))) from error
+
+    def _watched(self, parser: Any) -> Iterator[list[str]]:
+        """The rows of a tab-separated table, which may not be meant to have quoting at all."""
+        for number, fields in enumerate(parser, 1):
+            if parser.line_num > number:
+                _warn(
+                    f"{self._place(self.passed)}: a quote joins {parser.line_num - number + 1} "
+                    f"lines into one row; {_NO_QUOTING}, otherwise quoting=True"
+                )
+                yield fields
+                break
+            yield fields
+        yield from parser
+
+    def _meaning(self, error: str) -> str:
+        meaning = next((words for part, words in _MEANINGS.items() if part in error), None)
+        if meaning is None:
+            return error
+        if "unexpected end" in error and origin_of(self._name)[0] != self._name:
+            meaning += (
+                " in this part of the file. If the file was split within the row, store it with "
+                "`peerdisco ddfs chunk --reader csv`, or whole with `peerdisco ddfs push`"
+            )
+        return f"{meaning}; {_NO_QUOTING}"
+
+    def _place(self, lines_above: int) -> str:
+        file, lines_before = origin_of(self._name)
+        return f"{file}, line {lines_before + lines_above + 1}"
 
     def _bad(self, what: str) -> BadRow:
-        return BadRow(f"{self._name}, line {self._begin + 1}: {what}")
-
-
-def _split(file: BinaryIO, encoding: str | None, name: str = "") -> Iterator[str]:
-    """The lines of a table, where a carriage return outside of quotes ends a row too."""
-    text = lines(file, encoding, name=name, warn=warnings.warn)
-    text.reconfigure(newline="")
-    return text
-
-
-def _end_of_rows(block: bytes) -> int:
-    """Where the last whole row in a block of lines ends."""
-    csv.field_size_limit(max(csv.field_size_limit(), FRAME_BYTES_MAX))
-    fields = block.translate(_COMMAS)
-    if 2 * _ON_ONE_LINE.subn(b"", b"\n" + fields)[1] == fields.count(b'"'):
-        return len(block)  # all quotes are around fields that end where they began
-    text = fields.decode("latin-1")
-    # The line that is added becomes a row of its own, or the end of one that is not whole.
-    parser = csv.reader(chain(io.StringIO(text, newline="\n"), [""]), skipinitialspace=True)
-    whole = lines = 0
-    for _ in parser:
-        whole, lines = lines, parser.line_num
-    return sum(map(len, islice(io.BytesIO(block), whole)))
+        return BadRow(f"{self._place(self._begin)}: {what}")

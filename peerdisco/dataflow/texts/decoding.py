@@ -80,6 +80,7 @@ def lines(
     name: str = "",
     warn: Warn | None = None,
     stored: bool = False,
+    exact_ends: bool = False,
 ) -> io.TextIOWrapper:
     """The lines of a text, with their ends, from where the file stands.
 
@@ -90,11 +91,15 @@ def lines(
         warn: Gets a warning about the first byte that does not decode.
         stored: Whether the text comes out of a chunk, so is UTF-8. `encoding` is then for such
             lines in it as are not.
+        exact_ends: Whether a carriage return ends a line too, and all ends stay as they are.
     """
     text = utf8(file, None if stored else encoding, name=name, warn=warn)
     warning = _DecodeWarning(name, "utf-8", warn)
     blocks = _checked(text, warning, encoding if stored else None)
-    return io.TextIOWrapper(cast("BinaryIO", _Blocks(blocks)), encoding="utf-8", newline="\n")
+    if not exact_ends:
+        blocks = (block.replace(b"\r\n", b"\n") if b"\r" in block else block for block in blocks)
+    newline = "" if exact_ends else "\n"
+    return io.TextIOWrapper(cast("BinaryIO", _Blocks(blocks)), encoding="utf-8", newline=newline)
 
 
 def line_decoder(
@@ -132,17 +137,20 @@ class _Blocks(io.BufferedIOBase):
         return next(self._blocks, b"")
 
 
-PART = re.compile(r"lines (?P<first>\d+) to \d+ of (?P<file>.*)", re.DOTALL)
-"""The display name of a chunk, which gives the line numbers within the original file."""
+_PART = re.compile(r"lines (?P<first>\d+) to \d+ of (?P<file>.*)", re.DOTALL)
+
+
+def origin_of(name: str) -> tuple[str, int]:
+    """From the display name of a chunk: that of its file, and the number of lines before it."""
+    part = _PART.fullmatch(name)
+    return (name, 0) if part is None else (part["file"], int(part["first"]) - 1)
 
 
 class _DecodeWarning:
     """Warns once, about the first byte that does not decode."""
 
     def __init__(self, name: str, encoding: str, warn: Warn | None) -> None:
-        part = PART.fullmatch(name)
-        self._name = name if part is None else part["file"]
-        self._before = 0 if part is None else int(part["first"]) - 1
+        self._name, self._before = origin_of(name)
         self._encoding = encoding
         self._warn = warn
 
@@ -184,7 +192,7 @@ def _transcoded(file: BinaryIO, encoding: str, warning: _DecodeWarning) -> Itera
 
 
 def _checked(file: BinaryIO, warning: _DecodeWarning, encoding: str | None) -> Iterator[bytes]:
-    """The same text in valid UTF-8, with every line end a single byte."""
+    """The same text in valid UTF-8; no block ends within a line end."""
     ends = 0
     held = b""
     while data := file.read(BLOCK_BYTES):
@@ -214,5 +222,13 @@ def _clean(block: bytes, warning: _DecodeWarning, ends: int, encoding: str | Non
                 warning.found(ends + block.count(b"\n", 0, error.start) + 1)
                 block = block.decode(errors="backslashreplace").encode()
             else:
-                block = "".join(map(line_decoder(encoding), io.BytesIO(block))).encode()
-    return block.replace(b"\r\n", b"\n") if b"\r" in block else block
+                block = b"".join(_as_utf8(line, encoding) for line in io.BytesIO(block))
+    return block
+
+
+def _as_utf8(line: bytes, encoding: str) -> bytes:
+    try:
+        line.decode()
+    except UnicodeDecodeError:
+        return line.decode(encoding, "backslashreplace").encode()
+    return line

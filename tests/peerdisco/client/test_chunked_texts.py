@@ -132,12 +132,14 @@ def test_a_job_reads_the_rows_of_three_files_by_their_own_headers(ddfs, write):
 
 def test_an_unclosed_quote_is_located_with_a_hint(ddfs, write):
     path = write("sizes.csv", b'id,size\n1,"5 inches\n' + b"2,x\n" * 1000)
-    with pytest.raises(BadInput, match=r"sizes.csv: the row at byte 8 .* quote.* reader='lines'"):
+    with pytest.raises(BadInput, match=r"sizes.csv: the row at byte 8 .* quote.*reader='lines'"):
         ddfs.chunk("t", path, max_record_size=1000, chunk_size=1000)
     assert not ddfs.exists("t")
     ddfs.chunk("t", path, max_record_size=1000, chunk_size=1000, reader="lines")
     assert text(ddfs) == path.read_bytes()
-    with pytest.raises(BadInput, match="invalid reader 'rows': use 'csv', 'lines' or a function"):
+    with pytest.raises(
+        BadInput, match="invalid reader 'rows': use 'csv', 'tsv', 'lines' or a function"
+    ):
         ddfs.chunk("t", path, reader="rows")
 
 

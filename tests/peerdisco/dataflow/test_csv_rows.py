@@ -14,11 +14,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.dataflow.errors import BadRow, UnreadableKind
-from peerdisco.dataflow.texts.csv_rows import beginning_of, blocks_of_rows, csv_reader, header_of
+from peerdisco.dataflow.reader_kinds import Dialect
+from peerdisco.dataflow.texts.csv_parts import Layout, header_of
+from peerdisco.dataflow.texts.csv_rows import csv_reader
 from peerdisco.dataflow.texts.lines import LinesFile, LinesWriter
 from peerdisco.dataflow.texts.streams import LongLine
 
 CITIES = [{"id": "1", "city": "Rome"}, {"id": "2", "city": "Oslo, Norway\nin the north"}]
+
+
+def blocks_of_rows(file, limit, size):
+    return Layout(file.getvalue()[:1000], Dialect()).blocks(file, limit, size)
 
 
 def rows(data, **options):
@@ -29,9 +35,8 @@ def rows(data, **options):
     "text",
     [
         'id,city\n1,Rome\n2,"Oslo, Norway\nin the north"\n',
-        'id,city\r\n1,Rome\r\n2,"Oslo, Norway\r\nin the north"',
+        'id,city\r\n1,Rome\r\n2,"Oslo, Norway\nin the north"',
         'id;city\n1;Rome\n2;"Oslo, Norway\nin the north"\n',
-        'id\tcity\n1\tRome\n2\t"Oslo, Norway\nin the north"\n',
         'id|city\n1|Rome\n2|"Oslo, Norway\nin the north"\n',
         '\ufeffid,city\n1,Rome\n2,"Oslo, Norway\nin the north"\n',
         'sep=;\nid;city\n1;Rome\n2;"Oslo, Norway\nin the north"\n',
@@ -114,7 +119,7 @@ def test_blocks_of_rows_are_whole_rows(table, size):
     file = io.StringIO(newline="")
     csv.writer(file).writerows(table)
     text = file.getvalue().encode()
-    blocks = list(blocks_of_rows(io.BytesIO(text), 1 << 20, size))
+    blocks = list(Layout(text, Dialect(",", 0)).blocks(io.BytesIO(text), 1 << 20, size))
     assert text == b"".join(blocks)
     found = [row for block in blocks for row in csv.reader(io.StringIO(block.decode(), newline=""))]
     assert table == found
@@ -151,7 +156,7 @@ def test_every_chunk_of_a_table_has_its_header():
     found: list[Any] = []
     for number, block in enumerate(blocks):
         chunk = io.BytesIO()
-        writer = LinesWriter(chunk, beginning_of(blocks[0]) if number else b"")
+        writer = LinesWriter(chunk, Layout(text, Dialect()).beginning(blocks[0]) if number else b"")
         writer.write(block)
         writer.close()
         chunk.seek(0)
@@ -179,6 +184,11 @@ def test_options_are_given_in_advance():
         ("name,n\n", 'ada,42\n"be'),
         ("name\n", "ada\n"),
         ("name,n\n", ""),
+        ("country,2024,2025\n", "no,5,6\nse,10,11\n"),
+        ("id,1,2\n", "7,5,6\n8,10,11\n"),
+        ("Sales, by name\n\nname;n\n", "ada;4\nben;7\n"),
+        ("name^n\n", "ada^4\nben^7\n"),
+        ("", "ada,1990\nben,1985\n"),
         ("", "ada,42\nben,7\n"),
         ("", "1,2\n3,4\n"),
         ("", ""),

@@ -71,11 +71,13 @@ def test_each_part_of_a_table_has_its_header(bench, reader):
     assert expected == [row for row, _ in bench.records(outcome)]
 
 
-@pytest.mark.parametrize(("beginning", "warned"), [(b"name,n\nada,42\n", 0), (b"a,x\nb,y\n", 1)])
+@pytest.mark.parametrize(
+    ("beginning", "warned"), [(b"name,n\nada,42\n", 0), (b"a,x\nb,y\n", 1), (b"a,1\nb,2\n", 1)]
+)
 def test_a_first_row_that_may_be_data_is_told(bench, beginning, warned):
     part = compressed(b"c,z\n", beginning=beginning)
     outcome = bench.map({"map": entries, "map_reader": read_table}, bench.text(part), final=True)
-    told = [one for one in outcome.warnings if "taken for a header" in one]
+    told = [one for one in outcome.warnings if "is taken for" in one]
     assert warned == len(told)
 
 

@@ -1,0 +1,176 @@
+"""Splits a CSV table between rows, and finds the header that each of its parts must know.
+
+A job knows the dialect from its reader. `ddfs chunk` has to guess it; if that cuts a row, then
+`csv_reader` finds an unclosed quote and fails.
+"""
+
+from __future__ import annotations
+
+import io
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import chain, islice
+from typing import BinaryIO
+
+from peerdisco.dataflow.errors import BadRow
+from peerdisco.dataflow.reader_kinds import Dialect
+from peerdisco.dataflow.texts.csv_rows import DELIMITERS, SEPARATOR, Table, unquoted
+from peerdisco.dataflow.texts.lines import START_BYTES_MAX
+from peerdisco.dataflow.texts.streams import LongLine, blocks_of_lines
+
+BEGINNING_BYTES = 4096
+"""How much of a table's start its later chunks store, unless the header ends further down."""
+SAMPLE_ROWS = 200
+"""Rows from which a dialect is guessed."""
+RARE_DELIMITERS = "^~\x01\x1f"
+OWN_DELIMITERS_MAX = 8
+"""How many other characters of the first row are tried as the delimiter."""
+YEARS = range(1800, 2200)
+
+_ON_ONE_LINE = re.compile(rb'"(?<=[,\n]")[^"\n]*"(?=[,\r\n]|\Z)')
+"""A quoted field without a line end. It begins with the quote, since that is found fast."""
+_NAME = re.compile(r"[\w .()%/-]*")
+
+
+class Layout:
+    """How a table is written, as its first START_BYTES_MAX bytes show.
+
+    Attributes:
+        header_end: The offset after the first row; 0 if that is not within the sample.
+    """
+
+    def __init__(self, sample: bytes, dialect: Dialect) -> None:
+        lines = sample.splitlines(keepends=True)
+        if len(sample) >= START_BYTES_MAX:
+            lines.pop()  # it may be incomplete
+        text = [line.decode(errors="replace") for line in lines]
+        delimiter, skip = dialect.delimiter, dialect.skip
+        if skip is None:
+            delimiter, skip = _guessed(text, dialect)
+        self._has_notes = skip > 0
+        self._quoting = dialect.quoting
+        self._table = Table("", text, dialect.quoting)
+        with suppress(BadRow):  # the reader reports it
+            self._table.begin(skip, delimiter)
+        self._notes_end = sum(map(len, lines[: dialect.skip or 0]))
+        rows = list(_rows(self._table, text[self._table.passed :]))
+        self._rows = [fields for fields, _ in rows]
+        self.header_end = sum(map(len, lines[: self._table.passed + rows[0][1]])) if rows else 0
+
+    def blocks(self, file: BinaryIO, limit: int, size: int) -> Iterator[bytes]:
+        """Like `blocks_of_lines`, but of whole rows, and the first block reaches the header's end.
+
+        Raises LongLine for a row of more than `limit` bytes.
+        """
+        held, scanned, offset = b"", 0, 0
+        for block in blocks_of_lines(file, limit, size):
+            held += block
+            if len(held) < min(2 * scanned, limit) or offset + len(held) < self.header_end:
+                continue  # a row of many lines is not scanned again for each of them
+            notes = max(0, self._notes_end - offset)
+            end = notes + self._end_of_rows(held[notes:])
+            if offset + end < self.header_end:
+                end = 0
+            if end:
+                yield held[:end]
+            offset, held = offset + end, held[end:]
+            scanned = len(held)
+            if scanned > limit:
+                raise LongLine(offset)
+        if held:
+            yield held
+
+    def beginning(self, block: bytes) -> bytes:
+        """What later chunks must store for their readers, out of the first block."""
+        return block[: max(self.header_end, block.rfind(b"\n", 0, BEGINNING_BYTES) + 1)]
+
+    def has_header(self) -> tuple[bool, bool]:
+        """Whether the first row is a header, and whether that is certain.
+
+        A name above numbers says so. A number above numbers suggests data, but may be a name too.
+        """
+        names = numbers = 0
+        for name, *values in zip(*self._rows, strict=False):
+            if values and all(map(_is_number, values)):
+                names += not _is_number(name)
+                numbers += _is_number(name) and (not _is_year(name) or any(map(_is_year, values)))
+        return bool(names or not numbers), bool(names and not numbers and not self._has_notes)
+
+    def is_table(self) -> bool:
+        """Whether a text of unknown kind looks like a table with a header."""
+        widths = {len(fields) for fields in self._rows[:-1]}  # the last may be incomplete
+        is_regular = len(widths) == 1 and widths != {1} and self._table.delimiter in DELIMITERS
+        return is_regular and all(map(_NAME.fullmatch, self._rows[0])) and self.has_header()[0]
+
+    def _end_of_rows(self, block: bytes) -> int:
+        """Where the last whole row in a block of lines ends."""
+        if not self._quoting or b'"' not in block:
+            return len(block)
+        delimiter = self._table.delimiter.encode()
+        fields = block if delimiter == b"," else block.replace(b",", b"_").replace(delimiter, b",")
+        if 2 * _ON_ONE_LINE.subn(b"", b"\n" + fields)[1] == fields.count(b'"'):
+            return len(block)  # all quotes are around fields that end where they began
+        lines = block.splitlines(keepends=True)
+        text = io.StringIO(block.decode(errors="replace"), newline="")
+        # The line that is added becomes a row of its own, or the end of one that is not whole.
+        parser = self._table.parser(chain(text, [""]))
+        whole = passed = 0
+        for _ in parser:
+            if passed and lines[passed - 1].endswith(b"\n"):  # as every chunk does
+                whole = passed
+            passed = parser.line_num
+        return sum(map(len, lines[:whole]))
+
+
+def header_of(beginning: bytes) -> tuple[bytes, bool]:
+    """The lines up to and including a table's header, and whether the detection is certain."""
+    layout = Layout(beginning, Dialect())
+    has_header, is_sure = layout.has_header()
+    return beginning[: layout.header_end] if has_header else b"", is_sure
+
+
+def _rows(table: Table, text: Sequence[str]) -> Iterator[tuple[list[str], int]]:
+    """The first whole rows that are not blank, each with the number of its last line."""
+    parser = table.parser(chain(text, [""]))
+    rows = ((fields, parser.line_num) for fields in parser if any(map(str.strip, fields)))
+    return islice((row for row in rows if row[1] <= len(text)), SAMPLE_ROWS)
+
+
+def _guessed(text: Sequence[str], dialect: Dialect) -> tuple[str | None, int]:
+    """The delimiter that gives the most regular rows, and the number of lines above these."""
+    if text and SEPARATOR.fullmatch(text[0]):
+        return dialect.delimiter, 0
+    first = unquoted(next(filter(str.strip, text), "")).strip("\r\n")
+    own = [each for each in dict.fromkeys(first) if not each.isalnum()][:OWN_DELIMITERS_MAX]
+    table = Table("", (), dialect.quoting)
+    best, found = (0.5, 1, 0), (dialect.delimiter or ",", 0)
+    for delimiter in dialect.delimiter or dict.fromkeys([*DELIMITERS, *RARE_DELIMITERS, *own]):
+        table.delimiter = delimiter
+        table.spaced = 0 < first.count(delimiter) == first.count(delimiter + " ")
+        rows = list(_rows(table, text))
+        widths = [len(fields) for fields, _ in rows]
+        wide = Counter(width for width in widths if width > 1)
+        if not wide:
+            continue
+        [(usual, count)] = wide.most_common(1)
+        notes = next(number for number, width in enumerate(widths) if width >= usual)
+        # Rows may differ in width, but that is believed only of the common delimiters.
+        below = widths[notes:]
+        fitting = len(below) - below.count(1) if delimiter in DELIMITERS else count
+        score = fitting / len(below), -notes, count
+        if score > best and (count > 1 or not notes):
+            best, found = score, (delimiter, rows[notes - 1][1] if notes else 0)
+    return found
+
+
+def _is_number(text: str) -> bool:
+    try:
+        return bool(text) and float(text) is not None
+    except ValueError:
+        return False
+
+
+def _is_year(text: str) -> bool:
+    return len(text) == len(str(YEARS.start)) and text.isdecimal() and int(text) in YEARS
