@@ -104,10 +104,14 @@ def records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
 
 
 def _record_reader(*, trusted: bool) -> Reader:
-    from peerdisco.dataflow import read_records
+    from peerdisco.dataflow.columns import ColumnOrder
+    from peerdisco.dataflow.formats import ReadOptions
+    from peerdisco.dataflow.records import records_in
+
+    options = ReadOptions(trusted=trusted, order=ColumnOrder())
 
     def read(file: Any, size: int, url: str) -> Iterator[Any]:
         del size, url
-        return read_records(file, trusted=trusted)
+        return records_in(file, options)
 
     return read

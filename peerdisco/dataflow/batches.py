@@ -8,19 +8,23 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, BinaryIO
 
-from peerdisco.dataflow.columns import arrow_needed
+from peerdisco.dataflow.columns import ColumnOrder, arrow_needed
 from peerdisco.dataflow.record_stream import TABLE, Batch, batch_decoder, read_frames
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
 
 
-def read_batches(file: BinaryIO, *, trusted: bool, placeholders: bool = False) -> Iterator[Batch]:
+def read_batches(
+    file: BinaryIO, *, trusted: bool, placeholders: bool = False, order: ColumnOrder | None = None
+) -> Iterator[Batch]:
     """The batches of a record stream; the rows of tables become pairs.
 
     With `trusted`, objects of any class are unpickled, as suits a worker that runs the user's code
-    anyway; without it, only plain data is. Raises CorruptRecords and UnsafeRecord.
+    anyway; without it, only plain data is. Streams that are read together share an `order`.
+    Raises CorruptRecords and UnsafeRecord.
     """
+    order = order or ColumnOrder()
     decode = batch_decoder(trusted=trusted, placeholders=placeholders)
     for frame in read_frames(file):
         if frame.kind == TABLE:
@@ -28,7 +32,7 @@ def read_batches(file: BinaryIO, *, trusted: bool, placeholders: bool = False) -
                 from peerdisco.dataflow.columns.stored import decoded
                 from peerdisco.dataflow.columns.tables import rows
             columns = decoded(frame, trusted=trusted)
-            yield from rows(columns.table, columns.keys)
+            yield from rows(order.table(columns.table, columns.keys, columns.name), columns.keys)
         else:
             yield decode(frame)
 

@@ -18,6 +18,7 @@ from typing import Any, BinaryIO, Protocol
 
 from peerdisco.dataflow import disco_stream, record_stream
 from peerdisco.dataflow.batches import read_batches
+from peerdisco.dataflow.columns import ColumnOrder
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.record_text import ReadBatches, RecordTextIndex, record_text
 from peerdisco.dataflow.runs import expand
@@ -39,6 +40,7 @@ class ReadOptions:
         archives: Whether an unsupported archive is returned unchanged instead of refused.
         random_access: Whether the text of a text chunk must be seekable. The file must be, too.
         header_of: With `random_access`: extracts the CSV header that a later chunk repeats.
+        order: Shared by files whose tables are read as one sequence of pairs.
     """
 
     name: str = ""
@@ -50,6 +52,7 @@ class ReadOptions:
     archives: bool = False
     random_access: bool = False
     header_of: Callable[[bytes], bytes] | None = None
+    order: ColumnOrder | None = None
 
 
 class TextIndex(Protocol):
@@ -130,7 +133,9 @@ def text_in(file: BinaryIO) -> BinaryIO:
 
 
 def _stream_records(file: BinaryIO, options: ReadOptions) -> Iterator[Any]:
-    batches = read_batches(file, trusted=options.trusted, placeholders=options.placeholders)
+    batches = read_batches(
+        file, trusted=options.trusted, placeholders=options.placeholders, order=options.order
+    )
     return chain.from_iterable(map(expand, batches))
 
 

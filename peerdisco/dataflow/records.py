@@ -29,8 +29,12 @@ def read_records(
     with it. Other objects raise UnsafeRecord, or with `placeholders` are replaced by descriptions.
     Raises CorruptRecords, also at the end of a truncated file.
     """
+    return records_in(file, ReadOptions(trusted=trusted, placeholders=placeholders))
+
+
+def records_in(file: BinaryIO, options: ReadOptions) -> Iterator[Any]:
+    """`read_records`, with any options."""
     head = file.read(HEAD_BYTES)
-    options = ReadOptions(trusted=trusted, placeholders=placeholders)
     # The caller's file may claim to be seekable and not be, as a GzipFile over a socket does.
     return detect_chunk(head).records(prefixed(head, file), options)
 

@@ -32,6 +32,7 @@ from typing import IO, TYPE_CHECKING, Any, BinaryIO
 
 from peerdisco.dataflow.batches import read_batches, read_tables, table_of
 from peerdisco.dataflow.collect import CHUNK_RECORDS, columns
+from peerdisco.dataflow.columns import ColumnOrder
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.formats import (
@@ -121,6 +122,7 @@ class Entries:
         self.bytes_in = 0
         self.warnings: dict[str, None] = {}
         self._shuffled: dict[FileFormat, None] = {}
+        self._order = ColumnOrder()
         self._opening = self._opened(self._entries)
         self.stream = self._counter.through(chain.from_iterable(self._opening))
 
@@ -177,7 +179,7 @@ class Entries:
 
     def _batches(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Batch]:
         if self._is_record_stream(local, form):
-            return read_batches(file, trusted=True)
+            return read_batches(file, trusted=True, order=self._order)
         chunks = iter(partial(_take, self._entries(local, form, file)), [])
         return (Batch(*columns(chunk), None) for chunk in chunks)
 
@@ -217,6 +219,7 @@ class Entries:
             encoding=self._encoding,
             warn=self._warn,
             random_access=True,
+            order=self._order,
         )
         # A segment with a damaged header must fail, not be read as a text.
         return (RECORD_STREAM if is_shuffled else form).records(file, options)

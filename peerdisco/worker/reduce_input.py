@@ -77,8 +77,11 @@ class ReduceInput:
         return tables[name]
 
     def to_pandas(self, name: str = "") -> pd.DataFrame:
-        """The same as a DataFrame."""
-        return self.to_arrow(name).to_pandas()
+        """The same as a DataFrame. Integers of which some are missing have a nullable type."""
+        table = self.to_arrow(name)
+        from peerdisco.dataflow.columns.frames import to_frame
+
+        return to_frame(table)
 
     def parts(self) -> Iterator[ReduceInput]:
         """This input in parts that fit into memory, one after the other.
@@ -118,9 +121,9 @@ class ReduceInput:
         return {name: self._joined(some) for name, some in named.items()}
 
     def _joined(self, some: Sequence[Columns]) -> pa.Table:
-        from peerdisco.dataflow.columns.tables import joined
+        from peerdisco.dataflow.columns.tables import joined, sorted_by
 
         table = joined(one.table for one in some)
         if self._reading.ordered is None or not some[0].keys:
             return table
-        return table.sort_by([(key, "ascending") for key in some[0].keys])
+        return sorted_by(table, some[0].keys)

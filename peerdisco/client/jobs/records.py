@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
+from numbers import Integral
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -37,7 +39,8 @@ class Records:
     three. A line, as commands write it, is split at its tabs.
 
     If the functions have yielded `Columns`, the table consists of those, and no row becomes a
-    Python object. They keep their names, unless `columns` renames them in order.
+    Python object. They keep their names, and `columns` selects among these; other names
+    rename all columns in order.
     """
 
     def __init__(self, cluster: Cluster, parts: Parts) -> None:
@@ -66,8 +69,15 @@ class Records:
         import pandas as pd
 
         if (table := self.table(columns)) is not None:
-            return table.to_pandas()
-        return pd.DataFrame(list(self.rows(columns)), columns=list(columns))
+            from peerdisco.dataflow.columns.frames import to_frame
+
+            return to_frame(table)
+        rows = list(self.rows(columns))
+        frame = pd.DataFrame(rows, columns=list(columns))
+        for place, dtype in enumerate(frame.dtypes):
+            if dtype.kind == "f" and (exact := _integers([row[place] for row in rows])) is not None:
+                frame.isetitem(place, exact)
+        return frame
 
     def to_arrow(self, columns: Sequence[str] = COLUMNS) -> pa.Table:
         """All records as a table; pyarrow must be installed (`pip install 'peerdisco[arrow]'`).
@@ -79,7 +89,7 @@ class Records:
         if (table := self.table(columns)) is not None:
             return table
         values = list(zip(*self.rows(columns), strict=True)) or [()] * len(columns)
-        return pa.table(dict(zip(columns, map(_array, columns, values), strict=True)))
+        return pa.table(list(map(_array, columns, values)), names=list(columns))
 
     def save(
         self,
@@ -93,7 +103,7 @@ class Records:
             target: A path, a tag (`tag://name`) or any URL that fsspec can write, such as `s3://`.
             format: `text` (fields with a tab between them), `csv`, `jsonl` (JSON lines) or
                 `parquet`; by default the target's extension decides. All but Parquet are
-                compressed if the name ends with `.gz`.
+                compressed if the name ends with `.gz`, `.bz2`, `.xz` or `.zst`.
             columns: Their names, as for a table.
 
         Raises BadInput for another format, and for records that do not fit the columns.
@@ -125,6 +135,8 @@ class Records:
         table = joined(one.table for one in tables)
         if columns == COLUMNS:
             return table
+        if set(columns) <= set(table.column_names):
+            return table.select(list(columns))
         if len(columns) != table.num_columns:
             raise BadInput(
                 f"the result has {table.num_columns} columns: {', '.join(table.column_names)}; got "
@@ -138,8 +150,24 @@ class Records:
 
 
 def _table_rows(table: pa.Table) -> Iterator[tuple[Any, ...]]:
-    for batch in table.to_batches(max_chunksize=FETCHED_RECORDS):
-        yield from zip(*(column.to_pylist() for column in batch.columns), strict=True)
+    from peerdisco.dataflow.columns.arrays import values_of
+
+    for start in range(0, table.num_rows, FETCHED_RECORDS):
+        yield from zip(*map(values_of, table.slice(start, FETCHED_RECORDS).columns), strict=True)
+
+
+def _integers(values: list[Any]) -> Any:
+    """A column of pandas for values whose integers it has made floats; None if floats will do."""
+    import pandas as pd
+
+    integers = [int(value) for value in values if isinstance(value, Integral)]
+    if not integers:
+        return None
+    if len(integers) == sum(value is not None for value in values):
+        with suppress(OverflowError, TypeError):
+            return pd.array(values, "Int64")
+    is_exact = all(float(value) == value for value in integers)
+    return None if is_exact else pd.Series(values, dtype=object)
 
 
 def _row_of(record: Any, columns: Sequence[str]) -> tuple[Any, ...]:
@@ -157,11 +185,11 @@ def _row_of(record: Any, columns: Sequence[str]) -> tuple[Any, ...]:
 
 
 def _array(column: str, values: Sequence[Any]) -> pa.Array:
-    import pyarrow as pa
+    from peerdisco.dataflow.columns.arrays import array_of
 
     try:
-        return pa.array(list(values))
-    except (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError) as error:
+        return array_of(values)
+    except ValueError as error:
         raise BadInput(
             f"the column {column!r}, which begins with {values[0]!r:.100}, has no type in Arrow: "
             f"{error}. Yield values of one simple type; the parts of tuples get columns of their "

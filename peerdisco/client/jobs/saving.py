@@ -5,11 +5,13 @@ The file is written to a temporary directory, and replaces the target only when 
 
 from __future__ import annotations
 
+import bz2
 import csv
 import dataclasses
 import gzip
 import io
 import json
+import lzma
 import math
 import os
 import re
@@ -17,6 +19,7 @@ import shutil
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TextIO, cast
 from urllib.parse import unquote, urlsplit
@@ -44,6 +47,14 @@ EXTENSIONS = {
     "parquet": "parquet",
 }
 """The format of each file extension. In the name of a tag, @ stands for the dot."""
+COMPRESSIONS: dict[str, Callable[[Path], Any]] = {
+    "gz": lambda path: gzip.open(path, "wb", GZIP_LEVEL),  # noqa: SIM115 - the caller closes it
+    "bz2": lambda path: bz2.BZ2File(path, "wb"),
+    "xz": lambda path: lzma.open(path, "wb"),  # noqa: SIM115 - likewise
+    "zst": lambda path: import_module("zstandard").open(path, "wb"),
+}
+"""Opens a file for writing, by the last extension of its name."""
+OTHER_COMPRESSIONS = ("7z", "br", "deflate", "gzip", "lz4", "lzma", "snappy", "zip", "zstd")
 _JSON = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
 
 
@@ -66,7 +77,7 @@ def save(cluster: Cluster, content: Content, target: str | Path, form: str | Non
     name = os.fspath(target)
     if name.startswith(FILE):
         name = unquote(urlsplit(name).path)
-    extension, is_compressed = _extension(name)
+    extension, compression = _extension(name)
     form = form or EXTENSIONS.get(extension, "")
     if form not in WRITERS:
         reason = f"unknown format {form!r}" if form else "its name does not end with a known format"
@@ -74,24 +85,30 @@ def save(cluster: Cluster, content: Content, target: str | Path, form: str | Non
             f"cannot save to {name}: {reason}; pass format='text', 'csv', 'jsonl' or 'parquet', or "
             "end the name with .txt, .csv, .jsonl or .parquet"
         )
-    if form == "jsonl" and len(set(columns)) < len(columns):
+    if compression in OTHER_COMPRESSIONS and form != "parquet":
+        raise BadInput(
+            f"cannot save to {name}: .{compression} is not supported; end the name with one of "
+            f".{', .'.join(COMPRESSIONS)}"
+        )
+    if form in ("jsonl", "parquet") and len(set(columns)) < len(columns):
         raise BadInput(f"cannot save to {name}: the columns {', '.join(columns)} need unique names")
     with _delivered(cluster, name, form) as path:
         if form == "parquet":
             WRITERS[form](content, str(path))
             return
-        with gzip.open(path, "wb", GZIP_LEVEL) if is_compressed else path.open("wb") as file:
+        with COMPRESSIONS[compression](path) if compression else path.open("wb") as file:
             text = io.TextIOWrapper(cast("Any", file), "utf-8", "surrogateescape", newline="")
             WRITERS[form](content, text)
             text.flush()
             text.detach()
 
 
-def _extension(name: str) -> tuple[str, bool]:
-    """A name's extension, not counting `.gz`, and whether it has `.gz`."""
+def _extension(name: str) -> tuple[str, str]:
+    """The extension of a name's format, and that of its compression if it has one."""
     parts = re.split(r"[.@]", name.rpartition("/")[2].lower())
-    is_compressed = parts[-1] == "gz"
-    return parts[-2 if is_compressed and len(parts) > 1 else -1], is_compressed
+    if len(parts) > 1 and parts[-1] in (*COMPRESSIONS, *OTHER_COMPRESSIONS):
+        return parts[-2], parts[-1]
+    return parts[-1], ""
 
 
 @contextmanager
@@ -186,7 +203,14 @@ def _json_lines(content: Content, file: TextIO) -> None:
 def _parquet(content: Content, path: str) -> None:
     from pyarrow import parquet
 
-    parquet.write_table(content.to_arrow(), path)
+    from peerdisco.dataflow.columns.tables import for_parquet
+
+    table = content.to_arrow()
+    try:
+        table = for_parquet(table)
+    except ValueError as error:
+        raise BadInput(str(error)) from None
+    parquet.write_table(table, path)
 
 
 def _as_cell(value: object) -> str:

@@ -56,6 +56,22 @@ class EitherCollector:
         return (self._chosen or self._pairs).finish()
 
 
+class ColumnOrder:
+    """Gives tables with the same name, keys and columns the order of columns of the first.
+
+    The fields of a pair have no names, so their places must mean the same in every row.
+    """
+
+    def __init__(self) -> None:
+        self._first: dict[tuple[Any, ...], list[str]] = {}
+
+    def table(self, table: Any, keys: Sequence[str], name: str) -> Any:
+        """The table with its columns in that order."""
+        names = table.column_names
+        first = self._first.setdefault((name, tuple(keys), *sorted(names)), names)
+        return table if first == names else table.select(first)
+
+
 def record_count(records: Sequence[Any]) -> int:
     """The number of records, counting each row of a table."""
     return sum(map(len, records)) if isinstance(records[0], ManyRecords) else len(records)

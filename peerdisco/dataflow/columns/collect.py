@@ -5,12 +5,13 @@ Next: `hashing.py`, which says where a row goes, and `stored.py`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from peerdisco.dataflow.collect import CHUNK_BYTES
-from peerdisco.dataflow.columns.columns import Columns
+from peerdisco.dataflow.columns.categories import is_ordered
+from peerdisco.dataflow.columns.columns import Columns, uncopied
 from peerdisco.dataflow.columns.hashing import np, partitions_of
 from peerdisco.dataflow.columns.stored import encoded
 from peerdisco.dataflow.columns.tables import pa
@@ -25,6 +26,10 @@ GATHERED_BYTES_MAX = 64 << 20
 """...but not more than this."""
 TABLE_BYTES = 1 << 12
 """The memory overhead of a table."""
+SHAPES_MAX = 32
+"""For each name, at most so many tables of different types are made known to every label."""
+
+_Shape = tuple[Any, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +53,8 @@ class Target:
 class TableCollector:
     """The collector of tasks that yield Columns.
 
-    Every label gets every table, even without rows, so that each reduce knows the columns.
+    Every label gets every table, even without rows, so that each reduce knows the columns, and
+    gives them the same types and categories.
     """
 
     def __init__(self, segments: SegmentWriter, memory_bytes_max: int, target: Target) -> None:
@@ -64,8 +70,8 @@ class TableCollector:
         self._gathered_bytes = 0
         self._frames: dict[int, list[Framed]] = {}
         self._frames_bytes = 0
-        self._empty: dict[str, Columns] = {}
-        self._written: dict[tuple[int, str], None] = {}
+        self._shapes: dict[str, list[_Shape]] = {}
+        self._without_rows: dict[str, Columns] = {}
 
     def add(self, pairs: Sequence[Any]) -> int:
         for one in pairs:
@@ -84,17 +90,17 @@ class TableCollector:
     def finish(self) -> list[Segment]:
         """Write what is left and merge."""
         self._cut()
-        for name, empty in self._empty.items():
-            for label in self._target.labels():
-                if (label, name) not in self._written:
-                    self._keep(label, empty)
+        for name, empty in self._without_rows.items():
+            if name not in self._shapes:  # else it adds nothing but types that pandas has guessed
+                self._announce(empty, ())
         return self._segments.finish(self._frames)
 
     def _gather(self, one: Columns) -> None:
-        if self._gathered and not _fits(self._gathered[0], one):
+        if self._gathered and _shape(self._gathered[0]) != _shape(one):
             self._cut()
         table = one.table
-        self._empty.setdefault(one.name, _with(one, table.schema.empty_table()))
+        if not table.num_rows:
+            self._without_rows.setdefault(one.name, one)
         # A large table is taken in pieces.
         step = max(1, table.num_rows * self._gathered_max // max(1, table.nbytes))
         for start in range(0, table.num_rows, step):
@@ -112,8 +118,20 @@ class TableCollector:
         first = self._gathered[0]
         table = pa.concat_tables([one.table for one in self._gathered]).combine_chunks()
         self._gathered, self._gathered_bytes = [], 0
+        written = set()
         for label, part in self._parts(first.keys, table):
             self._keep(label, _with(first, part))
+            written.add(label)
+        shapes = self._shapes.setdefault(first.name, [])
+        if len(shapes) < SHAPES_MAX and (shape := _shape(first)) not in shapes:
+            shapes.append(shape)
+            self._announce(_with(first, table.slice(0, 0)), written)
+
+    def _announce(self, empty: Columns, written: Container[int]) -> None:
+        """Give a table without rows to the labels that have got none of its rows."""
+        for label in self._target.labels():
+            if label not in written:
+                self._keep(label, empty)
 
     def _parts(self, keys: Sequence[str], table: Any) -> Iterator[tuple[int, Any]]:
         """The rows of each label, in their order."""
@@ -131,7 +149,6 @@ class TableCollector:
 
     def _keep(self, label: int, part: Columns) -> None:
         frame = encoded(part)
-        self._written[label, part.name] = None
         self._frames.setdefault(label, []).append(frame)
         self._frames_bytes += len(frame.data)
         if self._frames_bytes > self._memory_bytes_max:
@@ -147,10 +164,12 @@ def _compact(table: Any) -> Any:
 
 
 def _with(columns: Columns, table: Any) -> Columns:
-    return Columns(table, columns.keys, columns.name)
+    return uncopied(table, columns.keys, columns.name)
 
 
-def _fits(one: Columns, other: Columns) -> bool:
-    return (one.name, one.keys) == (other.name, other.keys) and one.table.schema.equals(
-        other.table.schema
-    )
+def _shape(one: Columns) -> _Shape:
+    """What tables have in common if they can be concatenated as they are."""
+    schema = one.table.schema
+    ordered = (one.table[field.name] for field in schema if is_ordered(field.type))
+    categories = [column.chunk(0).dictionary for column in ordered]
+    return one.name, one.keys, schema, [field.metadata for field in schema], categories

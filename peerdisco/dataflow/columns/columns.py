@@ -18,7 +18,8 @@ class Columns(ManyRecords):
 
     Args:
         table: A table, record batch or DataFrame of pyarrow, pandas, polars or any other library
-            that exports Arrow data. Named indexes of pandas become columns.
+            that exports Arrow data; it is copied. An index of pandas becomes columns, unless it is
+            one of integers without a name. Categories without an order become their values.
         keys: The names of the columns, or the one column, by which rows are grouped: rows with
             equal values there meet in one reduce task. Needed where there are several.
         name: Distinguishes tables if a reduce reads several, such as the two sides of a join.
@@ -34,8 +35,11 @@ class Columns(ManyRecords):
 
     def __init__(self, table: Any, keys: str | Sequence[str] = (), name: str = "") -> None:
         with arrow_needed():
-            from peerdisco.dataflow.columns.tables import as_table
-        self.table = as_table(table)
+            from peerdisco.dataflow.columns.tables import as_table, copied
+        self._set(copied(as_table(table)), keys, name)
+
+    def _set(self, table: Any, keys: str | Sequence[str], name: str) -> None:
+        self.table = table
         self.keys = (keys,) if isinstance(keys, str) else tuple(keys)
         self.name = name
         names = self.table.column_names
@@ -50,3 +54,10 @@ class Columns(ManyRecords):
         named = f"{self.name!r}, " if self.name else ""
         columns = ", ".join(self.table.column_names)
         return f"<Columns {named}{len(self)} rows: {columns}>"
+
+
+def uncopied(table: Any, keys: Sequence[str], name: str) -> Columns:
+    """Columns of a table that has passed `as_table`, and whose memory no function can write to."""
+    columns = Columns.__new__(Columns)
+    columns._set(table, keys, name)  # noqa: SLF001 - its second constructor
+    return columns

@@ -8,6 +8,7 @@ Each key column gives a row a word of 64 bits. Equal values have equal words wha
 | dates, times, moments, durations   | the same of their microseconds, rounded down (UTC, 1970)   |
 | text (UTF-8), bytes                | their length, then `step(word ^ next)` for each eight      |
 |                                    | bytes, the last padded with zeros, little-endian           |
+| categories, periods, intervals     | that of their value, their number, their left end          |
 | null, nan                          | `MISSING`                                                  |
 
 From 0, or another salt, a row's hash becomes `mix(hash ^ word)` with each column. `mix` is the
@@ -76,6 +77,10 @@ def _step(words: Any, factor: int = FACTORS[0]) -> None:
 
 def _words(column: Any) -> Any:
     kind = column.type
+    if pa.types.is_dictionary(kind):
+        return _words(column.dictionary_decode())
+    if getattr(kind, "extension_name", "") == "pandas.interval":
+        return _words(column.storage.flatten()[0])
     if isinstance(column, pa.ExtensionArray):
         return _words(column.storage)
     if pa.types.is_null(kind):

@@ -10,9 +10,10 @@ import json
 from importlib import import_module
 from typing import Any
 
-from peerdisco.dataflow.columns.columns import Columns
+from peerdisco.dataflow.columns.columns import Columns, uncopied
+from peerdisco.dataflow.columns.frames import batches_of
 from peerdisco.dataflow.columns.sizes import decompressed_bytes
-from peerdisco.dataflow.columns.tables import pa
+from peerdisco.dataflow.columns.tables import as_table, pa
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords
 from peerdisco.dataflow.record_stream import (
     BATCH_BYTES_MAX,
@@ -35,7 +36,8 @@ def encoded(columns: Columns) -> Framed:
     table = columns.table.replace_schema_metadata({NAMES: names})
     buffer = pa.BufferOutputStream()
     with ipc.new_stream(buffer, table.schema, options=_WRITING) as stream:
-        stream.write_table(table)
+        for batch in batches_of(table):
+            stream.write_batch(batch)
     stored = buffer.getvalue()
     is_large = table.nbytes > BATCH_BYTES_MAX // 2  # padding alone makes no other too large
     if is_large and (size := decompressed_bytes(stored)) > BATCH_BYTES_MAX:
@@ -55,7 +57,7 @@ def decoded(frame: Frame, *, trusted: bool) -> Columns:
         if not trusted:
             table.validate(full=True)
         name, keys = json.loads(table.schema.metadata[NAMES])
-        columns = Columns(table, keys, name)
+        columns = uncopied(as_table(table), keys, name)
     except (pa.ArrowException, OSError, ValueError, TypeError, KeyError) as error:
         raise CorruptRecords(f"the record stream is damaged: {error}") from error
     if table.num_rows != frame.records:

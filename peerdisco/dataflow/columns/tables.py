@@ -11,6 +11,16 @@ from typing import Any
 
 from peerdisco.dataflow.collect import columns
 from peerdisco.dataflow.columns import ARROW
+from peerdisco.dataflow.columns.arrays import array_of, values_of
+from peerdisco.dataflow.columns.categories import aligned, decoded, have_own_order, is_ordered
+from peerdisco.dataflow.columns.frames import (
+    NULLABLE,
+    from_frame,
+    leaves,
+    nullable_columns,
+    with_pandas_metadata,
+    with_pandas_types,
+)
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.runs import expand
@@ -20,6 +30,10 @@ compute: Any = import_module("pyarrow.compute")
 
 ROWS = 1 << 13
 """Rows converted to Python objects at a time."""
+
+_TEXTS = (pa.string(), pa.large_string())
+_LOSSY = ({"decimals", "floats"}, {"text", "bytes"})
+"""Arrow would join these by converting the first to the second."""
 
 
 def as_table(data: Any) -> Any:
@@ -33,7 +47,29 @@ def as_table(data: Any) -> Any:
         raise ValueError("the table has no columns")
     if twice := [name for name in names if names.count(name) > 1]:
         raise ValueError(f"the table has several columns named {twice[0]!r}")
-    return pa.table([_plain(column) for column in table.columns], names=names)
+    nullable = nullable_columns(table.schema)
+    table = with_pandas_types(table)
+    plain = list(map(_plain, names, table.columns))
+    fields = []
+    for field, column in zip(table.schema, plain, strict=True):
+        is_decoded = pa.types.is_dictionary(field.type) and not is_ordered(field.type)
+        notes = {} if is_decoded else field.metadata or {}
+        mark = {NULLABLE: b""} if field.name in nullable else {}
+        fields.append(pa.field(field.name, column.type, metadata=notes | mark or None))
+    return pa.Table.from_arrays(plain, schema=pa.schema(fields))
+
+
+def copied(table: Any) -> Any:
+    """A table in memory of its own. Arrow shares that of numpy, which a function may write to."""
+    arrays = [pa.chunked_array(list(map(_copy, one.chunks)), one.type) for one in table.columns]
+    return pa.Table.from_arrays(arrays, schema=table.schema)
+
+
+def _copy(array: Any) -> Any:
+    if is_ordered(array.type):
+        parts = _copy(array.indices), _copy(array.dictionary)
+        return pa.DictionaryArray.from_arrays(*parts, ordered=True, safe=False)
+    return pa.concat_arrays([array])
 
 
 def _converted(data: Any) -> Any:
@@ -44,10 +80,11 @@ def _converted(data: Any) -> Any:
     if hasattr(data, "to_frame"):  # a Series, such as the sums of groups
         data = data.to_frame()
     if hasattr(data, "reset_index"):
-        if any(name is not None for name in data.index.names):
-            data = data.reset_index()
-        # Arrow may share the frame's memory, which its function may write to later.
-        return pa.Table.from_pandas(data.copy(), preserve_index=False)
+        return from_frame(data)
+    if type(data).__module__.startswith("polars.") and hasattr(data, "to_arrow"):
+        if objects := [name for name, dtype in data.schema.items() if dtype.is_object()]:
+            raise ValueError(f"the column {objects[0]!r} holds Python objects: give it a type")
+        return data.to_arrow()  # without views, which older releases of pyarrow cannot convert
     if any(hasattr(data, name) for name in ARROW):
         return pa.table(data)
     raise TypeError(
@@ -56,17 +93,42 @@ def _converted(data: Any) -> Any:
     )
 
 
-def _plain(column: Any) -> Any:
+def _plain(name: str, column: Any) -> Any:
     """A column without the encodings that tables of one job need not share."""
-    kind = column.type
-    if pa.types.is_dictionary(kind):
-        kind = kind.value_type
-    elif pa.types.is_run_end_encoded(kind):
+    if pa.types.is_run_end_encoded(column.type):
         parts = [compute.run_end_decode(part) for part in column.chunks]
-        return pa.chunked_array(parts, kind.value_type)
-    views = {pa.string_view(): pa.large_string(), pa.binary_view(): pa.large_binary()}
-    kind = views.get(kind, kind)
-    return column if kind == column.type else column.cast(kind)
+        column = pa.chunked_array(parts, column.type.value_type)
+    if (kind := _without_views(column.type)) != column.type:
+        column = column.cast(kind)
+    if not is_ordered(kind):
+        return decoded(column) if pa.types.is_dictionary(kind) else column
+    arrays = [
+        pa.DictionaryArray.from_arrays(one.indices.cast(pa.int32()), one.dictionary, ordered=True)
+        for one in column.chunks or [pa.nulls(0, kind)]
+    ]
+    return pa.chunked_array(aligned(name, arrays))
+
+
+def _without_views(kind: Any) -> Any:
+    """A type with ordinary text and bytes at any depth: Arrow cannot take rows from views."""
+    types = pa.types
+    if types.is_string_view(kind) or types.is_binary_view(kind):
+        return pa.large_string() if types.is_string_view(kind) else pa.large_binary()
+    if types.is_dictionary(kind):
+        return pa.dictionary(kind.index_type, _without_views(kind.value_type), kind.ordered)
+    if types.is_map(kind):
+        return pa.map_(*map(_field_without_views, (kind.key_field, kind.item_field)))
+    if types.is_struct(kind):
+        return pa.struct(map(_field_without_views, kind))
+    if types.is_large_list(kind):
+        return pa.large_list(_field_without_views(kind.value_field))
+    if types.is_list(kind) or types.is_fixed_size_list(kind):
+        return pa.list_(_field_without_views(kind.value_field), getattr(kind, "list_size", -1))
+    return kind
+
+
+def _field_without_views(field: Any) -> Any:
+    return field.with_type(_without_views(field.type))
 
 
 def rows(table: Any, keys: Sequence[str]) -> Iterator[Batch]:
@@ -79,35 +141,116 @@ def rows(table: Any, keys: Sequence[str]) -> Iterator[Batch]:
 
 
 def _objects(table: Any, names: Sequence[str]) -> list[Any]:
-    lists = [table[name].to_pylist() for name in names]
+    lists = [values_of(table[name]) for name in names]
     if len(lists) == 1:
-        return lists[0]  # type: ignore[no-any-return]  # pyarrow has no types
+        return lists[0]
     return list(zip(*lists, strict=True)) if lists else [None] * table.num_rows
 
 
 def joined(tables: Iterable[Any]) -> Any:
-    """One table with all rows. Raises BadRecord if the columns differ.
+    """One table with all rows, and the columns in the order of the first. Raises BadRecord.
 
     Types may differ as far as one of them holds the values of both.
     """
     every = list(tables)
-    names = sorted(every[0].column_names)
+    names = every[0].column_names
     for one in every:
-        if sorted(one.column_names) != names:
+        if sorted(one.column_names) != sorted(names):
             raise BadRecord(
                 "tables of one name must have the same columns; got "
-                f"{', '.join(every[0].column_names)} and {', '.join(one.column_names)}"
+                f"{', '.join(names)} and {', '.join(one.column_names)}"
             )
+    whole = [_joined_column(name, [one[name] for one in every]) for name in names]
+    fields = [
+        pa.field(name, column.type, metadata=_common_metadata(one.field(name) for one in every))
+        for name, column in zip(names, whole, strict=True)
+    ]
+    return pa.Table.from_arrays(whole, schema=pa.schema(fields))
+
+
+def _joined_column(name: str, parts: list[Any]) -> Any:
+    kind = parts[0].type
     try:
-        return pa.concat_tables(every, promote_options="permissive")
-    except (pa.ArrowInvalid, pa.ArrowTypeError) as error:
-        raise BadRecord(f"tables of one name must have columns of equal types: {error}") from error
+        if any(one.type != kind for one in parts):
+            parts = _promoted(name, parts)
+            kind = parts[0].type
+    except pa.ArrowException as error:
+        raise BadRecord(
+            f"tables of one name must have columns of equal types; the column {name!r}: {error}"
+        ) from error
+    arrays = [array for one in parts for array in one.chunks]
+    return pa.chunked_array(aligned(name, arrays) if is_ordered(kind) and arrays else arrays, kind)
+
+
+def _promoted(name: str, parts: list[Any]) -> list[Any]:
+    """Columns of different types as one. Raises the exceptions of Arrow."""
+    found: dict[tuple[str, ...], set[str]] = {}
+    for one in parts:
+        for path, kind in leaves(one.type):
+            found.setdefault(path, set()).add(_family(kind))
+    for families in _LOSSY:
+        if any(families <= some for some in found.values()):
+            raise pa.ArrowTypeError(f"it has both {' and '.join(sorted(families))}")
+    ordered = [one for one in parts if is_ordered(one.type)]
+    if ordered and any(len(one) > one.null_count for one in parts if not is_ordered(one.type)):
+        if any(map(have_own_order, ordered)):
+            raise pa.ArrowTypeError("it has ordered categories in some tables only")
+        parts = [decoded(one) if is_ordered(one.type) else one for one in parts]
+    elif ordered:
+        parts = [
+            one if is_ordered(one.type) else pa.chunked_array([pa.nulls(len(one))]) for one in parts
+        ]
+    tables = [pa.table({name: one}) for one in parts]
+    return [pa.concat_tables(tables, promote_options="permissive")[name]]
+
+
+def _family(kind: Any) -> str:
+    if pa.types.is_decimal(kind) or pa.types.is_floating(kind):
+        return "decimals" if pa.types.is_decimal(kind) else "floats"
+    if pa.types.is_binary(kind) or pa.types.is_large_binary(kind):
+        return "bytes"
+    return "text" if kind in _TEXTS else ""
+
+
+def _common_metadata(fields: Iterable[Any]) -> dict[bytes, bytes] | None:
+    """The metadata of all fields, without the entries on which they disagree."""
+    entries = dict.fromkeys(entry for field in fields for entry in (field.metadata or {}).items())
+    keys = [key for key, _ in entries]
+    return {key: value for key, value in entries if keys.count(key) == 1} or None
+
+
+def sorted_by(table: Any, keys: Sequence[str]) -> Any:
+    """The rows in the order of their keys; categories in their own order."""
+    parts = []
+    for key in keys:
+        column = table[key]
+        if is_ordered(column.type):
+            column = column.combine_chunks().indices
+        elif isinstance(column.type, pa.BaseExtensionType):
+            column = column.combine_chunks().storage
+        parts += column.flatten() if pa.types.is_struct(column.type) else [column]
+    names = [str(number) for number in range(len(parts))]
+    order = compute.sort_indices(pa.table(parts, names), [(name, "ascending") for name in names])
+    return table.take(order)
+
+
+def for_parquet(table: Any) -> Any:
+    """A table from which Parquet makes a file that reads as the same. Raises ValueError."""
+    for place, field in enumerate(table.schema):
+        if is_ordered(field.type) and field.type.value_type not in _TEXTS:
+            if have_own_order(table[place]):
+                raise ValueError(
+                    f"Parquet would lose the order of the categories in the column {field.name!r}: "
+                    "make them text"
+                )
+            table = table.set_column(place, field.name, decoded(table[place]))
+    return with_pandas_metadata(table)
 
 
 def pairs_table(batch: Batch) -> Any:
     """Pairs as a table with the columns `key` and `value`. Raises BadRecord."""
     keys, values = columns(list(expand(batch)))
     try:
-        return pa.table({"key": keys, "value": values})
-    except (pa.ArrowInvalid, pa.ArrowTypeError) as error:
+        return pa.table({"key": array_of(keys), "value": array_of(values)})
+    except ValueError as error:
         raise BadRecord(f"these pairs do not fit into a table: {error}") from error

@@ -1,0 +1,111 @@
+"""Python values as Arrow arrays and back, without changing any of them.
+
+Arrow takes the type of an array from its first values and converts the others to it: a time of day
+after a date would be cut off. Such mixtures are refused here. Next: `frames.py`.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Iterator, Sequence
+from importlib import import_module
+from itertools import chain
+from typing import Any
+
+from peerdisco.dataflow.columns.categories import decoded
+
+pa: Any = import_module("pyarrow")
+np: Any = import_module("numpy")
+
+PANDAS_TYPES = ("pandas.period", "pandas.interval")
+"""The names of the types that pandas adds to Arrow."""
+
+_SIMPLE = frozenset([int, float, bool, type(None)])
+_LISTS = (list, tuple, set, np.ndarray)
+_KINDS = (
+    (str, "text"),
+    (bytes | bytearray, "bytes"),
+    (dt.date, "dates"),
+    (dt.timedelta, "durations"),
+    (_LISTS, "lists"),
+    (dict, "dictionaries"),
+)
+
+
+def array_of(values: Sequence[Any]) -> Any:
+    """An array of exactly these values. Raises ValueError if Arrow has no type for them."""
+    values = list(values)
+    first = next((value for value in values if value is not None), None)
+    try:
+        check_values(values)
+        if type(first).__name__ in ("Period", "Interval") and "pandas" in type(first).__module__:
+            return pa.array(import_module("pandas").array(values))
+        array = pa.array(values)
+        if pa.types.is_timestamp(array.type) and any(map(_has_nanoseconds, values)):
+            return pa.array(values, pa.timestamp("ns", array.type.tz))
+        if pa.types.is_duration(array.type) and any(map(_has_nanoseconds, values)):
+            return pa.array(values, pa.duration("ns"))
+    except (pa.ArrowException, OverflowError, TypeError) as error:
+        raise ValueError(str(error)) from error
+    return array
+
+
+def check_values(values: Sequence[Any], *, nanoseconds: bool = True) -> None:
+    """Raises ValueError for values that Arrow would change to fit them into one array."""
+    types = set(map(type, values))
+    if types <= _SIMPLE or types <= {str, type(None)}:
+        return
+    present = [value for value in values if not _is_missing(value)]
+    kinds = sorted(set(map(_kind, present)))
+    if len(kinds) > 1:
+        raise ValueError(f"it has both {kinds[0]} and {kinds[1]}")
+    if kinds == ["times of day with a zone"]:
+        raise ValueError("a time of day would lose its zone")
+    if not nanoseconds and any(map(_has_nanoseconds, present)):
+        raise ValueError("a time would lose its nanoseconds")
+    for inner in _inner_values(kinds, present):
+        check_values(inner, nanoseconds=False)
+
+
+def values_of(column: Any) -> list[Any]:
+    """The values of a column. Arrow alone would return a month of pandas as a number."""
+    if pa.types.is_dictionary(column.type):
+        column = decoded(column)
+    if getattr(column.type, "extension_name", "") in PANDAS_TYPES:
+        values = column.type.to_pandas_dtype().__from_arrow__(column)
+        missing = column.is_null().to_pylist()
+        return [None if is_null else one for one, is_null in zip(values, missing, strict=True)]
+    if column.type == pa.time64("ns"):
+        column = column.cast(pa.time64("us"))  # raises, where `to_pylist` cuts nanoseconds off
+    return column.to_pylist()  # type: ignore[no-any-return]  # pyarrow has no types
+
+
+def _inner_values(kinds: list[str], values: list[Any]) -> Iterator[list[Any]]:
+    """The values of each array within an array of lists or dictionaries."""
+    if kinds == ["lists"]:
+        yield list(chain.from_iterable(one for one in values if _holds_objects(one)))
+    elif kinds == ["dictionaries"]:
+        for name in dict.fromkeys(chain.from_iterable(values)):
+            yield [one.get(name) for one in values]
+
+
+def _holds_objects(items: Any) -> bool:
+    return not isinstance(items, np.ndarray) or items.dtype.hasobject
+
+
+def _kind(value: Any) -> str:
+    if isinstance(value, dt.datetime | dt.time):
+        name = "dates with a time" if isinstance(value, dt.datetime) else "times of day"
+        return name if value.tzinfo is None else f"{name} with a zone"
+    return next((name for kind, name in _KINDS if isinstance(value, kind)), "numbers")
+
+
+def _is_missing(value: Any) -> bool:
+    """Whether it is None, or one of the values that stand for it in pandas."""
+    if isinstance(value, float):
+        return value != value
+    return value is None or type(value).__name__ in ("NAType", "NaTType")
+
+
+def _has_nanoseconds(value: Any) -> bool:
+    return bool(getattr(value, "nanosecond", 0) or getattr(value, "nanoseconds", 0))

@@ -1,0 +1,137 @@
+"""DataFrames of pandas as Arrow tables and back, with the types of their columns.
+
+pandas notes its types in the metadata of a whole table, which is outdated as soon as a column is
+renamed or replaced. What Arrow's types do not tell is therefore noted at each field here. pandas is
+imported only for a DataFrame, or for a column of one of its own types. Next: `tables.py`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from importlib import import_module
+from typing import Any
+
+from peerdisco.dataflow.columns.arrays import PANDAS_TYPES, check_values
+from peerdisco.dataflow.columns.categories import is_ordered
+
+pa: Any = import_module("pyarrow")
+
+NULLABLE = b"peerdisco.nullable"
+"""Marks a field whose missing values are `pandas.NA`, as those of `Int64` are."""
+
+_EXTENSION = b"ARROW:extension:name"
+
+
+def from_frame(frame: Any) -> Any:
+    """A table, which may share the frame's memory. Raises ValueError for values of mixed types.
+
+    The index becomes columns, unless it only numbers the rows.
+    """
+    levels = map(frame.index.get_level_values, range(frame.index.nlevels))
+    if any(level.name is not None or level.dtype.kind not in "iu" for level in levels):
+        frame = frame.reset_index()
+    for name, column in frame.items():
+        if column.dtype == object:
+            try:
+                check_values(column.tolist(), nanoseconds=False)
+            except ValueError as error:
+                raise ValueError(
+                    f"the column {name!r} has no type in Arrow: {error}; convert it to one type"
+                ) from None
+    return pa.Table.from_pandas(frame, preserve_index=False)
+
+
+def nullable_columns(schema: Any) -> set[str]:
+    """The columns that had a nullable type, if pandas has written the table."""
+    notes = (schema.pandas_metadata or {}).get("columns", ())
+    starts = ("Int", "UInt", "Float", "boolean", "string")
+    return {
+        note.get("field_name")
+        for note in notes
+        if (dtype := str(note.get("numpy_type"))).startswith(starts) or dtype.endswith("[pyarrow]")
+    }
+
+
+def with_pandas_types(table: Any) -> Any:
+    """The table with its periods and intervals, if it was read before Arrow knew these types."""
+    names = ((field.metadata or {}).get(_EXTENSION, b"") for field in table.schema)
+    if not any(name.decode(errors="replace") in PANDAS_TYPES for name in names):
+        return table
+    try:
+        import_module("pandas.core.arrays.arrow.extension_types")
+    except ImportError as error:
+        raise ImportError("a table with periods or intervals needs pandas, here too") from error
+    written = pa.BufferOutputStream()
+    with pa.ipc.new_stream(written, table.schema) as stream:
+        for batch in batches_of(table):
+            stream.write_batch(batch)
+    return pa.ipc.open_stream(written.getvalue()).read_all()
+
+
+def batches_of(table: Any) -> list[Any]:
+    """The batches of a table; one without rows if there are none, with columns and categories."""
+    if table.num_rows:
+        return list(table.to_batches())
+    arrays = [one.chunk(0) if one.num_chunks else pa.nulls(0, one.type) for one in table.columns]
+    return [pa.RecordBatch.from_arrays(arrays, schema=table.schema)]
+
+
+def to_frame(table: Any) -> Any:
+    """The DataFrame of a table. Integers stay integers, also if some are missing."""
+    pd = import_module("pandas")
+    own = {field.name: _converted(pd, table[field.name]) for field in table.schema}
+    usual = table.select([name for name, column in own.items() if column is None])
+    frame = with_pandas_metadata(usual).to_pandas(integer_object_nulls=True)
+    for place, (name, column) in enumerate(own.items()):
+        if column is not None:
+            frame.insert(place, name, column)
+    return frame
+
+
+def with_pandas_metadata(table: Any) -> Any:
+    """The table with the metadata from which pandas takes the nullable types of columns."""
+    notes = [
+        {"name": name, "field_name": name, "pandas_type": "object", "numpy_type": dtype}
+        | {"metadata": None}
+        for name in table.column_names
+        if (dtype := _nullable_dtype(table.field(name), table[name].null_count))
+    ]
+    metadata = {"index_columns": [], "column_indexes": [], "columns": notes}
+    return table.replace_schema_metadata({"pandas": json.dumps(metadata)}) if notes else table
+
+
+def leaves(kind: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """The simple types within a type, each with the names of the fields that lead to it."""
+    if not kind.num_fields:
+        yield path, kind
+    for field in map(kind.field, range(kind.num_fields)):
+        yield from leaves(field.type, (*path, field.name if pa.types.is_struct(kind) else ""))
+
+
+def _nullable_dtype(field: Any, missing: int) -> str:
+    kind, is_marked = field.type, NULLABLE in (field.metadata or {})
+    if pa.types.is_integer(kind) and (is_marked or missing):  # floats would round large ones
+        return f"{'U' * pa.types.is_unsigned_integer(kind)}Int{kind.bit_width}"
+    dtypes = {
+        pa.bool_(): "boolean",
+        pa.float32(): "Float32",
+        pa.float64(): "Float64",
+        pa.string(): "string",
+        pa.large_string(): "string",
+    }
+    return next((dtype for one, dtype in dtypes.items() if is_marked and one == kind), "")
+
+
+def _converted(pd: Any, column: Any) -> Any:
+    """A column that Arrow cannot convert, or only with a loss; None for any other."""
+    kind = column.type
+    if is_ordered(kind):
+        array = column.combine_chunks()
+        categories = pd.Index(pa.table({"": array.dictionary}).to_pandas()[""]).rename(None)
+        return pd.Categorical.from_codes(array.indices.fill_null(-1), categories, ordered=True)
+    # In a list a time would lose its zone, and in a struct nanoseconds would become a number.
+    times = [(path, one) for path, one in leaves(kind) if path and pa.types.is_timestamp(one)]
+    if any(one.unit == "ns" if path[-1] else one.tz for path, one in times):
+        return pd.Series(column.to_pylist(), dtype=object)
+    return None
