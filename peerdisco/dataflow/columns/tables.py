@@ -221,7 +221,7 @@ def _common_metadata(fields: Iterable[Any]) -> dict[bytes, bytes] | None:
 
 def sorted_by(table: Any, keys: Sequence[str]) -> Any:
     """The rows in the order of their keys; categories in their own order."""
-    parts = []
+    parts: list[Any] = []
     for key in keys:
         column = table[key]
         if is_ordered(column.type):
