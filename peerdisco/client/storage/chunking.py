@@ -180,15 +180,16 @@ class _ChunkMaker:
 
         Raises BadInput for an unsupported format before any input is read.
         """
+        file = None if source.path is None else whole(source.path)  # before its format is read
         start = _start_of_text(source, self._chunking)
-        if source.path is None or start is None:
+        if file is None or start is None:
             if source.path is not None and format_of(source.path).is_compressed:
                 with self._opened(source):
                     pass
             yield partial(self._stream, source)
             return
         size, limit = self._chunking.chunk_bytes, self._chunking.record_bytes_max
-        for piece in cut(source.path, size, limit, start=start):
+        for piece in cut(replace(file, start=start), size, limit):
             yield partial(self._piece, source, piece)
 
     def guard(self, part: Callable[[], _Puts]) -> _Puts:

@@ -10,12 +10,13 @@ from __future__ import annotations
 import io
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from threading import Event
 from typing import TYPE_CHECKING, BinaryIO
 
 from peerdisco.client.errors import BadInput
+from peerdisco.file_versions import FileChanged, FileVersion
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -31,9 +32,10 @@ class Stopped(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """The bytes of a file from `start` to before `stop`."""
+    """The bytes of one version of a file, from `start` to before `stop`."""
 
     path: Path
+    version: FileVersion
     start: int
     stop: int
 
@@ -41,7 +43,7 @@ class Piece:
         """The piece as a file of its own; reading raises Stopped once that event is set.
 
         A failure to open or read it raises BadInput, since an OSError would be mistaken for a
-        network error.
+        network error. So does a change of the file, before the last bytes are returned.
         """
         with _errors_naming(self.path):
             file = self.path.open("rb", buffering=0)
@@ -50,20 +52,20 @@ class Piece:
 
 
 def whole(path: Path) -> Piece:
-    """A file as one piece."""
-    return Piece(path, 0, path.stat().st_size)
+    """The current version of a file as one piece. Raises OSError."""
+    with path.open("rb", buffering=0) as file:
+        version = FileVersion.of(file.fileno())
+    return Piece(path, version, 0, version.size)
 
 
-def cut(
-    path: Path, size: int = CHUNK_BYTES, limit: int | None = None, *, start: int = 0
-) -> Iterator[Piece]:
+def cut(text: Piece, size: int = CHUNK_BYTES, limit: int | None = None) -> Iterator[Piece]:
     """Pieces of at least `size` bytes that end with a line; only the last one may be smaller.
 
-    The text begins at `start`; an empty one has none. Raises BadInput when it meets a line over
+    An empty text has none. Raises BadInput for a changed file and when it meets a line over
     `limit`, as a rule LINE_BYTES_MAX, and OSError.
     """
     limit = LINE_BYTES_MAX if limit is None else limit
-    end = path.stat().st_size
+    path, start, end = text.path, text.start, text.stop
     with path.open("rb") as file:
         while start < end:
             stop = end
@@ -73,8 +75,10 @@ def cut(
                 stop = min(start + size - 1 + len(rest), end)
                 if len(rest) > limit:
                     raise too_long(str(path), f"the line around byte {start + size}", limit)
-            yield Piece(path, start, stop)
+            yield replace(text, start=start, stop=stop)
             start = stop
+        with _errors_naming(path):
+            text.version.check(file.fileno(), str(path))
 
 
 def too_long(name: str, what: str, limit: int) -> BadInput:
@@ -96,6 +100,8 @@ def _errors_naming(path: Path) -> Iterator[None]:
     """Turn an OSError into one about this file."""
     try:
         yield
+    except FileChanged as error:
+        raise BadInput(str(error)) from None
     except OSError as error:
         raise BadInput(f"cannot read {path}: {error.strerror}") from error
 
@@ -105,6 +111,7 @@ class _Window(io.RawIOBase):
 
     def __init__(self, piece: Piece, file: io.FileIO, stopped: Event | None) -> None:
         self._path = piece.path
+        self._version = piece.version
         self._file = file
         self._start = piece.start
         self._stop = piece.stop
@@ -123,8 +130,11 @@ class _Window(io.RawIOBase):
         with _errors_naming(self._path):
             left = max(0, self._stop - self._file.tell())
             count = self._file.readinto(view[:left])
-        if left and view and not count:
-            raise BadInput(f"{self._path} was truncated while it was being read")
+            is_short = bool(left and view and not count)
+            if is_short or (left and count == left):
+                self._version.check(self._file.fileno(), str(self._path))
+            if is_short:
+                raise FileChanged(str(self._path), "truncated")
         return count
 
     def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:

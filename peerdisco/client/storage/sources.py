@@ -16,6 +16,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.opening import open_url
 from peerdisco.client.storage.chunks import Piece, whole
+from peerdisco.file_versions import FileChanged, unchanged
 from peerdisco_common.urls import BLOB, DISCO, FILE, WEB, has_scheme
 from peerdisco_webui.rest.file_names import file_name
 
@@ -69,13 +70,19 @@ class Source:
 
     @contextmanager
     def open(self, cluster: Cluster) -> Iterator[BinaryIO]:
-        """Open the raw bytes. A file that the caller opened stays open."""
+        """Open the raw bytes. A file that the caller opened stays open.
+
+        Raises BadInput after the block if a local file has changed meanwhile.
+        """
         if isinstance(self.file, str) and has_scheme(self.file):
             with open_url(cluster, self.file)[0] as remote:
                 yield cast("BinaryIO", remote)
         elif isinstance(self.file, str | Path):
-            with Path(self.file).open("rb") as file:
-                yield file
+            try:
+                with Path(self.file).open("rb") as file, unchanged(file, self.name):
+                    yield file
+            except FileChanged as error:
+                raise BadInput(str(error)) from None
         else:
             yield cast("BinaryIO", self.file)
 

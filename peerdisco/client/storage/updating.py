@@ -6,7 +6,7 @@ node that appends: nodes of earlier releases see simplified names, of which many
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
@@ -88,20 +88,29 @@ class Update:
                     raise
                 self._known = self._read()
                 continue
-            self._report(_names(filter(known.has, entries)), _names(new))
+            self._report(_names(filter(known.has, entries)), _names(new), known.chunked)
             return view, new
         view = self._ddfs.tag(self._ref.name, entries, self._token, update=True, replicas=replicas)
         return view, list(entries)
 
-    def _report(self, existing: Iterable[str], new: Iterable[str]) -> None:
-        """Record files whose chunks all existed, and warn of those with old and new chunks."""
+    def _report(
+        self, existing: Collection[str], new: Collection[str], chunked: Container[str]
+    ) -> None:
+        """Record files whose chunks all existed, and warn of those with old and new chunks.
+
+        A file of one chunk that has grown shares no chunk with its earlier version, only the name.
+        """
         self.left_out += [name for name in existing if name not in new]
-        for name in [name for name in existing if name in new]:
-            warn(
-                f"{name}: {self._ref.name} already has some of its chunks. If the file "
-                "has changed since, some lines are now stored twice: delete the tag and "
-                "chunk the file again, or use another tag"
-            )
+        for name in new:
+            if name in existing or name in chunked:
+                which = (
+                    "some of its chunks" if name in existing else "chunks of a file of this name"
+                )
+                warn(
+                    f"{name}: {self._ref.name} already has {which}. If the file "
+                    "has changed since, some lines are now stored twice: delete the tag and "
+                    "chunk the file again, or use another tag"
+                )
 
     def _read(self) -> _TagContents | None:
         """The contents of the tag; None if the token allows only writing."""
@@ -138,6 +147,7 @@ class _TagContents:
     Attributes:
         version: 0 if the tag does not exist.
         files: The exact names of pushed files.
+        chunked: The display names of chunked files.
         former: URLs of blobs, by the simplified names that earlier releases gave them.
         nameless: URLs of blobs without a file name.
     """
@@ -145,6 +155,7 @@ class _TagContents:
     def __init__(self, tag: TagView) -> None:
         self.version = tag.version
         self.files: set[str] = set()
+        self.chunked: set[str] = set()
         self.former: dict[str, set[str]] = {}
         self.blobs = {entry[0] for entry in tag.urls}
         self.nameless: set[str] = set()
@@ -153,7 +164,7 @@ class _TagContents:
             if file is None:
                 self.nameless.add(entry[0])
             elif file.part is not None:
-                continue
+                self.chunked.add(printable_name(file.name))
             elif file.is_exact:
                 self.files.add(file.name)
             else:

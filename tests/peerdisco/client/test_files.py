@@ -1,6 +1,7 @@
 """Files and tags through `DDFS` and `Cluster`."""
 
 import io
+from dataclasses import replace
 
 import pytest
 from hypothesis import given
@@ -8,7 +9,7 @@ from hypothesis import strategies as st
 
 from peerdisco.api import blobs
 from peerdisco.client import DDFS, BadInput, NotFound, result_iterator
-from peerdisco.client.storage.chunks import Piece, cut, size_for, whole
+from peerdisco.client.storage.chunks import cut, size_for, whole
 
 
 def test_files_are_pushed_and_pulled_unchanged(ddfs, tmp_path):
@@ -112,7 +113,7 @@ def test_a_missing_blob_is_not_found(cluster):
 def test_pieces_join_to_the_file_and_end_with_lines(tmp_path_factory, data, size):
     path = tmp_path_factory.getbasetemp() / "cut"
     path.write_bytes(data)
-    pieces = list(cut(path, size))
+    pieces = list(cut(whole(path), size))
     contents = []
     for piece in pieces:
         with piece.open() as file:
@@ -124,12 +125,11 @@ def test_pieces_join_to_the_file_and_end_with_lines(tmp_path_factory, data, size
 def test_a_piece_looks_like_a_file(tmp_path):
     path = tmp_path / "x"
     path.write_bytes(b"0123456789")
-    with Piece(path, 2, 7).open() as file:
+    with replace(whole(path), start=2, stop=7).open() as file:
         assert file.seek(0, 2) == 5
         assert file.seek(1) == 1
         assert file.read() == b"3456"
         assert file.read() == b""
-    assert whole(path) == Piece(path, 0, 10)
 
 
 def test_a_file_without_line_ends_is_refused_with_a_hint(tmp_path, monkeypatch):
@@ -137,7 +137,7 @@ def test_a_file_without_line_ends_is_refused_with_a_hint(tmp_path, monkeypatch):
     path.write_bytes(b"x" * 5000)
     monkeypatch.setattr("peerdisco.client.storage.chunks.LINE_BYTES_MAX", 1000)
     with pytest.raises(BadInput, match="ddfs push"):
-        list(cut(path, 100))
+        list(cut(whole(path), 100))
 
 
 def test_the_size_of_chunks_depends_on_the_cluster():
