@@ -326,14 +326,18 @@ async def decompressed(pieces: AsyncIterator[bytes], coding: str) -> AsyncGenera
             f"unsupported Content-Encoding {coding[:40]!r}: use {', '.join(WINDOW_BITS)}, or "
             "send the body uncompressed without this header"
         )
-    stream = zlib.decompressobj(WINDOW_BITS[coding])
+    bits = WINDOW_BITS[coding]
+    stream = zlib.decompressobj(bits)
     is_empty = True
     try:
         async for piece in pieces:
+            if is_empty and coding == "deflate" and piece and piece[0] & 0xF != zlib.DEFLATED:
+                bits = -zlib.MAX_WBITS  # some programs omit zlib's header (RFC 9110, 8.4.1.2)
+                stream = zlib.decompressobj(bits)
             is_empty, data = False, b""
             while piece or (len(data) == PIECE_BYTES and not stream.eof):
                 if stream.eof:  # streams may be concatenated, as by `cat`
-                    stream = zlib.decompressobj(WINDOW_BITS[coding])
+                    stream = zlib.decompressobj(bits)
                 data = stream.decompress(piece, PIECE_BYTES)
                 piece = stream.unused_data or stream.unconsumed_tail
                 yield data
