@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
+from io import UnsupportedOperation
 from typing import BinaryIO
 from zlib import crc32
 
@@ -59,9 +60,8 @@ class FileVersion:
 @contextmanager
 def unchanged(file: BinaryIO, name: str) -> Iterator[None]:
     """Raises FileChanged after the block if a local file has changed; the block may close it."""
-    before = os.fstat(file.fileno())
-    if not (stat.S_ISREG(before.st_mode) and before.st_blocks):
-        yield  # pipes, and the files of /proc and /sys, which are made while they are read
+    if not _is_stored(file):
+        yield
         return
     with open(os.dup(file.fileno()), "rb", buffering=0) as same:
         version = FileVersion.of(same.fileno())
@@ -76,6 +76,15 @@ def sampled(read: Callable[[int, int], bytes], size: int) -> int:
     for start in sorted({last * number // (SAMPLES - 1) for number in range(SAMPLES)}):
         checksum = crc32(read(start, min(size, start + SAMPLE_BYTES)), checksum)
     return checksum
+
+
+def _is_stored(file: BinaryIO) -> bool:
+    """Pipes and the files of /proc and /sys are made while they are read."""
+    try:
+        status = os.fstat(file.fileno())
+    except UnsupportedOperation:
+        return False
+    return stat.S_ISREG(status.st_mode) and status.st_blocks > 0
 
 
 def _read(descriptor: int, start: int, stop: int) -> bytes:

@@ -23,8 +23,8 @@ Counting runs no Python code per entry: `itertools.repeat` counts how often it w
 from __future__ import annotations
 
 import io
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import closing
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from itertools import chain, compress, islice, repeat
 from operator import length_hint
@@ -47,11 +47,13 @@ from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.texts.compression import wants_compressed
 from peerdisco.dataflow.texts.csv_parts import header_of
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
-from peerdisco.dataflow.texts.streams import READ_BYTES
 from peerdisco.disk_space import NO_SPACE
+from peerdisco.file_versions import FileChanged, unchanged
 from peerdisco.job_options import BYTES
 from peerdisco.util import call_reader
 from peerdisco.worker.messages import InputKind, LocalInput
+from peerdisco.worker.remote_inputs import RemoteInputs
+from peerdisco_common.urls import FILE
 
 COUNT_MAX = (1 << 63) - 1
 
@@ -63,12 +65,10 @@ if TYPE_CHECKING:
 
 Reader = Callable[..., Any]
 Read = Callable[[LocalInput, FileFormat, BinaryIO], Iterator[Any]]
-Schemes = Mapping[str, Callable[[str], BinaryIO]]
-"""For each scheme a function that gets a URL and returns an open binary file."""
 
 
 class InputError(OSError):
-    """An input could not be opened. The task did nothing with it."""
+    """An input could not be opened, or it changed while it was read."""
 
 
 class EntryCounter:
@@ -172,7 +172,7 @@ class Entries:
         for local in self._inputs:
             self._input_began = self.count
             self.url = local.url
-            with open_input(self._files, local, self._remote) as file:
+            with open_input(self._files, local, self._remote) as file, _one_version(local, file):
                 self.bytes_in += _size(local, file)
                 yield read(local, *identify(file, _name(local)))
         self.url = ""
@@ -298,6 +298,16 @@ def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = No
     raise InputError(f"cannot open {_name(local)}: {first.strerror or first}") from first
 
 
+@contextmanager
+def _one_version(local: LocalInput, file: BinaryIO) -> Iterator[None]:
+    """Raises InputError after the block if somebody has rewritten a file of the node's machine."""
+    try:
+        with unchanged(file, _name(local)) if local.url.startswith(FILE) else nullcontext():
+            yield
+    except FileChanged as error:
+        raise InputError(str(error)) from None
+
+
 def _size(local: LocalInput, file: BinaryIO) -> int:
     """How many bytes an input has, as stored; 0 if that is unknown."""
     if local.size or not (local.path or local.text or local.data):
@@ -341,32 +351,3 @@ def _read_decompressed(
 
 def _take(entries: Iterator[Any]) -> list[Any]:
     return list(islice(entries, CHUNK_RECORDS))
-
-
-class RemoteInputs:
-    """Opens the inputs that a node leaves to its worker: by the job's functions, or by fsspec.
-
-    Each is first copied into `directory`, so that readers can seek.
-    """
-
-    def __init__(self, files: Files, directory: str, schemes: Schemes) -> None:
-        self._files = files
-        self._directory = directory
-        self._schemes = schemes
-        self._copies = 0
-
-    def open(self, url: str) -> BinaryIO:
-        """A copy of what is at a URL. Raises whatever its opener raises, and ImportError."""
-        self._copies += 1
-        path = f"{self._directory}/remote-{self._copies}"
-        opener = self._schemes.get(url.partition(":")[0]) or _open_by_fsspec
-        with closing(opener(url)) as source, self._files.open_write(path) as target:
-            while block := source.read(READ_BYTES):
-                target.write(block)
-        return self._files.open_read(path)
-
-
-def _open_by_fsspec(url: str) -> Any:
-    from fsspec import open as open_url  # the node may do without
-
-    return open_url(url, "rb").open()

@@ -21,10 +21,11 @@ from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import snapshot, take_chunk
 from peerdisco.functions.ready import sum_combiner
 from peerdisco.util import argument_count
-from peerdisco.worker.entries import Entries, EntryCounter, RemoteInputs
+from peerdisco.worker.entries import Entries, EntryCounter
 from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functions
 from peerdisco.worker.messages import InputsArrived, LocalInput, RunTask
 from peerdisco.worker.reduce_input import ReadContext, ReduceInput
+from peerdisco.worker.remote_inputs import RemoteInputs
 from peerdisco.worker.streams import OwnSegments, has_own_format, reader_of, with_unknown_format
 
 ENTRIES_PER_STEP = 1024

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.indexes import over_http, read_index
+from peerdisco.client.jobs.remote_files import remote_files
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.sources import FILES_AT_ONCE, is_plain, sources_of
 from peerdisco.client.storage.upload import upload
@@ -198,8 +199,8 @@ def _find(cluster: Cluster, entry: Input, protected: OnProtectedTag) -> list[Loc
         return _find_tag(cluster, entry, protected)
     if entry.startswith(DIR):
         return [(_readable_by_nodes(cluster, url),) for _, url, _ in read_index(cluster, entry)]
-    if is_foreign(entry) and "*" in entry:
-        return _matching(entry)
+    if is_foreign(entry):
+        return [(url,) for url in remote_files(entry)]
     if has_scheme(entry):
         return [(_readable_by_nodes(cluster, entry),)]
     if Path(entry).exists():
@@ -218,20 +219,6 @@ def _find(cluster: Cluster, entry: Input, protected: OnProtectedTag) -> list[Loc
 def _readable_by_nodes(cluster: Cluster, url: str) -> str:
     """An input's URL as nodes read it. A blob's is kept, since it contains the file name."""
     return url if blob_of(url) or url.startswith(BLOB) else over_http(cluster, url)
-
-
-def _matching(pattern: str) -> list[Location]:
-    """The files that match a URL with asterisks, as fsspec lists them."""
-    try:
-        from fsspec.core import url_to_fs
-
-        files, path = url_to_fs(pattern)
-        found = sorted(files.glob(path))
-    except Exception as error:  # the errors of fsspec's file systems have no common base
-        raise BadInput(f"cannot list {pattern}: {type(error).__name__}: {error}") from error
-    if not found:
-        raise BadInput(f"no file matches {pattern}")
-    return [(str(files.unstrip_protocol(one)),) for one in found]
 
 
 def _find_tag(cluster: Cluster, text: str, protected: OnProtectedTag) -> list[Location]:

@@ -1,0 +1,76 @@
+"""The files that a URL of fsspec names: expands patterns, and refuses folders.
+
+Nodes open the files (`worker/remote_inputs.py`). They refuse folders too, since the client may
+lack the library or the credentials.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from glob import has_magic
+
+from peerdisco.client.errors import BadInput
+
+CHAIN = "::"
+"""Separates the URL of a file from that of the archive which contains it."""
+
+
+def remote_files(url: str) -> list[str]:
+    """The URL itself, or with asterisks the URLs of the files that match now. Raises BadInput."""
+    if "*" in url:
+        return _matching(url)
+    if url.endswith("/") and _is_folder(url):  # asking about every URL would be slow
+        raise _folder(url)
+    return [url]
+
+
+def _matching(pattern: str) -> list[str]:
+    try:
+        from fsspec.core import url_to_fs
+
+        system, path = url_to_fs(pattern)
+        system.invalidate_cache()  # fsspec reuses file systems, which keep their listings
+        found = system.glob(path, detail=True)
+    except Exception as error:  # the errors of fsspec's file systems have no common base
+        raise BadInput(f"cannot list {pattern}: {type(error).__name__}: {error}") from error
+    urls = []
+    for name, info in sorted(found.items()):
+        url = _url_of(name, pattern, path) or str(system.unstrip_protocol(name))
+        if info.get("type") != "directory" and not name.endswith("/"):
+            urls.append(url)
+        elif not path.endswith(("**", "**/*")):  # these also match all that is in the folder
+            raise _folder(url)
+    if not urls:
+        raise BadInput(f"no file matches {pattern}")
+    return urls
+
+
+def _url_of(match: str, pattern: str, path: str) -> str:
+    """The pattern's URL, with its host, login and archive, for a match of its `path`.
+
+    Empty if the file system has rewritten the part of the path that has the wildcards.
+    """
+    parts = path.lstrip("/").split("/")
+    fixed = next((number for number, part in enumerate(parts) if has_magic(part)), len(parts) - 1)
+    first, chain, archive = pattern.partition(CHAIN)
+    start, wildcards, end = first.rpartition("/".join(parts[fixed:]))
+    matched = "/".join(match.lstrip("/").split("/")[fixed:])
+    return wildcards and start + matched + end + chain + archive
+
+
+def _is_folder(url: str) -> bool:
+    with suppress(Exception):
+        from fsspec.core import url_to_fs
+
+        system, path = url_to_fs(url)
+        system.invalidate_cache()
+        return bool(system.isdir(path))
+    return False
+
+
+def _folder(url: str) -> BadInput:
+    first, chain, archive = url.partition(CHAIN)
+    return BadInput(
+        f"{url} is a folder; pass the files in it, as in {first.removesuffix('/')}/*{chain}"
+        f"{archive}, or with ** those of its subfolders too"
+    )
