@@ -63,10 +63,13 @@ def unchanged(file: BinaryIO, name: str) -> Iterator[None]:
     if not _is_stored(file):
         yield
         return
-    with open(os.dup(file.fileno()), "rb", buffering=0) as same:
-        version = FileVersion.of(same.fileno())
+    descriptor = os.dup(file.fileno())
+    try:
+        version = FileVersion.of(descriptor)
         yield
-        version.check(same.fileno(), name)
+        version.check(descriptor, name)
+    finally:
+        os.close(descriptor)
 
 
 def sampled(read: Callable[[int, int], bytes], size: int) -> int:
