@@ -3,12 +3,15 @@
 A command reads lines from its standard input and writes lines to its standard output. Up to the
 first tab a line is its key, by which the output of a map is partitioned and sorted for the reduce.
 The last command's lines are the result: a compressed text.
+
+Workers use `line_keys` and `sortable_lines`, so that the records of a function are partitioned and
+sorted as the lines that a reduce command reads.
 """
 
 from __future__ import annotations
 
 import io
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -16,6 +19,7 @@ from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.formats import ReadOptions, identify
+from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco.functions.ready import nop_map
@@ -24,6 +28,12 @@ from peerdisco.job_options import BYTES
 
 BLOCK_BYTES = 1 << 16
 BLOCK_LINES = 1024
+
+_BYTE_ORDER = bytes(range(10))
+_KEY_ORDER = b"\t" + bytes(range(9))
+_TO_SORTABLE = bytes.maketrans(_KEY_ORDER, _BYTE_ORDER)
+"""Makes the tab the lowest byte, so that lines sort by their keys first."""
+_FROM_SORTABLE = bytes.maketrans(_BYTE_ORDER, _KEY_ORDER)
 
 Record = tuple[str, str | None]
 """A line; without a tab it has no value. Invalid UTF-8 is kept by `surrogateescape`."""
@@ -43,9 +53,10 @@ class Command:
     line: str
     ok_exit: tuple[int, ...] = (0,)
 
-    def output(self, blocks: Iterator[bytes]) -> Iterator[Record]:
-        """What it writes when it reads these bytes, as records."""
-        return records(Task.pipe(self.line, blocks, self.ok_exit))
+    def output(self, blocks: Iterator[bytes], *, raw: bool = False) -> Iterator[Record]:
+        """What it writes when it reads these bytes, as records. `raw` ones need not be UTF-8."""
+        variables = {"LC_ALL": "C"} if raw else {}  # else grep drops the lines that do not decode
+        return records(Task.pipe(self.line, blocks, self.ok_exit, variables))
 
 
 class MapCommand:
@@ -57,19 +68,41 @@ class MapCommand:
 
     def __call__(self, file: BinaryIO, size: int, url: str) -> Iterator[Record]:
         del size, url
-        return self._command.output(_text(file, raw=self._raw))
+        return self._command.output(_text(file, raw=self._raw), raw=self._raw)
 
 
 class ReduceCommand:
-    """A `reduce` that gives its records to a command, a line for each."""
+    """A `reduce` that gives its records, which `sortable_lines` has made, to a command."""
 
-    def __init__(self, command: Command) -> None:
+    _raw = False  # for the packs of earlier releases
+
+    def __init__(self, command: Command, *, raw: bool = False) -> None:
         self._command = command
+        self._raw = raw
 
     def __call__(self, pairs: Iterable[Any], params: Any) -> Iterator[Record]:
         """The records that the command writes."""
         del params
-        return self._command.output(_blocks(map(_line, pairs)))
+        blocks = _blocks(line + b"\n" for line, _ in pairs)
+        lines = (block.translate(_FROM_SORTABLE) for block in blocks)
+        return self._command.output(lines, raw=self._raw)
+
+
+def sortable_lines(batch: Batch) -> Batch:
+    """Records whose keys are whole lines, in a form that sorts by key and then by the rest."""
+    pairs = zip(batch.keys, batch.values, strict=True)
+    lines = [_line(pair)[:-1].translate(_TO_SORTABLE) for pair in pairs]
+    return Batch(lines, [None] * len(lines), batch.counts)
+
+
+def line_keys(keys: Sequence[Any]) -> list[str]:
+    """The keys of the lines that records with these keys become: 1 and "1" are the same."""
+    return [
+        key
+        if type(key) is str and key.isprintable()
+        else _record(_decoded([_bytes(key)]).removesuffix("\n"))[0]
+        for key in keys
+    ]
 
 
 def command_functions(functions: Mapping[str, Any]) -> dict[str, Any]:
@@ -83,7 +116,7 @@ def command_functions(functions: Mapping[str, Any]) -> dict[str, Any]:
             found["map_output_stream"] = (text_output_stream,)
     if isinstance(reducing, Command):
         found |= {
-            "reduce": ReduceCommand(reducing),
+            "reduce": ReduceCommand(reducing, raw=raw),
             "reduce_output_stream": (text_output_stream,),
             "sort": True,
         }
@@ -119,15 +152,18 @@ def _blocks(lines: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _with_plain_ends(blocks: Iterable[bytes]) -> Iterator[bytes]:
-    r"""The same text with `\n` for `\r\n`. No block is empty: that would end a command's input."""
-    held = b""
+    r"""The same text with `\n` for `\r\n`, and after its last line, which `read` would drop.
+
+    No block is empty: that would end a command's input.
+    """
+    held, is_ended = b"", True
     for block in blocks:
-        text = held + block
+        text, is_ended = held + block, block.endswith(b"\n")
         held = b"\r" if text.endswith(b"\r") else b""
         if text := text.removesuffix(held):
             yield text.replace(b"\r\n", b"\n")
-    if held:
-        yield held
+    if not is_ended:
+        yield held + b"\n"
 
 
 def records(blocks: Iterable[bytes]) -> Iterator[Record]:

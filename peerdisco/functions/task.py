@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -41,7 +41,7 @@ class TaskFacts:
     side_results: dict[str, bytes] = field(default_factory=dict)
 
 
-Pipe = Callable[[str, Iterator[bytes], Sequence[int]], Iterator[bytes]]
+Pipe = Callable[[str, Iterator[bytes], Sequence[int], Mapping[str, str]], Iterator[bytes]]
 
 
 def _no_programs(line: str, *_: object) -> Iterator[bytes]:

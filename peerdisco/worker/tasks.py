@@ -11,7 +11,14 @@ from collections.abc import Generator, Iterator, Sequence
 from itertools import chain, islice, repeat
 from typing import Any
 
-from peerdisco.dataflow.collect import CHUNK_BYTES, CHUNK_RECORDS, Collector, RunCollector, labeller
+from peerdisco.dataflow.collect import (
+    CHUNK_BYTES,
+    CHUNK_RECORDS,
+    Collector,
+    Labels,
+    RunCollector,
+    labeller,
+)
 from peerdisco.dataflow.columns import EitherCollector, record_count
 from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.errors import BadRecord
@@ -19,6 +26,7 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.ordering import sorted_records
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import snapshot, take_chunk
+from peerdisco.functions.commands import ReduceCommand, line_keys, sortable_lines
 from peerdisco.functions.ready import sum_combiner
 from peerdisco.util import argument_count
 from peerdisco.worker.entries import Entries, EntryCounter
@@ -151,7 +159,10 @@ class Task:
         self._sorts += 1
         directory = f"{self._request.output_directory}/sort-{self._sorts}"
         memory = self._request.memory_bytes_max
-        return entries.counted(sorted_records(entries.batches(), self._files, directory, memory))
+        batches = entries.batches()
+        if isinstance(self._options.reduce, ReduceCommand):
+            batches = map(sortable_lines, batches)
+        return entries.counted(sorted_records(batches, self._files, directory, memory))
 
     def _collect(self, records: Iterator[Any], collector: Collector) -> Generator[None, None, None]:
         while pairs := take_chunk(records, self.chunk_records):
@@ -168,8 +179,7 @@ class Task:
     def _map_collector(self) -> Collector:
         options, params = self._options, self._params
         memory = self._request.memory_bytes_max
-        job = self._assignment
-        labels = labeller(job.partitions, options.partition, params, job.wire)
+        job, labels = self._assignment, self._map_labels()
         pairs: Collector
         if (combiner := options.combiner) is sum_combiner:
             pairs = SummingCollector(self._segments(), labels, memory)
@@ -180,6 +190,14 @@ class Task:
                 self._segments(), labels, memory, ordered=job.final, partitions=job.partitions
             )
         return EitherCollector(pairs, self._map_tables)
+
+    def _map_labels(self) -> Labels:
+        job, options = self._assignment, self._options
+        labels = labeller(job.partitions, options.partition, self._params, job.wire)
+        is_hashed = job.partitions > 1 and options.partition is None
+        if is_hashed and isinstance(options.reduce, ReduceCommand):
+            return lambda keys: labels(line_keys(keys))
+        return labels
 
     def _map_tables(self) -> Collector:
         for name in ("combiner", "partition"):

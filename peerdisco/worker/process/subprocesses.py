@@ -90,13 +90,15 @@ def start_shell(
         ) from None
 
 
-def pipe(line: str, source: Iterator[bytes], ok_exit: Sequence[int]) -> Iterator[bytes]:
+def pipe(
+    line: str, source: Iterator[bytes], ok_exit: Sequence[int], variables: Mapping[str, str]
+) -> Iterator[bytes]:
     """What a shell command writes to its standard output while it reads the source.
 
     Raises ProgramFailed.
     """
     _make_executable(line)
-    process = start_shell(line, environment(), stderr=subprocess.PIPE)
+    process = start_shell(line, environment(variables), stderr=subprocess.PIPE)
     assert process.stdin
     assert process.stdout
     assert process.stderr

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+
 import pytest
 
 from peerdisco import BadJob, Command
@@ -115,7 +117,7 @@ def test_a_command_reads_a_long_text_that_is_its_own_url(bench):
     text = "x" * 200_000
     given = LocalInput(f"raw://{text}", InputKind.TEXT, text=text)
     counted = bench.map(functions(map=Command("wc -c")), given, final=True)
-    assert ["200000"] == [line.strip() for line in bench.records(counted)]
+    assert ["200001"] == [line.strip() for line in bench.records(counted)]
 
 
 def test_a_command_too_long_for_the_system_is_the_jobs_fault(bench):
@@ -166,3 +168,42 @@ def test_a_text_that_is_its_own_url_reaches_a_command_as_bytes(bench):
     given = functions(map=Command("cat"), encoding="bytes")
     text = LocalInput("raw://a", InputKind.TEXT, text="a")
     assert ["a\n"] == bench.records(bench.map(given, text, final=True))
+
+
+def test_a_last_line_without_an_end_reaches_a_loop_of_read(bench):
+    given = functions(map=Command('while read -r name; do echo "$name"; done'))
+    own_url = LocalInput("raw://x", InputKind.TEXT, text="x")
+    read = bench.map(given, bench.text("a\nb"), own_url, final=True)
+    assert ["a\n", "b\n", "x\n"] == bench.records(read)
+
+
+@pytest.mark.parametrize("memory", [1 << 26, 1])
+def test_a_reduce_command_reads_its_lines_in_the_order_of_sort(bench, tmp_path, memory):
+    keys = [9, 10, 100, "10", "é", "中", b"\x80", b"\xe0", None, 1.5, "a", "a\x01", "a b", "a\tz"]
+    pairs = [(key, value) for value in (2, None, 10, "", 2) for key in keys]
+    given = functions(map=lambda line, params: pairs, reduce=Command("cat >seen"))
+    mapped = bench.map(given, bench.text("x\n"))
+    bench.reduce(given, *bench.segments(mapped, 0) * 2, memory=memory)
+    seen = (tmp_path / "seen").read_bytes()
+    by_sort = subprocess.check_output(["sort", "-t\t", "-k1,1"], input=seen, env={"LC_ALL": "C"})
+    assert by_sort == seen
+    assert 2 * len(pairs) == seen.count(b"\n")
+    assert b"\na\x01\t10\n" in seen
+
+
+def test_keys_that_are_the_same_in_a_line_reach_one_reduce_command(bench):
+    def forms(line, params):
+        for n in range(20):
+            yield from ((n, 1), (str(n), 1), (b"%d" % n, 1), (f"{n}\tx", 1), (f"{n}\n", None))
+
+    given = functions(map=forms, reduce=Command("cut -f1 | uniq -c"), partitions=4)
+    mapped = bench.map(given, bench.text("x\n"), partitions=4)
+    reduced = (bench.reduce(given, *bench.segments(mapped, n), final=True) for n in range(4))
+    assert ["5"] * 20 == [line.split()[0] for one in reduced for line in bench.records(one)]
+
+
+@pytest.mark.parametrize("stage", ["map", "reduce"])
+def test_grep_keeps_lines_of_any_encoding_in_a_job_of_bytes(bench, stage):
+    given = functions(**{stage: Command("grep ERROR | wc -l")}, encoding="bytes")
+    found = getattr(bench, stage)(given, bench.text(b"ERROR caf\xe9\nERROR\n"), final=True)
+    assert ["2"] == [line.strip() for line in bench.records(found)]
