@@ -92,6 +92,10 @@ class Job(Future):
     def _host(self) -> JobHost:
         return self._inline or self.cluster
 
+    @property
+    def _is_submitted_here(self) -> bool:
+        return self._arguments is not None
+
     @takes_job_options
     def run(  # noqa: PLR0913, RUF100 - the parameters of a Disco job
         self,
@@ -229,7 +233,7 @@ class Job(Future):
                         self.name, since=since, wait_s=wait_s, patience_s=timeout_s
                     )
                 except (NoCluster, Unavailable) as error:
-                    is_known = job is not None or self._arguments is not None
+                    is_known = job is not None or self._is_submitted_here
                     if not is_known or time.monotonic() >= deadline:
                         raise
                     if not has_warned:
@@ -335,7 +339,8 @@ class Job(Future):
         from peerdisco.client.jobs.inline import run_again  # it loads the worker's code
 
         if not task:
-            self.exception()
+            with suppress(JobError):
+                self.wait()
         urls = run_again(self.cluster, self.status(), task, self._arguments, trusted=trusted)
         return Records.at(urls, self.cluster)
 
@@ -352,7 +357,7 @@ class Job(Future):
 
     def __getstate__(self) -> dict[str, Any]:
         """A job is pickled if its methods are its functions. Its connections are left out."""
-        here = ("_peer", "_inline", "_arguments", "_end")
+        here = ("_peer", "_inline", "_arguments", "_completion")
         return {**self.__dict__, **dict.fromkeys(here)}
 
     @contextmanager

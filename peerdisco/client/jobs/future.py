@@ -15,7 +15,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent import futures
 from concurrent.futures._base import FINISHED, RUNNING
 from contextlib import suppress
-from dataclasses import dataclass
+from functools import partial
 from queue import Empty, SimpleQueue
 from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Protocol, Self, TypeVar
@@ -26,7 +26,7 @@ from peerdisco.client.jobs.progress import Show
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.opening import Reader
 from peerdisco.client.results import ResultUrls, result_iterator
-from peerdisco.client.transport.forking import renew_in_children
+from peerdisco.client.transport.forking import at_exit, renew_in_children
 from peerdisco_common.urls import JOB
 from peerdisco_webui.rest.jobs import EventView, JobState, JobView
 
@@ -38,6 +38,8 @@ LONG_POLL_S = 10.0
 """Duration of a long poll while every job has a thread of its own."""
 PAUSE_S = 0.25
 """Pause between two status requests, and after a failed one."""
+ASK_TIMEOUT_S = 2.0
+"""Timeout of the request whether a callback is due now; after it, a thread watches the job."""
 
 OUTDATED_STREAM = (
     "the records that stream() has yielded are outdated: a lost task wrote other records when it "
@@ -76,11 +78,25 @@ class JobHost(Protocol):
     def purge(self, name: str) -> None: ...
 
 
+class JobCancelled(JobError, futures.CancelledError):
+    """The job was stopped. It is also a CancelledError, as with any future."""
+
+
+class _Derived:
+    """Like `property`, except that a program's subclass may set an attribute of that name."""
+
+    def __init__(self, get: Callable[[Any], object]) -> None:
+        self._get = get
+
+    def __get__(self, future: Future | None, owner: type) -> object:
+        return self if future is None else self._get(future)
+
+
 class Future:
     """The methods of `concurrent.futures.Future`, for a job."""
 
     name: str
-    _end: _Completion | None = None
+    _completion: _Completion | None = None
 
     @property
     def cluster(self) -> Cluster:
@@ -88,6 +104,10 @@ class Future:
 
     @property
     def _host(self) -> JobHost:
+        raise NotImplementedError
+
+    @property
+    def _is_submitted_here(self) -> bool:
         raise NotImplementedError
 
     def wait(self, show: Show = None, timeout: float | None = None) -> ResultUrls:
@@ -103,27 +123,37 @@ class Future:
         Raises:
             Exception: The one that a function of the job raised, with its own type where this
                 program knows it. Its `__cause__` is the JobError that `wait` raises.
-            JobError: The job failed for another reason, or was killed.
+            JobError: The job failed for another reason, or was killed; then it is also a
+                `concurrent.futures.CancelledError`.
             TimedOut: The job still runs.
         """
         try:
             urls = self.wait(show=show, timeout=timeout)
         except JobError as error:
+            self._raise_if_cancelled(error)
             if (own := original_exception(error)) is None:
                 raise
             raise own from error
         return Records.at(urls, self.cluster)
 
     def exception(self, timeout: float | None = None) -> Exception | None:
-        """Wait for the end; what `result` raises, or None. Raises TimedOut."""
+        """Wait for the end; what `result` raises, or None.
+
+        Raises TimedOut, and for a job that was killed the same as `result`.
+        """
         try:
             self.wait(timeout=timeout)
         except JobError as error:
+            self._raise_if_cancelled(error)
             if (own := original_exception(error)) is None:
                 return error
             own.__cause__ = error  # it has the traceback from the node
             return own
         return None
+
+    def _raise_if_cancelled(self, error: JobError) -> None:
+        if error.error is None and Future.cancelled(self):
+            raise JobCancelled(self.name, error.message) from None
 
     def done(self) -> bool:
         """Whether the job has ended, successfully or not."""
@@ -136,7 +166,10 @@ class Future:
     def cancel(self) -> bool:
         """Stop the job. Returns False if it had already succeeded or failed."""
         self._host.kill(self.name)
-        return self.cancelled()
+        is_cancelled = self.cancelled()
+        if is_cancelled:
+            self._current_completion().finish()
+        return is_cancelled
 
     def cancelled(self) -> bool:
         """Whether the job was stopped before its end."""
@@ -144,8 +177,11 @@ class Future:
         return job.state is JobState.DEAD and job.error is None
 
     def add_done_callback(self, function: Callable[[Self], object]) -> None:
-        """Call `function(job)` when the job has ended, in a thread of its own."""
-        _watchers.watch(self, lambda: function(self))
+        """Call `function(job)` when the job has ended; at once, if it already has.
+
+        Otherwise another thread calls the functions, in the order in which they were added.
+        """
+        self._current_completion().add_callback(partial(function, self), ask=True)
 
     def stream(self) -> Records:
         """The records of each partition as soon as it is ready, while others are still computed.
@@ -163,34 +199,38 @@ class Future:
     # `wait` and `as_completed` of `concurrent.futures` lock the `_condition` of all futures, read
     # each `_state`, and add themselves to its `_waiters`. The names date from Python 3.2.
 
-    @property
+    @_Derived
     def _condition(self) -> _Completion:
-        with _creating:
-            if self._end is None or self._end.name != self.name:  # it has been submitted again
-                self._end = _Completion(self)
-            return self._end
+        return self._current_completion()
 
-    @property
+    @_Derived
     def _state(self) -> str:
-        return self._condition.state
+        return self._current_completion().state
 
-    @property
+    @_Derived
     def _waiters(self) -> list[Any]:
-        return self._condition.waiters
+        return self._current_completion().waiters
+
+    def _current_completion(self) -> _Completion:
+        with _creating:
+            # Its name changes when it is submitted again.
+            if self._completion is None or self._completion.name != self.name:
+                self._completion = _Completion(self)
+            return self._completion
 
     async def _awaited(self) -> Records:
         import asyncio  # slow to import, and already loaded where this is called
 
         ended: futures.Future[Records] = futures.Future()
 
-        def notify(_: Future) -> None:
+        def notify() -> None:
             if ended.set_running_or_notify_cancel():
                 try:
                     ended.set_result(self.result())
                 except Exception as error:
                     ended.set_exception(error)
 
-        self.add_done_callback(notify)
+        _Completion(self).add_callback(notify)
         return await asyncio.wrap_future(ended)
 
     def _ready_parts(self, reader: Reader | None) -> Iterator[Iterator[Any]]:
@@ -237,7 +277,7 @@ def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]
     ended: SimpleQueue[J] = SimpleQueue()
     waiting = list(jobs)
     for job in waiting:
-        job.add_done_callback(ended.put)
+        _Completion(job).add_callback(partial(ended.put, job))
     deadline = None if timeout is None else time.monotonic() + timeout
     for number in range(len(waiting)):
         try:
@@ -256,26 +296,76 @@ def _without_node(url: str) -> str:
 
 
 class _Completion:
-    """A future's lock, its state as `concurrent.futures` has last seen it, and its waiters."""
+    """The end of a job: its state as last seen, and the waiters and callbacks to be told of it.
+
+    It is also the lock that `concurrent.futures` takes before it reads the state.
+    """
 
     def __init__(self, future: Future) -> None:
         self.name = future.name
         self.state = RUNNING
         self.waiters: list[Any] = []
         self._future = future
+        self._callbacks: list[Callable[[], object]] = []
+        self._is_known = future._is_submitted_here  # noqa: SLF001 - this is a part of the future
         self._lock = threading.RLock()
-        self._is_watched = False
+        self._calling = threading.RLock()
+        """Held while a watcher calls the callbacks, so that the program's exit can wait for it."""
+
+    def add_callback(self, callback: Callable[[], object], *, ask: bool = False) -> None:
+        """Call it at the end. With `ask`, this blocks to find out whether that is now."""
+        with self._lock:
+            self._callbacks.append(callback)
+        if self.state == FINISHED or (ask and self._is_over_now()):
+            self.finish()
+        else:
+            _watchers.watch(self)
+
+    def finish(self) -> None:
+        """Tell the waiters of the end, and then call the callbacks that were not called yet."""
+        with self._lock:
+            self._tell_waiters()
+            callbacks, self._callbacks = self._callbacks, []
+        for callback in callbacks:
+            try:
+                callback()
+            except Exception:
+                logger.exception("event=callback_failed job=%s", self.name)
+
+    def poll(self, wait_s: float) -> bool:
+        """Wait a while, and finish if the job has ended or its status cannot be had.
+
+        Returns whether it has finished. A cluster that has had the job may come back, so it is
+        waited for.
+        """
+        try:
+            is_over = self.state == FINISHED or self._is_over(wait_s, math.inf)
+        except (NoCluster, Unavailable):
+            time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
+            is_over = not self._is_known
+        if is_over:
+            with self._calling:
+                self.finish()
+        return is_over
+
+    def settle(self) -> None:
+        """Let the callbacks of a job that has ended complete, since the program is exiting.
+
+        Raises NoCluster and Unavailable.
+        """
+        with self._calling:
+            if self._callbacks and self._is_over(0.0, ASK_TIMEOUT_S):
+                self.finish()
 
     def acquire(self) -> None:
         """Lock the state, and bring it up to date."""
         self._lock.acquire()
-        if self.state != FINISHED:
-            with suppress(PeerdiscoError):
-                if self._future.done():
-                    self._finish()
-        if self.state != FINISHED and not self._is_watched:
-            self._is_watched = True
-            self._future.add_done_callback(lambda _: self._on_end())
+        if self.state == FINISHED:
+            return
+        if self._is_over_now():
+            self._tell_waiters()
+        else:
+            _watchers.watch(self)
 
     def release(self) -> None:
         self._lock.release()
@@ -286,46 +376,36 @@ class _Completion:
     def __exit__(self, *_: object) -> None:
         self._lock.release()
 
-    def _on_end(self) -> None:
-        with self._lock:
-            if self.state != FINISHED:
-                self._finish()
-
-    def _finish(self) -> None:
-        self.state = FINISHED
-        if not self.waiters:
-            return
+    def _is_over_now(self) -> bool:
         try:
-            has_failed = self._future.exception() is not None
-        except PeerdiscoError:
-            has_failed = True
-        for waiter in self.waiters:
-            (waiter.add_exception if has_failed else waiter.add_result)(self._future)
-
-
-@dataclass(slots=True)
-class _Watched:
-    """A job, and what to call when it ends."""
-
-    job: Future
-    notify: Callable[[], object]
-    is_known: bool = False
-
-    def poll(self, wait_s: float) -> bool:
-        """Whether waiting is over: the job has ended, or its status cannot be had.
-
-        A cluster that has responded before may come back, so it is waited for.
-        """
-        try:
-            host = self.job._host  # noqa: SLF001 - the watcher is a part of the future
-            view = host.job(self.job.name, since=VERSION_NEVER, wait_s=wait_s)
+            return self._is_over(0.0, ASK_TIMEOUT_S)
         except (NoCluster, Unavailable):
-            time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
-            return not self.is_known
+            return False
+
+    def _is_over(self, wait_s: float, patience_s: float) -> bool:
+        """Whether the job has ended or is gone. Raises NoCluster and Unavailable."""
+        try:
+            host = self._future._host  # noqa: SLF001 - this is a part of the future
+            view = host.job(self.name, since=VERSION_NEVER, wait_s=wait_s, patience_s=patience_s)
+        except (NoCluster, Unavailable):
+            raise
         except PeerdiscoError:
             return True
-        self.is_known = True
+        self._is_known = True
         return view.state.is_final
+
+    def _tell_waiters(self) -> None:
+        was_running, self.state = self.state != FINISHED, FINISHED
+        if not (was_running and self.waiters):
+            return
+        try:
+            outcome = "add_result" if self._future.exception() is None else "add_exception"
+        except JobCancelled:
+            outcome = "add_cancelled"
+        except PeerdiscoError:
+            outcome = "add_exception"
+        for waiter in self.waiters:
+            getattr(waiter, outcome)(self._future)
 
 
 class _Watchers:
@@ -338,15 +418,24 @@ class _Watchers:
     def renew(self) -> None:
         """Forget all jobs; a forked child does not have its parent's threads."""
         self._lock = threading.Lock()
-        self._waiting: deque[_Watched] = deque()
-        self._jobs = self._threads = 0
+        self._watched: dict[_Completion, None] = {}
+        self._waiting: deque[_Completion] = deque()
+        """Those that no thread has taken."""
+        self._threads = 0
+        self._settles_at_exit = False
 
-    def watch(self, job: Future, notify: Callable[[], object]) -> None:
-        """Call `notify` when the job has ended, or when its status cannot be had."""
+    def watch(self, completion: _Completion) -> None:
+        """Poll it until it has finished."""
         with self._lock:
-            self._waiting.append(_Watched(job, notify))
-            self._jobs += 1
-            if self._threads >= min(self._jobs, THREADS_MAX):
+            if completion in self._watched:
+                return
+            self._watched[completion] = None
+            self._waiting.append(completion)
+            if not self._settles_at_exit:
+                self._settles_at_exit = True
+                with suppress(RuntimeError):  # the program is exiting already
+                    at_exit(self._settle)
+            if self._threads >= min(len(self._watched), THREADS_MAX):
                 return
             self._threads += 1
         threading.Thread(target=self._run, name="peerdisco-watch", daemon=True).start()
@@ -357,19 +446,21 @@ class _Watchers:
                 if not self._waiting:
                     self._threads -= 1
                     return
-                watched = self._waiting.popleft()
-                wait_s = LONG_POLL_S / math.ceil(self._jobs / THREADS_MAX)
-            is_over = watched.poll(wait_s)
+                completion = self._waiting.popleft()
+                wait_s = LONG_POLL_S / math.ceil(len(self._watched) / THREADS_MAX)
+            has_finished = completion.poll(wait_s)
             with self._lock:
-                if is_over:
-                    self._jobs -= 1
+                if has_finished:
+                    del self._watched[completion]
                 else:
-                    self._waiting.append(watched)
-            if is_over:
-                try:
-                    watched.notify()
-                except Exception:
-                    logger.exception("event=callback_failed job=%s", watched.job.name)
+                    self._waiting.append(completion)
+
+    def _settle(self) -> None:
+        with self._lock:
+            watched = list(self._watched)
+        with suppress(NoCluster, Unavailable):  # else each job would delay the exit
+            for completion in watched:
+                completion.settle()
 
 
 _watchers = _Watchers()

@@ -7,9 +7,11 @@ do not exist in the child; and the operation ids by which the cluster recognises
 
 from __future__ import annotations
 
+import atexit
 import os
 import threading
 import weakref
+from collections.abc import Callable
 from typing import Protocol
 
 
@@ -44,6 +46,22 @@ class ModuleLock:
 
     def __exit__(self, *_: object) -> None:
         self._lock.release()
+
+
+def at_exit(close: Callable[[], object]) -> None:
+    """Call `close` when this process ends, while its threads can still run; the last one first.
+
+    `atexit` is too late: thread pools, as of an embedded node, refuse work by then. The hook that
+    they use themselves is private, so `atexit` is the fallback.
+    """
+    process = os.getpid()
+
+    def close_own() -> None:
+        if os.getpid() == process:  # a forked child ends too
+            close()
+
+    register = getattr(threading, "_register_atexit", atexit.register)
+    register(close_own)
 
 
 def _renew_all() -> None:

@@ -51,9 +51,9 @@ def test_forked_children_have_connections_and_operation_ids_of_their_own(servers
 def test_the_end_of_a_child_does_not_stop_the_embedded_node():
     program = """
 import multiprocessing
-from peerdisco.client.embedded import _at_exit
+from peerdisco.client.transport.forking import at_exit
 
-_at_exit(lambda: print("closed"))
+at_exit(lambda: print("closed"))
 child = multiprocessing.get_context("fork").Process(target=print, args=("child",))
 child.start()
 child.join()

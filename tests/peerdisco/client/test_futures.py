@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+import subprocess
+import sys
 import time
 from concurrent import futures
 from queue import SimpleQueue
@@ -63,7 +65,6 @@ def test_jobs_are_awaited_and_come_as_they_end(cluster, waiting, tmp_path):
     assert next(ended) is first
     assert third.cancel()
     assert next(ended) is third
-    assert "killed" in str(third.exception())
     assert not first.cancel()
 
 
@@ -83,6 +84,84 @@ def test_the_standard_library_waits_for_jobs_as_for_any_future(cluster, waiting,
     done, running = futures.wait([first, third], return_when=futures.FIRST_EXCEPTION)
     assert (done, running) == ({first}, {third}), "it is another job now"
     third.kill()
+
+
+def test_callbacks_come_in_order_and_at_once_after_the_end(waiting, tmp_path, caplog):
+    job, called = waiting("job"), SimpleQueue()
+    job.add_done_callback(lambda _: 1 / 0)
+    for number in range(20):
+        job.add_done_callback(lambda _, number=number: called.put(number))
+    assert called.empty()
+    (tmp_path / "job").touch()
+    assert list(range(20)) == [called.get(timeout=60) for _ in range(20)]
+    assert "ZeroDivisionError" in caplog.text
+    for same in (job, Job(job.name, job.cluster)):
+        same.add_done_callback(called.put)
+        assert called.get_nowait() is same
+
+
+def test_a_callback_can_wait_for_another_job(waiting, tmp_path):
+    def follow(_):
+        second = waiting("second")
+        second.add_done_callback(called.put)
+        (tmp_path / "second").touch()
+        ended.put(called.get(timeout=30) is second)
+
+    called, ended = SimpleQueue(), SimpleQueue()
+    waiting("first").add_done_callback(follow)
+    (tmp_path / "first").touch()
+    assert ended.get(timeout=60)
+
+
+def test_callbacks_of_jobs_that_have_ended_complete_before_the_program_exits(servers, tmp_path):
+    program = f"""
+import os, time
+from peerdisco import Job
+
+def wait(path, params):
+    while not os.path.exists(path):
+        time.sleep(0.01)
+    return []
+
+job = Job(peer={servers.addresses[0]!r}).run(input=["raw://{tmp_path}/go"], map=wait)
+job.add_done_callback(lambda _: (time.sleep(0.3), print("called")))
+open("{tmp_path}/go", "w").close()
+job.result()
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], timeout=60) == b"called\n"
+
+
+def test_a_cancelled_job_raises_what_any_cancelled_future_raises(waiting):
+    job, called = waiting("never"), SimpleQueue()
+    job.add_done_callback(called.put)
+    assert job.cancel()
+    assert called.get(timeout=60) is job
+    assert (True, True, False, True) == (job.cancelled(), job.done(), job.running(), job.cancel())
+    for method in (job.result, job.exception):
+        with pytest.raises(futures.CancelledError, match="killed") as caught:
+            method()
+        assert isinstance(caught.value, JobError), "programs of earlier releases catch this"
+    assert futures.wait([job], 60, futures.FIRST_EXCEPTION).done == {job}
+
+
+def test_a_job_that_was_submitted_here_has_not_ended_while_no_node_responds(waiting, tmp_path):
+    class Away:
+        """The cluster, which does not respond to the first requests."""
+
+        def __init__(self, cluster):
+            self.cluster, self.failures = cluster, 2
+
+        def job(self, *arguments, **options):
+            self.failures -= 1
+            if self.failures >= 0:
+                raise NoCluster("no node responds")
+            (tmp_path / "job").touch()
+            return self.cluster.job(*arguments, **options)
+
+    job, called = waiting("job"), SimpleQueue()
+    job._inline = Away(job.cluster)
+    job.add_done_callback(lambda _: called.put((tmp_path / "job").exists()))
+    assert called.get(timeout=60)
 
 
 def test_partitions_that_are_ready_come_before_the_others(cluster, tmp_path):
