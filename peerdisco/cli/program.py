@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from peerdisco.client.errors import BadInput, BadJob
 from peerdisco.client.job import Job
+from peerdisco.client.jobs.planning import options_in
 from peerdisco.disco.imports import install
 from peerdisco.foreign.packs import is_disco_pack
 from peerdisco.job_options import OPTIONS, Source
@@ -133,8 +134,7 @@ def _traceback_in(error: Exception, module: ModuleType) -> str:
 def _from_functions(
     module: ModuleType, name: str | None, cluster: Cluster
 ) -> tuple[Job, dict[str, Any]]:
-    keys = [key for key, option in OPTIONS.items() if Source.MODULE in option.sources]
-    found = {key: getattr(module, key) for key in keys if hasattr(module, key)}
+    found = options_in(module, Source.MODULE, {})
     if not {"map", "reduce", "pipeline"} & found.keys():
         raise BadJob(f"{module.__file__} has neither a Job class nor functions map and reduce")
     if "pipeline" in found:  # map and reduce may be functions of its stages

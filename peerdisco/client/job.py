@@ -89,7 +89,7 @@ class Job(Future):
         return self._peer
 
     @property
-    def _host(self) -> JobHost:
+    def _job_host(self) -> JobHost:
         return self._inline or self.cluster
 
     @property
@@ -229,7 +229,7 @@ class Job(Future):
             while True:
                 since = VERSION_NEVER if shown is None or job is None else job.version
                 try:
-                    job = self._host.job(
+                    job = self._job_host.job(
                         self.name, since=since, wait_s=wait_s, patience_s=timeout_s
                     )
                 except (NoCluster, Unavailable) as error:
@@ -254,7 +254,7 @@ class Job(Future):
 
     def status(self) -> JobView:
         """The current status of the job. Raises NotFound."""
-        return self._host.job(self.name)
+        return self._job_host.job(self.name)
 
     def results(self) -> tuple[str, ResultUrls]:
         """The state, under Disco's name for it, and the result URLs so far."""
@@ -263,7 +263,7 @@ class Job(Future):
 
     def events(self, offset: int = 0) -> Iterator[tuple[int, tuple[float, str, str]]]:
         """The history from an offset on, as (next offset, (time, node, text))."""
-        while events := self._host.events(self.name, after=offset):
+        while events := self._job_host.events(self.name, after=offset):
             for event in events:
                 offset = event.number
                 yield offset, (event.at, event.node, event.text)
@@ -296,7 +296,7 @@ class Job(Future):
             )
         if job.state is JobState.READY and stage == names[-1]:
             return ResultUrls(job.results, self.cluster)
-        urls = self._host.stage_outputs(self.name, names.index(stage))
+        urls = self._job_host.stage_outputs(self.name, names.index(stage))
         return ResultUrls([[url] for url in urls], self.cluster)
 
     def oob_list(self) -> list[str]:
@@ -346,11 +346,11 @@ class Job(Future):
 
     def kill(self) -> None:
         """Stop the job."""
-        self._host.kill(self.name)
+        self._job_host.kill(self.name)
 
     def purge(self) -> None:
         """Stop and forget the job, its pushed inputs and its results; a saved tag stays."""
-        self._host.purge(self.name)
+        self._job_host.purge(self.name)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name}>"
@@ -366,7 +366,7 @@ class Job(Future):
         try:
             yield
         except KeyboardInterrupt as interrupt:
-            if not self._host.ends_with_us:
+            if not self._job_host.ends_with_us:
                 interrupt.add_note(
                     f"The job continues in the cluster; `peerdisco job kill {self.name}` stops it."
                 )

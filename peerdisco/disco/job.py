@@ -68,6 +68,8 @@ class Job(client.Job):
     """
 
     Worker: type[worker.Worker] = classic.Worker
+    _is_disco_job = True
+    """Its attributes are options in Disco's forms, which are checked after they are adapted."""
     _extra: Mapping[str, Any] = MappingProxyType({})
     """The arguments of `run` that `peerdisco.Job.run` does not have."""
     _jobargs: Mapping[str, Any] = MappingProxyType({})
@@ -196,7 +198,7 @@ class Job(client.Job):
 
     def results(self, timeout: float = 2000) -> tuple[str, list[Any]]:  # type: ignore[override]
         """The status and the result URLs, after waiting up to `timeout` ms for the job to end."""
-        host = self._native._host  # noqa: SLF001 - of the base class
+        host = self._native._job_host  # noqa: SLF001 - of the base class
         try:
             job = host.job(self.name, since=VERSION_NEVER, wait_s=timeout / 1000)
         except NotFound:

@@ -103,7 +103,7 @@ class Future:
         raise NotImplementedError
 
     @property
-    def _host(self) -> JobHost:
+    def _job_host(self) -> JobHost:
         raise NotImplementedError
 
     @property
@@ -157,7 +157,7 @@ class Future:
 
     def done(self) -> bool:
         """Whether the job has ended, successfully or not."""
-        return self._host.job(self.name).state.is_final
+        return self._job_host.job(self.name).state.is_final
 
     def running(self) -> bool:
         """Whether the job has not ended."""
@@ -165,7 +165,7 @@ class Future:
 
     def cancel(self) -> bool:
         """Stop the job. Returns False if it had already succeeded or failed."""
-        self._host.kill(self.name)
+        self._job_host.kill(self.name)
         is_cancelled = self.cancelled()
         if is_cancelled:
             self._current_completion().finish()
@@ -173,7 +173,7 @@ class Future:
 
     def cancelled(self) -> bool:
         """Whether the job was stopped before its end."""
-        job = self._host.job(self.name)
+        job = self._job_host.job(self.name)
         return job.state is JobState.DEAD and job.error is None
 
     def add_done_callback(self, function: Callable[[Self], object]) -> None:
@@ -237,7 +237,7 @@ class Future:
         seen, version = Counter[str](), 0
         while True:
             try:
-                job = self._host.job(self.name, since=version, wait_s=LONG_POLL_S)
+                job = self._job_host.job(self.name, since=version, wait_s=LONG_POLL_S)
             except (NoCluster, Unavailable):
                 if not version:
                     raise
@@ -266,7 +266,7 @@ class Future:
             return [replicas[0] for replicas in job.results]
         if not job.stages or not job.stages[-1].done:
             return []
-        return list(self._host.ready_outputs(self.name, len(job.stages) - 1))
+        return list(self._job_host.ready_outputs(self.name, len(job.stages) - 1))
 
 
 def as_completed(jobs: Iterable[J], timeout: float | None = None) -> Iterator[J]:
@@ -385,7 +385,7 @@ class _Completion:
     def _is_over(self, wait_s: float, patience_s: float) -> bool:
         """Whether the job has ended or is gone. Raises NoCluster and Unavailable."""
         try:
-            host = self._future._host  # noqa: SLF001 - this is a part of the future
+            host = self._future._job_host  # noqa: SLF001 - this is a part of the future
             view = host.job(self.name, since=VERSION_NEVER, wait_s=wait_s, patience_s=patience_s)
         except (NoCluster, Unavailable):
             raise

@@ -6,14 +6,14 @@ Nothing here talks to a cluster. Next: `packing.py`, which adds the inputs.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sized
+from collections.abc import Callable, Iterator, Mapping, Sized
 from functools import wraps
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, TypeVar
 
 from peerdisco.client.errors import BadJob
-from peerdisco.client.submitting.stages import accepts, described_stages
-from peerdisco.client.warnings import did_you_mean
+from peerdisco.client.submitting.stages import accepts, described_stages, has_stages
+from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.job_options import (
     CLASSIC_OPTIONS,
@@ -90,14 +90,47 @@ def collect_arguments(job: object, given: Mapping[str, Any]) -> dict[str, Any]:
     A job with a pipeline has no functions but those of its stages, so `map` and the like may be
     attributes for other purposes.
     """
-    arguments = {
-        name: getattr(job, name, one.default) if Source.CLASS in one.sources else one.default
-        for name, one in OPTIONS.items()
-    }
-    arguments |= given
+    defaults = {name: one.default for name, one in OPTIONS.items()}
+    arguments = {**defaults, **options_in(job, Source.CLASS, given), **given}
     if arguments["pipeline"] is not None:
         arguments |= {name: given.get(name) for name in CLASSIC_OPTIONS}
     return arguments
+
+
+def options_in(holder: object, source: Source, given: Mapping[str, Any]) -> dict[str, Any]:
+    """The options that are not given, and that a job's attributes or a module's globals set.
+
+    Programs for the first release may use the names of later options for other things. So in a job
+    with a map or a reduce, such an attribute is left out with a warning if it is no valid option.
+    """
+    names = [name for name, one in OPTIONS.items() if source in one.sources and name not in given]
+    has_functions = any(given.get(name, getattr(holder, name, None)) for name in ("map", "reduce"))
+    may_be_older = has_functions and not getattr(holder, "_is_disco_job", False)
+    found = {}
+    for name in names:
+        is_doubtful = may_be_older and OPTIONS[name].wire > 1
+        try:
+            value = getattr(holder, name)
+            if is_doubtful:
+                _check_attribute(name, value)
+        except AttributeError:
+            continue
+        except Exception as error:  # also of a property
+            if not is_doubtful:
+                raise
+            warn(f"the job's {name} is not used as the option of that name: {error}")
+        else:
+            found[name] = value
+    return found
+
+
+def _check_attribute(name: str, value: Any) -> None:
+    """Raises BadOption for a value that cannot be meant as the option."""
+    if value is None or isinstance(value, Iterator):  # a check would use it up
+        return
+    OPTIONS[name].check(name, value)
+    if name == "pipeline" and not has_stages(value):
+        raise BadOption(f"it has no (grouping, Stage) pairs: {value!r:.100}")
 
 
 def planned(arguments: Mapping[str, Any]) -> Plan:

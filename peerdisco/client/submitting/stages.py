@@ -96,6 +96,13 @@ def described_stages(
     return tuple(stages), functions
 
 
+def has_stages(value: object) -> bool:
+    """Whether a value is meant as a pipeline, even if it is not a valid one."""
+    if isinstance(value, Sequence) and not isinstance(value, str):
+        return any(map(has_stages, value))
+    return isinstance(value, Stage)
+
+
 def _grouping(stage: str, name: Any) -> Grouping:
     try:
         return Grouping(name)
