@@ -168,12 +168,17 @@ def _pickled_bytes(parts: list[Any]) -> int:
     """The pickled size. Long containers are sampled: pickling them costs as much as storing."""
     short, size = [], 0
     for part in {id(part): part for part in parts}.values():  # what is shared takes memory once
-        if type(part) in _CONTAINERS and len(part) >= _LONG:
+        if is_long(part):
             items = _some_items(part)
             size += len(pickle.dumps(items, 5)) * len(part) // len(items)
         else:
             short.append(part)
     return size + len(pickle.dumps(short, 5))
+
+
+def is_long(part: Any) -> bool:
+    """Whether a key or value is a container with many items."""
+    return type(part) in _CONTAINERS and len(part) >= _LONG
 
 
 def _some_items(container: Any) -> Sequence[Any]:
@@ -263,6 +268,11 @@ class LabelledRecords:
             self._store(self._segments.spill, list(self._records))
         elif full := [label for label in new if len(self._records[label]) >= HELD_RECORDS]:
             self._store(self._segments.hold, full)
+
+    def encode(self, label: int) -> None:
+        """Pickle the records of a label now, after `account`. Raises BadRecord."""
+        if label in self._records:
+            self._store(self._segments.hold, [label])
 
     def finish(self) -> list[Segment]:
         """Write what is left and merge."""

@@ -26,7 +26,7 @@ from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.runs import new_counts, sorted_columns
 from peerdisco.dataflow.segments import Segment, SegmentWriter
-from peerdisco.dataflow.snapshot_records import take
+from peerdisco.dataflow.snapshot_records import snapshot
 
 Combiner = Callable[[Any, Any, dict[Any, Any], bool, Any], Iterable[tuple[Any, Any]] | None]
 
@@ -66,7 +66,7 @@ class CombiningCollector:
         return self._combined.finish()
 
     def _store(self, label: int, records: Iterable[tuple[Any, Any]]) -> None:
-        self._combined.add(label, take(records))
+        self._combined.add(label, list(map(snapshot, records)))
 
 
 def _combine(

@@ -1,21 +1,49 @@
 """Takes records from the user's functions, as snapshots.
 
-A function may clear or extend a list after yielding it. So unhashable values are copied before the
-function resumes. The copy descends into tuples only: a list within a list is still shared with the
-function. Next: `collect.py`.
+A function may change a list or an object after yielding it. So whatever can change is copied, at
+any depth, before the function resumes. Next: `collect.py`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from copy import copy
-from itertools import compress, islice
+import copyreg
+import pickle
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from copy import deepcopy
+from enum import Enum
+from itertools import islice
+from operator import is_
+from types import FunctionType, NoneType
 from typing import Any
 
 from peerdisco import native
 
-_HASHED: frozenset[Any] = frozenset()
-"""A lookup in this set does nothing but compute a hash."""
+Memo = dict[int, Any]
+"""The copies within one record by the ids of their originals, as `deepcopy` keeps them."""
+Copier = Callable[[Any, Memo], Any]
+
+CLASSES_MAX = 256
+"""The maximum number of classes whose copier is cached: each task brings classes of its own."""
+
+PLAIN: frozenset[type] = frozenset([str, bytes, int, float, bool, NoneType])
+"""The commonest immutable types."""
+
+_LIBRARIES = sys.stdlib_module_names | {"numpy", "pandas", "pyarrow"}
+"""Their classes have a hash by value only if they are immutable, as dates and decimals are."""
+_COPY_HOOKS = (
+    "__new__",
+    "__slots__",
+    "__deepcopy__",
+    "__reduce__",
+    "__reduce_ex__",
+    "__getstate__",
+    "__setstate__",
+)
+
+_immutable: set[type] = set(PLAIN)
+_copiers: dict[type, Copier] = {}
 
 
 class PairColumns(Sequence[tuple[Any, Any]]):
@@ -38,53 +66,153 @@ class PairColumns(Sequence[tuple[Any, Any]]):
 def take_chunk(records: Iterator[Any], count: int) -> Sequence[Any]:
     """Snapshots of up to `count` records. Raises what the iterator raises."""
     if native.loops is None:
-        return take(records, count)
-    keys, values, odd = native.loops.take(records, count, _snapshot_part)
+        return _take(records, count)
+    keys, values, odd = native.loops.take(records, count, _copied, _immutable)
     if not odd:
         return PairColumns(keys, values)
     taken = [*zip(keys, values, strict=True), snapshot(odd[0])]
-    return taken + take(records, count - len(taken))
+    return taken + _take(records, count - len(taken))
 
 
-def take(records: Iterable[Any], count: int | None = None) -> list[Any]:
-    """Snapshots of all records, or of up to `count`. Raises what the iterator raises."""
-    taken: list[Any] = []
-    # Each record is hashed before the next one is requested, with no Python code per record.
-    steps = compress(map(taken.append, islice(records, count)), map(_HASHED.__contains__, taken))
-    while True:
-        before = len(taken)
-        try:
-            any(steps)
-            return taken
-        except Exception:
-            if len(taken) == before or _has_hash(taken[-1]):
-                raise  # It came from the iterator.
-            taken[-1] = snapshot(taken[-1])
+def _take(records: Iterator[Any], count: int) -> list[Any]:
+    return [
+        record
+        if type(record) is tuple
+        and len(record) == 2
+        and type(record[0]) in _immutable
+        and type(record[1]) in _immutable
+        else snapshot(record)
+        for record in islice(records, count)
+    ]
 
 
 def snapshot(record: Any) -> Any:
     """A record that its function cannot change any more."""
-    try:
-        hash(record)  # not `_has_hash`: this runs for each record that is added to an output
-    except Exception:
+    if type(record) is not tuple:
         if isinstance(record, tuple | list):
-            return tuple(map(_snapshot_part, record))
-    return record
+            record = tuple(record)
+        elif not hasattr(record, "__getitem__"):
+            return record  # It is no pair: a table, or something to be refused.
+    return copied(record)
 
 
-def _snapshot_part(part: Any) -> Any:
-    if _has_hash(part):
+def copied(value: Any) -> Any:
+    """A deep copy that shares what is immutable."""
+    if native.loops is None:
+        return _copied(value, {})
+    return native.loops.snapshot(value, _copied, _immutable)
+
+
+def _copied(part: Any, memo: Memo) -> Any:
+    kind = type(part)
+    if kind in _immutable:
         return part
-    if type(part) is tuple:
-        return tuple(map(_snapshot_part, part))
-    if isinstance(part, tuple) and hasattr(part, "_make"):  # a named one
-        return part._make(map(_snapshot_part, part))
-    return copy(part)
+    if id(part) in memo:
+        return memo[id(part)]
+    return (_copiers.get(kind) or _learn(kind))(part, memo)
 
 
-def _has_hash(part: Any) -> bool:
+def _learn(kind: type) -> Copier:
+    """Choose and cache the copier of a class."""
+    if len(_copiers) >= CLASSES_MAX:
+        _copiers.clear()
+        _immutable.intersection_update(PLAIN)
+    copier = _copiers[kind] = _copier_of(kind)
+    if copier is _same:
+        _immutable.add(kind)
+    return copier
+
+
+def _copier_of(kind: type) -> Copier:
+    if kind in _CONTAINERS:
+        return _CONTAINERS[kind]
+    if _is_immutable(kind):
+        return _same
+    if issubclass(kind, tuple) and hasattr(kind, "_make") and not kind.__dictoffset__:
+        return _copy_tuple  # a named one
+    has_hooks = any(name in vars(base) for base in kind.__mro__[:-1] for name in _COPY_HOOKS)
+    is_ordinary = kind.__dictoffset__ and not has_hooks and kind not in copyreg.dispatch_table
+    return _copy_attributes if is_ordinary else _copy_object
+
+
+def _is_immutable(kind: type) -> bool:
+    if kind in (object, FunctionType) or issubclass(kind, Enum | type):
+        return True
+    package = str(kind.__module__).partition(".")[0]
+    if package in ("builtins", "itertools") and issubclass(kind, Iterator):
+        return True  # A copy would include all that it reads from.
+    has_value_hash = kind.__hash__ not in (None, object.__hash__)
+    is_view = any(base.__name__ == "void" for base in kind.__mro__)  # a row of a numpy array
+    return has_value_hash and package in _LIBRARIES and not (is_view or issubclass(kind, tuple))
+
+
+def _same(part: Any, _: Memo) -> Any:
+    return part
+
+
+def _copy_tuple(part: tuple[Any, ...], memo: Memo) -> Any:
+    if _immutable.issuperset(map(type, part)):
+        return part
+    fields = [_copied(field, memo) for field in part]
+    return part if all(map(is_, fields, part)) else tuple.__new__(type(part), fields)
+
+
+def _copy_list(part: list[Any], memo: Memo) -> Any:
+    copy = memo[id(part)] = part.copy()
+    if not _immutable.issuperset(map(type, copy)):
+        for index, item in enumerate(copy):
+            copy[index] = _copied(item, memo)
+    return copy
+
+
+def _copy_dict(part: dict[Any, Any], memo: Memo) -> Any:
+    copy = memo[id(part)] = part.copy()
+    if not (_immutable.issuperset(map(type, copy.values())) and PLAIN.issuperset(map(type, copy))):
+        items = list(copy.items())
+        copy.clear()
+        for key, value in items:
+            copy[_copied(key, memo)] = _copied(value, memo)
+    return copy
+
+
+def _copy_set(part: set[Any] | frozenset[Any], memo: Memo) -> Any:
+    is_flat = _immutable.issuperset(map(type, part))
+    members = () if is_flat else [_copied(member, memo) for member in part]
+    copy = part.copy() if all(map(is_, members, part)) else type(part)(members)
+    return memo.setdefault(id(part), copy)
+
+
+_CONTAINERS: dict[type, Copier] = {
+    tuple: _copy_tuple,
+    list: _copy_list,
+    dict: _copy_dict,
+    set: _copy_set,
+    frozenset: _copy_set,
+}
+
+
+def _copy_attributes(part: Any, memo: Memo) -> Any:
+    """What `deepcopy` makes of an object of an ordinary class, several times faster."""
+    copy = memo[id(part)] = object.__new__(type(part))
+    attributes = copy.__dict__
+    attributes.update(part.__dict__)
+    for name, value in attributes.items():
+        if type(value) not in _immutable:
+            attributes[name] = _copied(value, memo)
+    return copy
+
+
+def _copy_object(part: Any, memo: Memo) -> Any:
+    known = len(memo)
+    with suppress(Exception):  # the code of its class may raise anything
+        return deepcopy(part, memo)
+    while len(memo) > known:
+        memo.popitem()  # These copies are unfinished.
+    import cloudpickle  # most jobs never need it
+
     try:
-        hash(part)
+        return pickle.loads(cloudpickle.dumps(part, 5))  # noqa: S301 - it was written just now
+    except MemoryError:
+        raise
     except Exception:
-        return False
-    return True
+        return part  # A combiner may use it; storing it fails, with the number of its record.

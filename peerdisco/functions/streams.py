@@ -17,6 +17,7 @@ from typing import Any, BinaryIO
 
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.records import chain_reader
+from peerdisco.dataflow.snapshot_records import snapshot
 from peerdisco.dataflow.texts.compression import gunzipped
 from peerdisco.dataflow.texts.decoding import MARKS, line_decoder, utf8
 from peerdisco.dataflow.texts.streams import joined
@@ -140,7 +141,7 @@ class RecordStream:
 
     def add(self, key: Any, value: Any) -> None:
         """Write a record."""
-        self._records.append((key, value))
+        self._records.append(snapshot((key, value)))
         if len(self._records) == BATCH_RECORDS:
             self._flush()
 

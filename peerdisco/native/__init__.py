@@ -25,6 +25,7 @@ REASON = "missing.txt"
 
 
 Columns = tuple[list[Any], ...]
+Copy = Callable[[Any, dict[int, Any]], Any]
 
 
 class Loops(Protocol):
@@ -33,11 +34,14 @@ class Loops(Protocol):
     Counts: type[Counts]
 
     def take(
-        self, records: Iterable[Any], count: int, copy: Callable[[Any], Any]
+        self, records: Iterable[Any], count: int, copy: Copy, immutable: set[type]
     ) -> tuple[list[Any], list[Any], tuple[Any, ...]]:
-        """Keys and values of the next records, and the first that is no tuple of two.
+        """Snapshots of the next keys and values, and the first record that is no tuple of two."""
 
-        `copy` copies parts without a hash.
+    def snapshot(self, record: Any, copy: Copy, immutable: set[type], /) -> Any:
+        """A deep copy that shares objects of the `immutable` classes.
+
+        `copy(part, memo)` copies what is more than tuples, lists and dictionaries of these.
         """
 
     def labels(self, keys: Sequence[Any], partitions: int) -> list[int] | None:

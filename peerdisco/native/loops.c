@@ -90,6 +90,7 @@ prepare(PyObject *module)
 static PyMethodDef methods[] = {
     {"labels", labels, METH_VARARGS, NULL},
     {"take", take, METH_VARARGS, NULL},
+    {"snapshot", (PyCFunction)(void (*)(void))snapshot, METH_FASTCALL, NULL},
     {"sort", sort, METH_VARARGS, NULL},
     {"split", split, METH_VARARGS, NULL},
     {"is_small", is_small, METH_VARARGS, NULL},

@@ -16,6 +16,7 @@ enum { FAILED = -1, DONE, UNKNOWN, UNEXPECTED };
 
 PyObject *labels(PyObject *module, PyObject *arguments);
 PyObject *take(PyObject *module, PyObject *arguments);
+PyObject *snapshot(PyObject *module, PyObject *const *arguments, Py_ssize_t count);
 PyObject *is_small(PyObject *module, PyObject *arguments);
 PyObject *sort(PyObject *module, PyObject *columns);
 PyObject *split(PyObject *module, PyObject *arguments);

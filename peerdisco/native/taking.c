@@ -2,37 +2,54 @@
 
 #include "loops.h"
 
-static PyObject *settled_tuple(PyObject *part, PyObject *copy);
+/* How the parts of one record are copied. `memo` is made when it is first needed. */
+typedef struct {
+    PyObject *copy, *immutable, *memo;
+} Copying;
 
-/* A new reference to what the function cannot change any more; `copy` is for what has no hash. */
-static PyObject *
-settled(PyObject *part, PyObject *copy)
+static PyObject *settled(PyObject *part, int is_shared, Copying *with);
+
+static int
+is_immutable(PyObject *part, const Copying *with)
 {
-    if (PyList_CheckExact(part))
-        return PyList_GetSlice(part, 0, PY_SSIZE_T_MAX);
-    if (PyTuple_CheckExact(part)) {
-        if (Py_EnterRecursiveCall(" while a record is copied"))
-            return NULL;
-        PyObject *tuple = settled_tuple(part, copy);
-        Py_LeaveRecursiveCall();
-        return tuple;
+    if (is_plain(part))
+        return 1;
+    if (PyTuple_CheckExact(part) || PyList_CheckExact(part) || PyDict_CheckExact(part))
+        return 0;
+    int found = PySet_Contains(with->immutable, (PyObject *)Py_TYPE(part));
+    if (found < 0)
+        PyErr_Clear(); /* `copy` raises it again */
+    return found > 0;
+}
+
+/* Whether a dictionary has only keys that need no copy: immutable ones, and tuples of these. */
+static int
+has_immutable_keys(PyObject *part, const Copying *with)
+{
+    PyObject *key;
+    int immutable = 1;
+    for (Py_ssize_t position = 0; immutable && PyDict_Next(part, &position, &key, NULL);) {
+        Py_INCREF(key);
+        if (!PyTuple_CheckExact(key))
+            immutable = is_immutable(key, with);
+        else
+            for (Py_ssize_t index = 0; immutable && index < Py_SIZE(key); index++)
+                immutable = is_immutable(PyTuple_GetItem(key, index), with);
+        Py_DECREF(key);
     }
-    if (!is_plain(part) && PyObject_Hash(part) == -1) {
-        if (!PyErr_ExceptionMatches(PyExc_Exception))
-            return NULL;
-        PyErr_Clear();
-        return PyObject_CallFunctionObjArgs(copy, part, NULL);
-    }
-    return Py_NewRef(part);
+    return immutable;
 }
 
 /* The tuple itself, if nothing in it had to be copied. */
 static PyObject *
-settled_tuple(PyObject *part, PyObject *copy)
+settled_tuple(PyObject *part, int is_shared, Copying *with)
 {
     PyObject *fields = NULL;
     for (Py_ssize_t index = 0; index < Py_SIZE(part); index++) {
-        PyObject *field = PyTuple_GetItem(part, index), *after = settled(field, copy);
+        PyObject *field = PyTuple_GetItem(part, index);
+        if (is_plain(field))
+            continue;
+        PyObject *after = settled(field, is_shared || Py_REFCNT(field) > 1, with);
         if (after == field) {
             Py_DECREF(after);
             continue;
@@ -53,9 +70,117 @@ settled_tuple(PyObject *part, PyObject *copy)
     return tuple;
 }
 
+/* The same for an item of a shallow copy, to which that and its original refer. */
+static PyObject *
+settled_item(PyObject *item, Copying *with)
+{
+    int is_shared = Py_REFCNT(item) > 2;
+    Py_INCREF(item);
+    PyObject *after = settled(item, is_shared, with);
+    Py_DECREF(item);
+    return after;
+}
+
+static int
+settle_list(PyObject *list, Copying *with)
+{
+    for (Py_ssize_t index = 0; index < Py_SIZE(list); index++) {
+        PyObject *item = PyList_GetItem(list, index);
+        if (is_plain(item))
+            continue;
+        PyObject *after = settled_item(item, with);
+        if (after == NULL || PyList_SetItem(list, index, after) < 0)
+            return FAILED;
+    }
+    return DONE;
+}
+
+static int
+settle_dict(PyObject *dict, Copying *with)
+{
+    PyObject *key, *value;
+    for (Py_ssize_t position = 0; PyDict_Next(dict, &position, &key, &value);) {
+        if (is_plain(value))
+            continue;
+        Py_INCREF(key);
+        PyObject *after = settled_item(value, with);
+        int has_failed = after == NULL || PyDict_SetItem(dict, key, after) < 0;
+        Py_DECREF(key);
+        Py_XDECREF(after);
+        if (has_failed)
+            return FAILED;
+    }
+    return DONE;
+}
+
+static PyObject *
+memo_of(Copying *with)
+{
+    if (with->memo == NULL)
+        with->memo = PyDict_New();
+    return with->memo;
+}
+
+/* A copy of a list or a dictionary. One that the record may hold twice is copied once. */
+static PyObject *
+settled_container(PyObject *part, int is_shared, Copying *with)
+{
+    PyObject *id = NULL, *copy = NULL;
+    if (is_shared) {
+        if (memo_of(with) == NULL || (id = PyLong_FromVoidPtr(part)) == NULL)
+            return NULL;
+        if ((copy = PyDict_GetItem(with->memo, id)) != NULL) {
+            Py_DECREF(id);
+            return Py_NewRef(copy);
+        }
+    }
+    int is_list = PyList_CheckExact(part);
+    copy = is_list ? PyList_GetSlice(part, 0, PY_SSIZE_T_MAX) : PyDict_Copy(part);
+    if (copy != NULL && id != NULL && PyDict_SetItem(with->memo, id, copy) < 0)
+        Py_CLEAR(copy);
+    Py_XDECREF(id);
+    if (copy != NULL && (is_list ? settle_list(copy, with) : settle_dict(copy, with)) == FAILED)
+        Py_CLEAR(copy);
+    return copy;
+}
+
+/* A new reference to what the function cannot change any more. Unless `is_shared`, only one path
+   leads from the record to the part, which saves the memo. */
+static PyObject *
+settled(PyObject *part, int is_shared, Copying *with)
+{
+    if (is_immutable(part, with))
+        return Py_NewRef(part);
+    int is_tuple = PyTuple_CheckExact(part);
+    if (!is_tuple && !PyList_CheckExact(part)
+        && !(PyDict_CheckExact(part) && has_immutable_keys(part, with))) {
+        if (memo_of(with) == NULL)
+            return NULL;
+        return PyObject_CallFunctionObjArgs(with->copy, part, with->memo, NULL);
+    }
+    if (Py_EnterRecursiveCall(" while a record is copied"))
+        return NULL;
+    PyObject *after = (is_tuple ? settled_tuple : settled_container)(part, is_shared, with);
+    Py_LeaveRecursiveCall();
+    return after;
+}
+
+PyObject *
+snapshot(PyObject *Py_UNUSED(module), PyObject *const *arguments, Py_ssize_t count)
+{
+    if (count != 3 || !PySet_Check(arguments[2])) {
+        PyErr_SetString(PyExc_TypeError, "snapshot() takes a record, a function and a set");
+        return NULL;
+    }
+    Copying with = {arguments[1], arguments[2], NULL};
+    PyObject *record = settled(arguments[0], 1, &with);
+    Py_XDECREF(with.memo);
+    return record;
+}
+
 /* Store key and value of the next record; what is no plain pair of its own is left in `rest`. */
 static int
-take_pair(PyObject *records, PyObject *copy, PyObject **pair, PyObject **rest)
+take_pair(PyObject *records, Copying *with, PyObject **pair, PyObject **rest)
 {
     PyObject *record = PyIter_Next(records);
     if (record == NULL)
@@ -64,8 +189,15 @@ take_pair(PyObject *records, PyObject *copy, PyObject **pair, PyObject **rest)
         *rest = record;
         return UNKNOWN;
     }
-    pair[0] = settled(PyTuple_GetItem(record, 0), copy);
-    pair[1] = pair[0] == NULL ? NULL : settled(PyTuple_GetItem(record, 1), copy);
+    for (int index = 0; index < 2; index++) {
+        PyObject *part = PyTuple_GetItem(record, index);
+        pair[index] = is_plain(part)
+                          ? Py_NewRef(part)
+                          : settled(part, Py_REFCNT(record) > 1 || Py_REFCNT(part) > 1, with);
+        if (pair[index] == NULL)
+            break;
+    }
+    Py_CLEAR(with->memo);
     Py_DECREF(record);
     return pair[1] == NULL ? FAILED : DONE;
 }
@@ -85,9 +217,11 @@ every_second(PyObject **parts, Py_ssize_t count)
 PyObject *
 take(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
-    PyObject *source, *copy, *rest = NULL, *keys = NULL, *values = NULL;
+    PyObject *source, *rest = NULL, *keys = NULL, *values = NULL;
     Py_ssize_t room, count = 0;
-    if (!PyArg_ParseTuple(arguments, "OnO:take", &source, &room, &copy))
+    Copying with = {NULL, NULL, NULL};
+    if (!PyArg_ParseTuple(arguments, "OnOO!:take", &source, &room, &with.copy, &PySet_Type,
+                          &with.immutable))
         return NULL;
     PyObject *records = PyObject_GetIter(source);
     if (records == NULL)
@@ -98,7 +232,7 @@ take(PyObject *Py_UNUSED(module), PyObject *arguments)
     if (parts == NULL)
         PyErr_NoMemory();
     while (outcome == DONE && count < room) {
-        outcome = take_pair(records, copy, parts + 2 * count, &rest);
+        outcome = take_pair(records, &with, parts + 2 * count, &rest);
         count += outcome == DONE;
     }
     Py_DECREF(records);

@@ -26,7 +26,7 @@ import io
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from functools import partial
-from itertools import chain, compress, islice, repeat
+from itertools import chain, compress, islice, repeat, takewhile
 from operator import length_hint
 from typing import IO, TYPE_CHECKING, Any, BinaryIO
 
@@ -44,6 +44,7 @@ from peerdisco.dataflow.formats import (
 )
 from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
 from peerdisco.dataflow.record_stream import Batch
+from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.dataflow.texts.compression import wants_compressed
 from peerdisco.dataflow.texts.csv_parts import header_of
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
@@ -180,7 +181,8 @@ class Entries:
     def _batches(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Batch]:
         if self._is_record_stream(local, form):
             return read_batches(file, trusted=True, order=self._order)
-        chunks = iter(partial(_take, self._entries(local, form, file)), [])
+        entries = self._entries(local, form, file)
+        chunks = takewhile(len, map(take_chunk, repeat(entries), repeat(CHUNK_RECORDS)))
         return (Batch(*columns(chunk), None) for chunk in chunks)
 
     def _tables(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Columns]:
@@ -347,7 +349,3 @@ def _read_decompressed(
         file.seek(0)
         return read(file, size)
     return chain(first, entries)
-
-
-def _take(entries: Iterator[Any]) -> list[Any]:
-    return list(islice(entries, CHUNK_RECORDS))

@@ -28,6 +28,7 @@ from peerdisco.client.storage.chunk_writers import (
 from peerdisco.client.storage.chunks import CHUNK_BYTES, LINE_BYTES_MAX, too_long
 from peerdisco.client.storage.sources import Source
 from peerdisco.dataflow.reader_kinds import Dialect
+from peerdisco.dataflow.snapshot_records import copied
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.compression import DAMAGE_ERRORS
 from peerdisco.dataflow.texts.csv_parts import BEGINNING_BYTES, Layout
@@ -252,7 +253,7 @@ def _records(
             length = _size(record)
             if length > limit:
                 break
-            yield record, length
+            yield copied(record), length  # the reader may change it before it is written
             number += 1
         else:
             return

@@ -2,9 +2,18 @@
 
 from __future__ import annotations
 
+import pickle
+import threading
+from collections import OrderedDict, defaultdict, deque
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
 
 from peerdisco.dataflow.snapshot_records import snapshot, take_chunk
 
@@ -63,9 +72,88 @@ def test_what_a_named_tuple_holds_is_copied():
     assert isinstance(taken[1][1], Pair)
 
 
+class Box:
+    """Has a hash, by identity, although it can change."""
+
+    def __init__(self, content):
+        self.content = content
+
+
+@dataclass(frozen=True, slots=True)
+class Frozen:
+    """Cannot change, unlike what it holds."""
+
+    content: Any
+
+
+WRAPPERS = [
+    lambda inner: [0, inner],
+    lambda inner: (inner, "a"),
+    lambda inner: {"a": inner, (1, 2): 3},
+    lambda inner: {Box(inner): 1},
+    lambda inner: {Box(inner)},
+    lambda inner: frozenset([Box(inner)]),
+    lambda inner: Pair("a", inner),
+    lambda inner: deque([inner]),
+    lambda inner: OrderedDict(a=inner),
+    lambda inner: defaultdict(list, a=inner),
+    lambda inner: SimpleNamespace(a=inner),
+    lambda inner: [[inner]] * 2,
+    Box,
+    Frozen,
+]
+
+
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(st.lists(st.sampled_from(WRAPPERS), max_size=4))
+def test_a_record_is_what_pickle_would_have_stored_at_that_moment(wrappers):
+    part = counter = Box(0)
+    for wrap in wrappers:
+        part = wrap(part)
+    expected = []
+
+    def counting():
+        for counter.content in range(3):
+            expected.append(stored(("key", part)))
+            yield "key", part
+
+    def stored(record):
+        return pickle.dumps(pickle.loads(pickle.dumps(record)))
+
+    assert expected == [stored(record) for record in take(counting())]
+    added = [snapshot(record) for record in counting()]
+    assert expected[3:] == [stored(record) for record in added]
+
+
+def test_a_record_may_contain_itself():
+    ring: list[Any] = []
+    ring.append(({"ring": ring}, Box(ring)))
+    ((_, copy),) = take(iter([("a", ring)]))
+    assert copy is not ring
+    assert copy is copy[0][0]["ring"] is copy[0][1].content
+
+
+def test_views_are_copied():
+    numpy = pytest.importorskip("numpy")
+    rows, counts = numpy.zeros(1, [("n", int)]), {"n": 0}
+
+    def counting():
+        for number in range(2):
+            rows["n"] = counts["n"] = number
+            yield rows[0], [counts.values()]
+
+    assert [(0, 0), (1, 1)] == [(row["n"], *values) for row, (values,) in take(counting())]
+
+
+def test_what_is_immutable_or_cannot_be_copied_is_passed_on():
+    parts = [date(2026, 1, 1), Decimal(1), object(), len, threading.Lock(), iter([1])]
+    ((_, taken),) = take(iter([("a", parts)]))
+    assert list(map(id, parts)) == list(map(id, taken))
+
+
 def test_what_is_no_pair_is_left_to_whoever_refuses_it():
     odd = {"a": 1, "b": 2}
-    assert snapshot(odd) is odd
+    assert snapshot(odd) == odd
     assert take(iter([odd, 7])) == [odd, 7]
 
 

@@ -189,7 +189,8 @@ class Hostile:
 
     __eq__ = __hash__ = __lt__ = _refuse
 
-    def __copy__(self):
+    def __deepcopy__(self, memo):
+        self.held.clear()
         return UserString("copied")
 
 
@@ -212,7 +213,8 @@ def test_no_reference_is_kept_or_lost():
     loops, parts = native.loops, (part, other, [part])
     before = list(map(sys.getrefcount, parts))
     for rest in (None, part, (part,), (part, {}), (part, parts[2])):
-        loops.take(iter([(part, other), rest]), 5, dict)
+        loops.take(iter([(part, other), rest]), 5, lambda part, memo: part, set())
+        loops.snapshot((rest, [parts[2], {part: parts[2]}]), lambda part, memo: part, set())
     counts = loops.Counts()
     for _ in range(2):
         counts.add([part, other, part], [1, 1, 1])
@@ -226,10 +228,12 @@ def test_no_reference_is_kept_or_lost():
     loops.combine(lambda *_: part, {}, [1], [part], [other], part, lambda *_: other)
     counts.drain()
     for function, *arguments in (
-        (loops.take, iter([(part, other), ({}, part)]), 5, int),
-        (loops.take, map(len, [1]), 5, int),
-        (loops.take, iter([(part, other)]), 1 << 62, int),
-        (loops.take, part, -1, int),
+        (loops.take, iter([(part, other), ({1}, part)]), 5, int, set()),
+        (loops.take, map(len, [1]), 5, int, set()),
+        (loops.take, iter([(part, other)]), 1 << 62, int, set()),
+        (loops.take, part, -1, int, set()),
+        (loops.snapshot, [parts[2], {part: {other}}], int, set()),
+        (loops.snapshot, part),
         (counts.add, [part, other], [part]),
         (counts.add, [part], [part], [1, 1]),
         (loops.combine, int, {}, [1], [part], [other], parts[2], print),
