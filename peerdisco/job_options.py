@@ -17,11 +17,16 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from importlib import import_module
+from inspect import isasyncgenfunction, iscoroutinefunction
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.sizes import parse_size
+
+NOT_ASYNC = (
+    "is an `async def`, which tasks do not await: make it a plain function that calls asyncio.run"
+)
 
 BYTES = "bytes"
 """As a job's encoding: lines of files are not decoded."""
@@ -160,7 +165,14 @@ def _unless_empty(check: Check) -> Check:
 def _function(name: str, value: Any) -> Any:
     if not callable(value):
         raise BadOption(f"{name} must be a function; got {value!r:.100}")
+    check_not_async(name, value)
     return value
+
+
+def check_not_async(name: str, function: Any) -> None:
+    """Raises BadOption for an `async def`."""
+    if iscoroutinefunction(function) or isasyncgenfunction(function):
+        raise BadOption(f"{name} {NOT_ASYNC}")
 
 
 def stream_chain(name: str, streams: Any) -> tuple[Callable[..., Any], ...]:
@@ -168,6 +180,8 @@ def stream_chain(name: str, streams: Any) -> tuple[Callable[..., Any], ...]:
     chain = streams if isinstance(streams, list | tuple) else (streams,)
     if not all(map(callable, chain)):
         raise BadOption(f"{name} must be a list of functions; got {streams!r:.100}")
+    for stream in chain:
+        check_not_async(name, stream)
     return tuple(chain)
 
 

@@ -17,6 +17,7 @@ T = TypeVar("T")
 V = TypeVar("V")
 
 _first, _second = itemgetter(0), itemgetter(1)
+_NO_KEY = object()
 
 
 def kvgroup(pairs: Iterable[tuple[K, V]]) -> Iterator[tuple[K, Iterator[V]]]:
@@ -24,8 +25,27 @@ def kvgroup(pairs: Iterable[tuple[K, V]]) -> Iterator[tuple[K, Iterator[V]]]:
 
     It does not sort: `kvgroup(sorted(iter))` is the idiom, or `sort=True` in the job. The values
     of a group are lazy and gone once the next group is asked for.
+
+    Raises ValueError for a list in which NaN has made `sorted` separate equal keys.
     """
-    for key, group in groupby(pairs, _first):
+    groups = groupby(pairs, _first)
+    if isinstance(pairs, list) and pairs and not isinstance(pairs[0][0], str | bytes):
+        # While the keys ascend, none has come twice.
+        previous: Any = _NO_KEY
+        for key, group in groups:
+            try:
+                ascends = previous is _NO_KEY or bool(previous < key)
+            except Exception:  # keys need not have an order
+                ascends = False
+            if not ascends:
+                from peerdisco.dataflow.nan import check_together  # its package loads zstandard
+
+                check_together(list(map(_first, pairs)))
+            yield key, map(_second, group)
+            if not ascends:
+                break
+            previous = key
+    for key, group in groups:
         yield key, map(_second, group)
 
 
@@ -93,20 +113,46 @@ def argument_count(function: Callable[..., Any]) -> int:
 
     Raises TypeError for C functions without a signature, and for a `partial` with wrong arguments.
     """
+    return len(_positional(function))
+
+
+argcount = argument_count
+
+
+def _positional(function: Callable[..., Any]) -> list[inspect.Parameter]:
     try:
         parameters = inspect.signature(function).parameters.values()
     except ValueError as error:
         raise TypeError(f"cannot call {function!r}: {error}") from error
     positional = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
-    return sum(parameter.kind in positional for parameter in parameters)
+    return [parameter for parameter in parameters if parameter.kind in positional]
 
 
-argcount = argument_count
+def takes_out(reduce: Callable[..., Any]) -> bool:
+    """Whether a reduce is `(iter, out, params)`, and not `(iter, params)` with options."""
+    parameters = _positional(reduce)
+    if len(parameters) < 3:
+        return False
+    _, second, third, *_ = parameters
+    if third.default is third.empty or third.name == "params" or second.name == "out":
+        return True
+    return second.name != "params" and not inspect.isgeneratorfunction(inspect.unwrap(reduce))
 
 
 def call_reader(
     reader: Callable[..., Iterable[T]], file: IO[bytes], size: int, url: str, params: Any
 ) -> Iterable[T]:
     """The entries that a map_reader yields; its last argument is optional."""
-    arguments = (file, size, url, params)
-    return reader(*arguments[: 4 if argument_count(reader) == 4 else 3])
+    return reader(file, size, url, *optional_params(reader, params))
+
+
+def optional_params(stream: Callable[..., Any], params: Any) -> tuple[Any, ...]:
+    """The fourth argument of a reader or a stream: `params`, unless it is an option of its own."""
+    parameters = _positional(stream)
+    if len(parameters) < 4:
+        return ()
+    fourth, scalar = parameters[3], str | bytes | int | float
+    if fourth.default is fourth.empty or fourth.name == "params":
+        return (params,)
+    is_option = isinstance(fourth.default, scalar) and not isinstance(params, scalar)
+    return () if is_option or len(parameters) > 4 else (params,)

@@ -7,7 +7,7 @@ the memory limit goes through an external merge sort.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice, pairwise, repeat
 from operator import itemgetter
 from typing import Any
@@ -16,10 +16,12 @@ from peerdisco.dataflow.batches import read_batches
 from peerdisco.dataflow.collect import entry_bytes
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.nan import has_nan, nan_last
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.runs import REPETITIONS_MIN, expand, new_counts, sorted_columns, sorted_runs
 
 Row = tuple[Any, Any, int]
+SortKey = Callable[[Row], Any]
 
 _key, _value, _count = itemgetter(0), itemgetter(1), itemgetter(2)
 _ORDERED = frozenset([str, bytes, int, bool])
@@ -37,8 +39,8 @@ def sorted_records(
 ) -> Iterator[tuple[Any, Any]]:
     """All records in ascending order of their keys; equal keys are in no particular order.
 
-    Raises BadRecord if the keys have no order, and OSError. An iterator that is not exhausted
-    leaves files in the directory.
+    NaN comes last. Raises BadRecord if the keys have no order, and OSError. An iterator that is not
+    exhausted leaves files in the directory.
     """
     held = _SortBuffer()
     runs: list[str] = []
@@ -47,18 +49,29 @@ def sorted_records(
         if held.bytes > memory_bytes_max:
             runs.append(f"{directory}/run-{len(runs)}")
             _write_run([held.sorted()], files, runs[-1])
-            held = _SortBuffer()
+            held = _SortBuffer(held.has_nan)
     last = held.sorted()
     if not runs:
         return expand(last)
-    spilled = [_read_run(files, path) for path in _merge_surplus(runs, files)]
-    return _expand_lazily(_merge([*spilled, _rows(last)]))
+    key = _key_nan_last if held.has_nan else _key
+    spilled = [_read_run(files, path) for path in _merge_surplus(runs, files, key)]
+    return _expand_lazily(_merge([*spilled, _rows(last)], key))
+
+
+def _key_nan_last(row: Row) -> Any:
+    return nan_last(row[0])
 
 
 class _SortBuffer:
-    """The records in memory, as columns; `bytes` estimates their size."""
+    """The records in memory, as columns.
 
-    def __init__(self) -> None:
+    Attributes:
+        bytes: An estimate of their size.
+        has_nan: Whether NaN was among the keys that this buffer or an earlier one has sorted.
+    """
+
+    def __init__(self, had_nan: bool = False) -> None:
+        self.has_nan = had_nan
         self.bytes = 0
         self._columns: tuple[list[Any], list[Any], list[int]] = ([], [], [])
         self._is_counted = False
@@ -74,12 +87,20 @@ class _SortBuffer:
 
     def sorted(self) -> Batch:
         """All of it, sorted by key."""
+        keys, values, counts = self._columns
+        is_ordered = set(map(type, keys)) <= _ORDERED
         try:
-            keys, values, counts = sorted_columns(*self._columns)
+            if not is_ordered and has_nan(keys):
+                self.has_nan = True
+                order = list(map(nan_last, keys))
+                order, keys, values, counts = sorted_columns(order, keys, values, counts)
+            else:
+                keys, values, counts = sorted_columns(keys, values, counts)
+                order = keys
         except TypeError as error:
             raise BadRecord(f"sort=True needs comparable keys: {error}") from error
-        if not set(map(type, keys)) <= _ORDERED:
-            for one, other in pairwise(keys):
+        if not is_ordered:
+            for one, other in pairwise(order):
                 _check_order(one, other)
         return Batch(keys, values, counts if self._is_counted else None)
 
@@ -93,11 +114,11 @@ def _expand_lazily(rows: Iterable[Row]) -> Iterator[tuple[Any, Any]]:
     return chain.from_iterable(repeat((key, value), count) for key, value, count in rows)
 
 
-def _merge(runs: Iterable[Iterable[Row]]) -> Iterator[Row]:
+def _merge(runs: Iterable[Iterable[Row]], key: SortKey) -> Iterator[Row]:
     last: Row | None = None
-    for row in heapq.merge(*runs, key=_key):
+    for row in heapq.merge(*runs, key=key):
         if last is not None:
-            _check_order(_key(last), _key(row))
+            _check_order(key(last), key(row))
         yield row
         last = row
 
@@ -114,12 +135,12 @@ def _check_order(before: Any, after: Any) -> None:
     except TypeError:
         return  # It defines only `<`, which the sort has used.
     raise BadRecord(
-        "sort=True needs keys with a total order, which nan and sets lack: neither "
+        "sort=True needs keys with a total order, which sets and objects with NaN lack: neither "
         f"{before!r:.100} nor {after!r:.100} comes first"
     )
 
 
-def _merge_surplus(runs: list[str], files: Files) -> list[str]:
+def _merge_surplus(runs: list[str], files: Files, key: SortKey) -> list[str]:
     """Merge runs until RUNS_MAX are left, and no more than that: each merge rewrites its rows."""
     merged: list[str] = []
     while (surplus := len(merged) + len(runs) - RUNS_MAX) > 0:
@@ -128,7 +149,7 @@ def _merge_surplus(runs: list[str], files: Files) -> list[str]:
         size = min(surplus + 1, RUNS_MAX)
         part, runs = runs[:size], runs[size:]
         merged.append(f"{part[0]}+")
-        rows = _merge(_read_run(files, path) for path in part)
+        rows = _merge((_read_run(files, path) for path in part), key)
         _write_run(_batches(rows), files, merged[-1])
     return merged + runs
 

@@ -47,7 +47,7 @@ def make_range_partition(low: float, high: float) -> Callable[[Any, int, Any], i
     """A partition function for numbers between two limits: all parts are equally wide.
 
     The keys of each part come before those of the next one. So with `sort=True` the results,
-    one after the other, are sorted.
+    one after the other, are sorted. NaN is in the last part.
     """
     if not low < high:
         raise ValueError(f"the lower limit must be below the upper one; got {low!r} and {high!r}")
@@ -55,7 +55,11 @@ def make_range_partition(low: float, high: float) -> Callable[[Any, int, Any], i
     def partition(key: Any, partitions: int, params: Any) -> int:
         del params
         number = float(key) if isinstance(key, str | bytes) else key
+        if number != number or number >= high:
+            return partitions - 1
+        if number <= low:
+            return 0
         part = int((number - low) * partitions / (high - low))
-        return min(max(part, 0), partitions - 1)
+        return min(part, partitions - 1)
 
     return partition

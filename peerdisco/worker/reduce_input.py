@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from peerdisco.dataflow.batches import table_of
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.nan import NAN_WARNING, has_nan
 from peerdisco.dataflow.ordering import gathered_records
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.segments import SegmentWriter
@@ -111,7 +112,13 @@ class ReduceInput:
             return reading.ordered(entries)
         if not entries.are_records:
             return entries.stream
-        return entries.counted(gathered_records(entries.batches(), reading.memory_bytes_max))
+        batches = map(self._checked, entries.batches())
+        return entries.counted(gathered_records(batches, reading.memory_bytes_max))
+
+    def _checked(self, batch: Batch) -> Batch:
+        if has_nan(batch.keys):
+            self._entries.warnings[NAN_WARNING] = None
+        return batch
 
     @cached_property
     def _tables(self) -> dict[str, pa.Table]:

@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import partial
-from inspect import isgenerator
 from itertools import chain
 from operator import index
 from typing import Any
@@ -26,13 +25,15 @@ from peerdisco.dataflow.collect import (
     LabelledRecords,
     columns,
     entry_bytes,
+    is_long,
 )
 from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment
-from peerdisco.dataflow.snapshot_records import snapshot
+from peerdisco.dataflow.snapshot_records import PLAIN, snapshot
 from peerdisco.worker.loading import BadFunctions, Functions
 from peerdisco.worker.messages import LocalInput, RunTask
+from peerdisco.worker.returned import check_has_run, check_no_records
 from peerdisco.worker.tasks import Task
 
 TaskKind = Callable[[RunTask, Functions, Files], Task]
@@ -83,12 +84,13 @@ class StageTask(Task):
         if (function := getattr(self._stage, name)) is None:
             return None
         result = function(*arguments)
-        if isgenerator(result):
-            stage = self._assignment.stage_name
-            raise BadFunctions(
-                f"{name} of stage {stage!r} yields records, which would be lost: write them with "
-                "interface.output(label).add(key, value)"
-            )
+        described = f"{name} of stage {self._assignment.stage_name!r}"
+        remedy = "write them with interface.output(label).add(key, value)"
+        if name == "init" or result is arguments[1]:  # the state
+            check_has_run(described, result, remedy)
+        else:
+            has_written = bool(self.records_out or self._added_count)
+            check_no_records(described, result, remedy, has_written=has_written)
         return result
 
     def _calls(self, state: Any) -> Iterator[tuple[int, Sequence[LocalInput]]]:
@@ -115,7 +117,15 @@ class StageTask(Task):
         return self._grouped()
 
     def _add(self, label: int, key: Any, value: Any) -> None:
-        self._added[label].append(snapshot((key, value)))
+        if type(key) in PLAIN and type(value) in PLAIN:
+            self._added[label].append((key, value))
+        elif is_long(value):  # pickling it at once saves the copy
+            self._added[label].append((key, value))
+            self._flush()
+            self._written.encode(label)
+            return
+        else:
+            self._added[label].append(snapshot((key, value)))
         self._added_count += 1
         if self._added_count >= self.chunk_records:
             self._flush()

@@ -19,9 +19,10 @@ from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.functions.streams import task_input_stream, task_output_stream
 from peerdisco.job_options import BYTES
-from peerdisco.util import argument_count, call_reader
+from peerdisco.util import call_reader, optional_params
 from peerdisco.worker.loading import BadFunctions, WorkerOptions
 from peerdisco.worker.messages import InputKind, LocalInput
+from peerdisco.worker.returned import check_has_run
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -102,8 +103,9 @@ class OwnSegments(SegmentWriter):
         out = self._opened(file, segment.label, path)
         with self._files.open_read(segment.path) as records:
             for key, value in read_records(records, trusted=True):
-                out.add(key, value)
-        out.close()
+                if (returned := out.add(key, value)) is not None:
+                    check_has_run("add of an output stream", returned, "write them to the stream")
+        check_has_run("close of an output stream", out.close(), "write them to the stream")
         file.close()
         self._files.remove(segment.path)
         return Segment(segment.label, path, file.size, segment.records, opaque=True)
@@ -112,8 +114,7 @@ class OwnSegments(SegmentWriter):
         for function in self._streams:
             if function is task_output_stream:
                 continue
-            arguments = (stream, label, url, self._params)
-            made = function(*arguments[: 4 if argument_count(function) == 4 else 3])
+            made = function(stream, label, url, *optional_params(function, self._params))
             stream, url = made if isinstance(made, tuple) else (made, url)
         if not (hasattr(stream, "add") and hasattr(stream, "close")):
             raise BadFunctions(

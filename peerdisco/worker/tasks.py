@@ -28,12 +28,13 @@ from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import snapshot, take_chunk
 from peerdisco.functions.commands import ReduceCommand, line_keys, sortable_lines
 from peerdisco.functions.ready import sum_combiner
-from peerdisco.util import argument_count
+from peerdisco.util import takes_out
 from peerdisco.worker.entries import Entries, EntryCounter
 from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functions
 from peerdisco.worker.messages import InputsArrived, LocalInput, RunTask
 from peerdisco.worker.reduce_input import ReadContext, ReduceInput
 from peerdisco.worker.remote_inputs import RemoteInputs
+from peerdisco.worker.returned import USE_OUT, WITH_OUT, check_has_run, check_no_records
 from peerdisco.worker.streams import OwnSegments, has_own_format, reader_of, with_unknown_format
 
 ENTRIES_PER_STEP = 1024
@@ -139,12 +140,13 @@ class Task:
         )
         records = self._grouped()
         self._initialize(self._options.reduce_init, records)
-        if argument_count(function) < 3:
+        if not takes_out(function):
             yield from self._collect(iter(function(records, self._params)), collector)
         else:
             out = Out(self, collector)
-            function(records, out, self._params)
+            returned = function(records, out, self._params)
             out.flush()
+            check_no_records(WITH_OUT, returned, USE_OUT, has_written=self.records_out > 0)
         return collector.finish()
 
     def _grouped(self) -> ReduceInput:
@@ -219,7 +221,8 @@ class Task:
 
     def _initialize(self, function: Function | None, records: Iterator[Any]) -> None:
         if function is not None:
-            function(records, self._params)
+            stage = self._assignment.stage_name
+            check_has_run(f"{stage}_init", function(records, self._params), f"yield in {stage}")
 
 
 def _required(stage: str, function: Function | None) -> Function:

@@ -1,6 +1,7 @@
 """Helpers for job functions."""
 
 import functools
+import itertools
 
 import pytest
 
@@ -12,6 +13,27 @@ def test_kvgroup_groups_adjacent_keys_without_sorting():
     assert [("a", [1, 2]), ("b", [3]), ("a", [4])] == [
         (key, list(values)) for key, values in util.kvgroup(pairs)
     ]
+
+
+@pytest.mark.parametrize("wrap", [float, lambda number: ("a", (number,))])
+def test_kvgroup_of_sorted_pairs_gives_no_key_twice_because_of_nan(wrap):
+    refused = []
+    for numbers in itertools.permutations([1.0, 1.0, 2.0, 2.0, float("nan")]):
+        pairs = sorted((wrap(number), 1) for number in numbers)
+        try:
+            sums = [(key, sum(ones)) for key, ones in util.kvgroup(pairs)]
+        except ValueError as error:
+            refused.append(str(error))
+        else:
+            assert [1, 2, 2] == sorted(count for _, count in sums)
+    assert 0 < len(refused) < 120
+    assert all("NaN" in message for message in refused)
+
+
+def test_kvgroup_needs_no_order_of_keys():
+    pairs = [(2, 1), (None, 1), (None, 1), (1, 1), (2, 1)]
+    sums = [(key, sum(ones)) for key, ones in util.kvgroup(pairs)]
+    assert [(2, 1), (None, 2), (1, 1), (2, 1)] == sums
 
 
 def test_kvgroup_is_lazy_and_skips_unread_values():

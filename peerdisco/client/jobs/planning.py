@@ -26,7 +26,7 @@ from peerdisco.job_options import (
     sent_to,
 )
 from peerdisco.messages import Grouping, RunOptions, Stage
-from peerdisco.util import argument_count
+from peerdisco.util import takes_out
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.reader_kinds import Dialect
@@ -227,7 +227,7 @@ def _check_signatures(mapper: Any, reducer: Any) -> None:
     if _is_plain(mapper) and not accepts(mapper, ("entry", "params")):
         raise BadJob(f"map must take (entry, params){_about_self(mapper)}")
     if _is_plain(reducer):
-        out = ("out",) if argument_count(reducer) > 2 else ()
+        out = ("out",) if takes_out(reducer) else ()
         if not accepts(reducer, ("iter", *out, "params")):
             forms = "(iter, params) or (iter, out, params)"
             raise BadJob(f"reduce must take {forms}{_about_self(reducer)}")

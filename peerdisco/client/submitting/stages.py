@@ -9,7 +9,7 @@ from typing import Any
 
 from peerdisco import messages
 from peerdisco.client.errors import BadJob
-from peerdisco.job_options import stream_chain
+from peerdisco.job_options import check_not_async, stream_chain
 from peerdisco.messages import Grouping
 
 FUNCTIONS = {
@@ -118,6 +118,7 @@ def _functions(name: str, stage: Stage) -> dict[str, Any]:
             raise BadJob(f"{key} of stage {name!r} must be a function; got {given[key]!r:.100}")
         if given[key] is not None and not accepts(given[key], arguments):
             raise BadJob(f"{key} of stage {name!r} must take ({', '.join(arguments)})")
+        check_not_async(f"{key} of stage {name!r}", given[key])
         if key != "input_hook" and isgeneratorfunction(given[key]):
             raise BadJob(
                 f"{key} of stage {name!r} yields records, which would be lost: write them with "

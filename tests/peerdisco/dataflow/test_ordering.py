@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from decimal import Decimal
+from itertools import islice, permutations
 from operator import itemgetter
 from typing import BinaryIO
 
@@ -65,14 +67,36 @@ NAN = float("nan")
 
 @pytest.mark.parametrize("memory", [1 << 20, 1])
 @pytest.mark.parametrize(
-    "keys",
+    "ordered",
     [
-        [3.0, NAN, 1.0, 3.0],
-        [("a", 3.0), ("a", NAN), ("a", 1.0), ("a", 3.0)],
-        [frozenset([1]), frozenset([2]), frozenset([1])],
+        [1, 3.0, 3.0, float("inf"), NAN, float("nan")],
+        ["a", "b", "b", NAN],
+        [Decimal(1), Decimal(3), Decimal(3), Decimal("nan")],
+        [("a", 1.0), ("a", 3.0), ("a", 3.0), ("a", NAN), ("b", 0.0), (NAN, 0.0)],
+        [(1, [2.0]), (1, [2.0]), (1, [NAN]), (2, [])],
     ],
 )
-def test_keys_without_an_order_are_refused_as_they_would_part_equal_ones(files, keys, memory):
+def test_nan_is_sorted_last(files, ordered, memory):
+    for keys in islice(permutations(ordered), 0, None, 7):
+        batches = [Batch([key], [1], None) for key in keys]
+        found = [key for key, _ in sorted_records(batches, files, "sort", memory)]
+        assert repr(ordered) == repr(found)
+
+
+def test_what_numpy_and_pandas_lack_is_sorted_last(files):
+    numpy, pandas = pytest.importorskip("numpy"), pytest.importorskip("pandas")
+    for kind, one, two, missing in (
+        (numpy.float32, 1, 2, "nan"),
+        (numpy.datetime64, "2025", "2026", "NaT"),
+        (pandas.Timestamp, "2025", "2026", "NaT"),
+    ):
+        batch = Batch(list(map(kind, [two, missing, one, two])), [2, 3, 1, 2], None)
+        assert [1, 2, 2, 3] == [value for _, value in sorted_records([batch], files, "s", 1 << 20)]
+
+
+@pytest.mark.parametrize("memory", [1 << 20, 1])
+def test_keys_without_an_order_are_refused_as_they_would_part_equal_ones(files, memory):
+    keys = [frozenset([1]), frozenset([2]), frozenset([1])]
     batches = [Batch([key], [1], None) for key in keys]
     with pytest.raises(BadRecord, match="sort=True needs keys with a total order"):
         list(sorted_records(batches, files, "sort", memory))

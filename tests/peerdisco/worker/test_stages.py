@@ -179,3 +179,18 @@ def test_done_can_read_the_records_that_process_has_kept(bench):
     assert 3 == outcome.records_in
     outcome = run(bench, stage(sort=True, **functions), bench.segments(outcome, 0) * 2)
     assert 6 == len(bench.records(outcome)) == outcome.records_in
+
+
+@pytest.mark.parametrize("length", [1, 5000])
+@pytest.mark.parametrize("memory", [1, 1 << 26])
+def test_a_record_is_what_it_was_when_it_was_added(bench, length, memory):
+    def count(interface, state, label, lines):
+        rows = [[0] for _ in range(length)]
+        for rows[-1][0] in range(6):
+            interface.output(0).add("plain", rows[-1][0])
+            interface.output(0).add("rows", rows)
+
+    outcome = run(bench, stage(process=count), [bench.text(TEXT)], memory=memory)
+    values = [value if key == "plain" else value[-1][0] for key, value in bench.records(outcome)]
+    assert sorted([*range(6)] * 2) == values
+    assert outcome.records_out == 12

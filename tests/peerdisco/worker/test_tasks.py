@@ -13,6 +13,7 @@ import zstandard
 
 from peerdisco.dataflow import default_partition
 from peerdisco.dataflow.records import chain_reader
+from peerdisco.functions import make_range_partition
 from peerdisco.messages import ErrorKind
 from peerdisco.util import kvgroup
 from peerdisco.worker.messages import InputKind, LocalInput
@@ -290,3 +291,46 @@ def test_a_first_stage_reduce_without_a_reader_gets_lines(bench):
     assert [("lines", 2)] == bench.records(bench.reduce(functions, bench.text("a\nb\n")))
     error = bench.fail("reduce", functions | {"sort": True}, bench.text("a\nb\n")).error
     assert "must be a pair" in error.message
+
+
+def changing(*_):
+    order = {"address": {}}
+    for order["address"]["number"] in range(5):
+        yield "order", order
+
+
+def adding_what_changes(records, out, params):
+    for key, value in changing():
+        out.add(key, value)
+
+
+def combining_what_changes(key, value, buffer, done, params):
+    return changing() if done else None
+
+
+@pytest.mark.parametrize(
+    ("stage", "functions"),
+    [
+        ("map", {"map": changing}),
+        ("map", {"map": words, "combiner": combining_what_changes}),
+        ("reduce", {"reduce": changing}),
+        ("reduce", {"reduce": adding_what_changes}),
+        ("reduce", {"reduce": lambda pairs, _: pairs, "reduce_reader": changing, "sort": True}),
+    ],
+)
+def test_a_record_is_what_it_was_when_it_was_yielded(bench, stage, functions):
+    records = bench.records(getattr(bench, stage)(functions, bench.text("a\n")))
+    assert [0, 1, 2, 3, 4] == sorted(order["address"]["number"] for _, order in records)
+
+
+@pytest.mark.parametrize("key", [float, lambda text: ("a", float(text))])
+@pytest.mark.parametrize(("text", "warnings"), [("1\n2\n", 0), ("1\nnan\n", 1)])
+def test_a_reduce_is_warned_of_nan_among_its_keys(bench, key, text, warnings):
+    mapped = bench.map({"map": lambda line, params: [(key(line), 1)]}, bench.text(text))
+    reduced = bench.reduce({"reduce": lambda pairs, _: sorted(pairs)}, *bench.segments(mapped, 0))
+    assert warnings == sum("NaN" in warning for warning in reduced.warnings)
+
+
+def test_a_range_partition_puts_nan_last():
+    partition = make_range_partition(0, 9)
+    assert [0, 1, 2, 2] == [partition(float(key), 3, None) for key in ("-inf", 4, "inf", "nan")]

@@ -9,11 +9,13 @@ from typing import Any
 from peerdisco.disco import worker
 from peerdisco.disco.opening import open_input
 from peerdisco.disco.task import Task, put, this_master
-from peerdisco.disco.util import argcount, data_err, err, msg
+from peerdisco.disco.util import data_err, err, msg
 from peerdisco.disco.worker import Params
 from peerdisco.disco.worker.classic import func
 from peerdisco.disco.worker.classic.func import *  # noqa: F403 - as in Disco
 from peerdisco.functions import get, this_host, this_inputs, this_name, this_partition
+from peerdisco.util import takes_out
+from peerdisco.worker.returned import USE_OUT, WITH_OUT, check_has_run
 from peerdisco.worker.streams import chained
 
 DEFAULTS = {
@@ -67,8 +69,8 @@ class Worker(worker.Worker):
         entries = iter(self.input(task, open=self.opener("reduce", "in", params)))
         self["reduce_init"](entries, params)
         output = self.output(task, None)
-        if argcount(self["reduce"]) > 2:
-            self["reduce"](entries, output, params)
+        if takes_out(self["reduce"]):
+            check_has_run(WITH_OUT, self["reduce"](entries, output, params), USE_OUT)
             return
         for record in self["reduce"](entries, params) or ():
             output.add(*record)

@@ -1,0 +1,84 @@
+"""NaN among keys. It is neither less nor greater than anything, so sorting separates equal keys.
+
+NaN here is a number or a time that differs from itself, also within a key. Next: `ordering.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import fields, is_dataclass
+from functools import total_ordering
+from itertools import chain, groupby, pairwise
+from numbers import Number
+from operator import ne
+from typing import Any
+
+NAN_WARNING = (
+    "some keys are or contain NaN, which equals no other key and has no order, so `sorted` may "
+    "separate equal keys: filter or replace NaN before you yield it, or use sort=True"
+)
+
+_NEVER = frozenset([str, bytes, int, bool, type(None)])
+_TIMES = ("NaTType", "datetime64", "timedelta64")
+
+
+def has_nan(keys: Sequence[Any]) -> bool:
+    """Whether a key is NaN, or has one in its tuples, lists and ordered data classes."""
+    kinds = set(map(type, keys))
+    for kind in kinds - _NEVER:
+        some: Sequence[Any]
+        some = keys if len(kinds) == 1 else [key for key in keys if type(key) is kind]
+        if issubclass(kind, tuple | list):
+            found = has_nan(list(chain.from_iterable(some)))
+        elif is_dataclass(kind) and "__lt__" in vars(kind):
+            names = [field.name for field in fields(kind) if field.compare]
+            found = any(has_nan([getattr(key, name, None) for key in some]) for name in names)
+        else:
+            found = _may_be_nan(kind) and any(map(ne, some, some))
+        if found:
+            return True
+    return False
+
+
+def _may_be_nan(kind: type) -> bool:
+    return issubclass(kind, Number) or kind.__name__ in _TIMES
+
+
+def nan_last(key: Any) -> Any:
+    """A sort key by which NaN comes after everything else, in tuples and lists too."""
+    kind = type(key)
+    if kind in _NEVER:
+        return key
+    if isinstance(key, tuple | list) and kind.__lt__ in (tuple.__lt__, list.__lt__):
+        return (tuple if isinstance(key, tuple) else list)(map(nan_last, key))
+    return _LAST if _may_be_nan(kind) and key != key else key
+
+
+@total_ordering
+class _Last:
+    """Greater than anything else."""
+
+    __array_ufunc__ = None  # numpy's scalars leave the comparison to this class
+
+    def __lt__(self, other: object) -> bool:
+        return False
+
+
+_LAST = _Last()
+
+
+def check_together(keys: Sequence[Any]) -> None:
+    """Raises ValueError if NaN is among these keys, and others that are equal are not adjacent."""
+    if not has_nan(keys):
+        return
+    try:
+        groups = sorted(key for key, _ in groupby(keys) if not has_nan([key]))
+    except TypeError:
+        return  # They cannot have been sorted.
+    for key, following in pairwise(groups):
+        if key == following:
+            raise ValueError(
+                f"the records with the key {key!r:.100} are not adjacent, since `sorted` cannot "
+                "order the keys that are or contain NaN: filter or replace NaN before you yield "
+                "it, or run the job with sort=True and do without `sorted`"
+            )

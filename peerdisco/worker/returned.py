@@ -1,0 +1,41 @@
+"""Checks what a function returns where a task has no use for it, so that no record is lost.
+
+The client refuses such functions if it can tell; a wrapper or a lambda hides them until they run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from inspect import isasyncgen, iscoroutine, isgenerator
+from typing import Any
+
+from peerdisco.job_options import NOT_ASYNC
+from peerdisco.worker.loading import BadFunctions
+
+WITH_OUT = "a reduce that takes (iter, out, params)"
+USE_OUT = "write them with out.add(key, value), or take (iter, params)"
+
+
+def check_has_run(name: str, returned: Any, remedy: str) -> None:
+    """Raises BadFunctions if the call has only made a generator or a coroutine."""
+    if iscoroutine(returned):
+        returned.close()  # or Python would warn that it was never awaited
+    if iscoroutine(returned) or isasyncgen(returned):
+        raise BadFunctions(f"{name} {NOT_ASYNC}")
+    if isgenerator(returned):
+        raise BadFunctions(f"{name} yields records, which would be lost: {remedy}")
+
+
+def check_no_records(name: str, returned: Any, remedy: str, *, has_written: bool) -> None:
+    """The same, and also if the function returns records instead of writing them."""
+    check_has_run(name, returned, remedy)
+    if has_written or not isinstance(returned, Iterable):
+        return
+    if isinstance(returned, Mapping):
+        return  # A function may return its state.
+    try:
+        first = next(iter(returned), None)
+    except TypeError:  # an array without dimensions
+        return
+    if isinstance(first, tuple | list) and len(first) == 2:
+        raise BadFunctions(f"{name} returns records, which would be lost: {remedy}")

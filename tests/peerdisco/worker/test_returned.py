@@ -1,0 +1,117 @@
+"""Whatever the form of a function, its job has all records or fails."""
+
+from __future__ import annotations
+
+import functools
+
+import pytest
+
+from peerdisco import BadJob, Job, Stage
+from peerdisco.worker.loading import BadFunctions
+
+RECORDS = [("a", 1), ("b", 1)]
+
+
+def ones(line, params):
+    yield line, 1
+
+
+def run(**options):
+    functions = {} if "pipeline" in options else {"map": ones, "partitions": None}
+    job = Job().run(runner="inline", input=["raw://a", "raw://b"], **functions | options)
+    return sorted(job.result())
+
+
+def hidden(function):
+    """The function behind a decorator, which the client cannot see through."""
+    return functools.wraps(function)(lambda *arguments: function(*arguments))
+
+
+def yields_some(pairs, p, limit=2):
+    yield from sorted(pairs)[:limit]
+
+
+def adds_all(pairs, o, p=None, limit=2):
+    return [o.add(*pair) for pair in sorted(pairs)[:limit]]
+
+
+@pytest.mark.parametrize(
+    "reduce",
+    [
+        yields_some,
+        hidden(yields_some),
+        lambda pairs, params, limit=2: sorted(pairs)[:limit],
+        adds_all,
+    ],
+)
+def test_a_reduce_may_have_options(reduce):
+    assert run(reduce=reduce) == RECORDS
+
+
+@pytest.mark.parametrize(
+    "reader",
+    [
+        lambda file, size, url, skip=False: [] if skip else [file.read().decode()],
+        lambda file, size, url, params, skip=False: [] if skip else [file.read().decode()],
+        lambda file, size, url, p=None: [] if p is None else [file.read().decode()],
+    ],
+)
+def test_a_reader_may_have_options(reader):
+    assert run(map_reader=reader) == RECORDS
+
+
+def yields(*_):
+    yield "a", 1
+
+
+async def awaits(*_):
+    pass
+
+
+async def awaits_and_yields(*_):
+    yield "a", 1
+
+
+def stops(*_):
+    raise StopIteration
+
+
+CLASSIC = ["map", "map_init", "map_reader", "combiner", "partition", "reduce", "reduce_init"]
+OF_STAGES = ["init", "process", "done", "input_hook"]
+
+
+def options_with(name, function):
+    if name in OF_STAGES:
+        return {"pipeline": [("split", Stage(**{"process": lambda *_: None, name: function}))]}
+    return {"reduce": lambda pairs, params: pairs, "partitions": 2, name: function}
+
+
+@pytest.mark.parametrize("function", [awaits, awaits_and_yields])
+@pytest.mark.parametrize("name", [*CLASSIC, *OF_STAGES, "map_input_stream", "map_output_stream"])
+def test_async_functions_are_refused(name, function):
+    with pytest.raises(BadJob, match=f"{name} .*async def.*asyncio.run"):
+        run(**options_with(name, function))
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("function", [hidden(awaits), hidden(awaits_and_yields), stops])
+@pytest.mark.parametrize("name", CLASSIC + OF_STAGES)
+def test_a_function_that_does_not_run_to_its_end_fails_the_job(name, function):
+    with pytest.raises(Exception, match=r"async|coroutine|StopIteration"):
+        run(**options_with(name, function))
+
+
+@pytest.mark.parametrize(
+    ("name", "function"),
+    [
+        ("reduce", lambda pairs, out, params: yields()),
+        ("reduce", lambda pairs, out, params: pairs),
+        ("reduce", lambda pairs, p, verbose=False: sorted(pairs)),
+        ("map_init", yields),
+        ("process", lambda *_: RECORDS),
+        ("done", lambda *_: dict(RECORDS).items()),
+    ],
+)
+def test_records_that_nothing_would_read_fail_the_job(name, function):
+    with pytest.raises(BadFunctions, match="records, which would be lost"):
+        run(**options_with(name, function))
