@@ -96,6 +96,8 @@ class Records:
         target: str | Path,
         format: str | None = None,  # noqa: A002 - the usual name
         columns: Sequence[str] = COLUMNS,
+        *,
+        spreadsheet: bool = False,
     ) -> None:
         """Write the records to a file, replacing an existing one.
 
@@ -105,6 +107,8 @@ class Records:
                 `parquet`; by default the target's extension decides. All but Parquet are
                 compressed if the name ends with `.gz`, `.bz2`, `.xz` or `.zst`.
             columns: Their names, as for a table.
+            spreadsheet: Put `'` before cells of CSV that a spreadsheet would run as formulas, such
+                as `=1+1`. Otherwise they are saved as they are, with one warning.
 
         Raises BadInput for another format, and for records that do not fit the columns.
         """
@@ -115,7 +119,7 @@ class Records:
         else:
             row = partial(_row_of, columns=columns)
             content = Content(columns, self, row, partial(self.to_arrow, columns))
-        save(self.cluster, content, target, format)
+        save(self.cluster, content, target, format, spreadsheet=spreadsheet)
 
     def table(self, columns: Sequence[str] = COLUMNS) -> pa.Table | None:
         """What functions have yielded as `Columns`, as one table; None if they yielded pairs.

@@ -20,16 +20,19 @@ import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from importlib import import_module
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TextIO, cast
 from urllib.parse import unquote, urlsplit
 
 from peerdisco.client.errors import BadInput
+from peerdisco.client.jobs.formulas import Formulas
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.sources import sources_of
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import istag, parse_tag
+from peerdisco.client.warnings import warn
 from peerdisco_common.urls import FILE, has_scheme
 
 if TYPE_CHECKING:
@@ -63,15 +66,24 @@ class Content(NamedTuple):
 
     Attributes:
         row: Turns a record into the fields of the columns. Raises BadInput.
+        cell: Has the last word on each cell of CSV.
     """
 
     columns: Sequence[str]
     records: Iterable[Any]
     row: Callable[[Any], tuple[Any, ...]]
     to_arrow: Callable[[], pa.Table]
+    cell: Callable[[str], str] = str
 
 
-def save(cluster: Cluster, content: Content, target: str | Path, form: str | None) -> None:
+def save(
+    cluster: Cluster,
+    content: Content,
+    target: str | Path,
+    form: str | None,
+    *,
+    spreadsheet: bool = False,
+) -> None:
     """Write a file as `Records.save` describes. The cluster is used only if the target is a tag."""
     columns = content.columns
     name = os.fspath(target)
@@ -92,6 +104,10 @@ def save(cluster: Cluster, content: Content, target: str | Path, form: str | Non
         )
     if form in ("jsonl", "parquet") and len(set(columns)) < len(columns):
         raise BadInput(f"cannot save to {name}: the columns {', '.join(columns)} need unique names")
+    if spreadsheet and form != "csv":
+        raise BadInput(f"cannot save to {name}: spreadsheet=True is for CSV, not for {form}")
+    formulas = Formulas(as_text=spreadsheet)
+    content = content._replace(cell=formulas.checked)
     with _delivered(cluster, name, form) as path:
         if form == "parquet":
             WRITERS[form](content, str(path))
@@ -101,6 +117,8 @@ def save(cluster: Cluster, content: Content, target: str | Path, form: str | Non
             WRITERS[form](content, text)
             text.flush()
             text.detach()
+    if warning := formulas.warning():
+        warn(f"{name}: {warning}")
 
 
 def _extension(name: str) -> tuple[str, str]:
@@ -115,10 +133,11 @@ def _extension(name: str) -> tuple[str, str]:
 def _delivered(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
     """A path to write to. The file is moved or uploaded to its target if the block succeeds."""
     if not has_scheme(name):
-        target = Path(name).resolve()  # replace the file that a link points to
+        target = Path(name)
         if target.exists() and not target.is_file():  # a pipe, or the terminal
             yield target
             return
+        target = target.resolve()  # replace the file that a link points to
         if not target.parent.is_dir():
             raise FileNotFoundError(f"cannot save to {name}: no directory {target.parent}")
         with tempfile.TemporaryDirectory(prefix=".peerdisco-", dir=target.parent) as folder:
@@ -172,8 +191,8 @@ def _text(content: Content, file: TextIO) -> None:
 
 def _csv(content: Content, file: TextIO) -> None:
     table = csv.writer(_UnixLineEnds(file))
-    table.writerow(content.columns)
-    table.writerows(map(_as_cell, row) for row in map(content.row, content.records))
+    rows = chain([content.columns], map(content.row, content.records))
+    table.writerows(map(content.cell, map(_as_cell, row)) for row in rows)
 
 
 class _UnixLineEnds:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import os
 import stat
 
 import pytest
@@ -47,3 +48,38 @@ def test_a_private_file_stays_private(tmp_path):
     (tmp_path / "a.csv").touch(0o600)
     records((1, 2)).save(tmp_path / "a.csv")
     assert 0o600 == stat.S_IMODE((tmp_path / "a.csv").stat().st_mode)
+
+
+FORMULAS = ["=1+1", "+A1", "-2+3", "@SUM(A1)", "\t=A1", ' =HYPERLINK("x","y")']
+HARMLESS = ["-5", "+1.5e-3", "-", "a=b", "'=1", "-inf", ""]
+
+
+def _first_column(path):
+    with path.open(newline="") as file:
+        return [row[0] for row in csv.reader(file)]
+
+
+def test_formulas_are_saved_as_they_are_with_one_warning(tmp_path):
+    cells = FORMULAS + HARMLESS
+    with pytest.warns(UserWarning, match=r"run 6 of its cells .*'=1\+1'.*spreadsheet=True") as seen:
+        records(*((cell, -1) for cell in cells)).save(tmp_path / "a.csv")
+    assert [__file__] == [one.filename for one in seen]
+    assert ["key", *cells] == _first_column(tmp_path / "a.csv")
+
+
+@pytest.mark.filterwarnings("error")
+def test_formulas_become_text_for_a_spreadsheet_and_numbers_stay(tmp_path):
+    given = records(*((cell, -1) for cell in FORMULAS + HARMLESS))
+    given.save(tmp_path / "a.csv", columns=["=a", "b"], spreadsheet=True)
+    assert ["'=a", *(f"'{one}" for one in FORMULAS), *HARMLESS] == _first_column(tmp_path / "a.csv")
+    with pytest.raises(BadInput, match="spreadsheet=True is for CSV"):
+        given.save(tmp_path / "a.txt", spreadsheet=True)
+
+
+def test_a_pipe_is_written_to_by_the_name_of_its_descriptor():
+    """As `/dev/stdout` is."""
+    reading, writing = os.pipe()
+    with open(reading, "rb") as pipe:
+        with open(writing, "wb"):
+            records(("\x1b[1ma", 1)).save(f"/dev/fd/{writing}", "csv")
+        assert b"key,value\n\x1b[1ma,1\n" == pipe.read()

@@ -1,0 +1,43 @@
+"""Cells of a CSV file that a spreadsheet would run as formulas.
+
+Results may hold text of strangers, and a formula can send the rest of its sheet elsewhere.
+"""
+
+from __future__ import annotations
+
+import re
+
+_FORMULA = re.compile(
+    r"""\s* (?! [+-] (?: (?:\d+(?:\.\d*)? | \.\d+) (?:e[+-]?\d+)? | inf | infinity | nan ) \s*\Z )
+    [=+@-] \s*\S""",
+    re.VERBOSE | re.IGNORECASE,
+)
+"""Matches the start of a formula. A number with a sign is none, nor is a sign alone."""
+
+
+class Formulas:
+    """Counts the formulas among cells, or with `as_text` makes them text."""
+
+    def __init__(self, *, as_text: bool) -> None:
+        self._as_text = as_text
+        self._count = 0
+        self._first = ""
+
+    def checked(self, cell: str) -> str:
+        """The cell to write."""
+        if not _FORMULA.match(cell):
+            return cell
+        if self._as_text:
+            return f"'{cell}"
+        self._count += 1
+        self._first = self._first or cell
+        return cell
+
+    def warning(self) -> str:
+        """About those that were written as they are; empty if there are none."""
+        if not self._count:
+            return ""
+        return (
+            f"a spreadsheet would run {self._count} of its cells as formulas, such as "
+            f"{self._first!r:.60}; if it is for one, pass spreadsheet=True to make them text"
+        )
