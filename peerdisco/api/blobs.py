@@ -19,10 +19,9 @@ from aiohttp import hdrs, web
 
 from peerdisco.api.failures import translated
 from peerdisco.api.uploads import Uploads
-from peerdisco.dataflow.texts.compression import is_compressed
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
-from peerdisco.dataflow.texts.streams import HEAD_BYTES, blocks_of_lines
+from peerdisco.dataflow.texts.streams import blocks_of_lines
 from peerdisco_dht import TAG_OWNER, Durability, Storage
 from peerdisco_webui.http.conditions import byte_range, check_match, not_modified, range_holds
 from peerdisco_webui.http.routes import Route
@@ -232,11 +231,6 @@ class BlobsApi:
 
 def _utf8(text: bytes) -> bytes:
     """A text without its byte order mark; raises BadRequest unless it is UTF-8 text."""
-    if is_compressed(text[:HEAD_BYTES]):
-        raise BadRequest(
-            "the body is compressed or an archive, not text: send its contents, set "
-            "Content-Encoding, or use `peerdisco ddfs chunk`"
-        )
     encoding = encoding_of(text[:MARK_BYTES])
     if encoding != "utf-8":
         raise BadRequest(

@@ -7,12 +7,15 @@ import dataclasses
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from contextlib import aclosing, contextmanager, suppress
+from functools import partial
 
 import msgspec
 from aiohttp import hdrs, web
 
 from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.failures import translated
+from peerdisco.dataflow.texts.compression import is_compressed
+from peerdisco.dataflow.texts.streams import HEAD_BYTES
 from peerdisco_dht import (
     TAG_OWNER,
     Denied,
@@ -216,18 +219,29 @@ class TagsApi:
         return _tag_response(tag)
 
     async def _chunk(self, request: web.Request) -> web.Response:
-        """Split a text at line ends, store the chunks, and add them to the front of the tag."""
+        """Split a text at line ends, store the chunks, and add them to the front of the tag.
+
+        A compressed file is stored whole and unchanged; jobs read its contents.
+        """
         name = tag_name(request)
         # Invalid headers are refused before anything is stored.
         caller, durability = caller_of(request), query_durability(request)
         try:
-            async with aclosing(chunks_of_lines(stream_text(request))) as chunks:
-                blobs = [
-                    await self._blobs.put_lines(
-                        chunk, tag=name, durability=durability, caller=caller
+            async with aclosing(stream_text(request)) as rest:
+                head = await _head_of(rest)
+                body = _joined(head, rest)
+                if is_compressed(head[:HEAD_BYTES]):
+                    blobs = [
+                        await self._blobs.put(
+                            body, replicas=None, tag=name, durability=durability, caller=caller
+                        )
+                    ]
+                else:
+                    put = partial(
+                        self._blobs.put_lines, tag=name, durability=durability, caller=caller
                     )
-                    async for chunk in chunks
-                ]
+                    async with aclosing(chunks_of_lines(body)) as chunks:
+                        blobs = [await put(chunk) async for chunk in chunks]
         except LineTooLong as error:
             raise BadRequest(f"{error}; store the data as one blob instead") from None
         urls = tuple((blob.url,) for blob in blobs)
@@ -497,6 +511,20 @@ def _view(tag: Tag, *, stale: bool = False) -> TagView:
 
 class LineTooLong(ValueError):
     """A line exceeds LINE_BYTES_MAX; the stream is probably not text."""
+
+
+async def _head_of(pieces: AsyncIterator[bytes]) -> bytes:
+    """The first pieces of a stream: enough to recognise its format."""
+    head = b""
+    while len(head) < HEAD_BYTES and (piece := await anext(pieces, None)) is not None:
+        head += piece
+    return head
+
+
+async def _joined(head: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    yield head
+    async for piece in rest:
+        yield piece
 
 
 async def chunks_of_lines(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gzip
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
@@ -229,11 +228,6 @@ async def test_a_posted_text_is_stored_as_utf8_or_refused():
     for text in (b"a\n", b"\xef\xbb\xbfa\n"):
         await files.put_lines(text, tag="t")
     assert blobs.stored[0] == blobs.stored[1]
-    for wrong, words in (
-        ("a\n".encode("utf-16"), "UTF-16"),
-        (gzip.compress(b"a\n"), "compressed"),
-        (b"PK\x03\x04" + b"x" * 60, "archive"),
-    ):
-        with pytest.raises(errors.BadRequest, match=words):
-            await files.put_lines(wrong, tag="t")
+    with pytest.raises(errors.BadRequest, match="UTF-16"):
+        await files.put_lines("a\n".encode("utf-16"), tag="t")
     assert len(blobs.stored) == 2
