@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import IO
 
+from peerdisco import functions
 from peerdisco.client.opening import open_url
 from peerdisco.client.resolve import connect
+from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.disco.settings import peer_of
 from peerdisco.functions import Task
 
@@ -32,7 +34,18 @@ def refusal(url: object) -> str:
 
 
 def input_url(name: str) -> str:
-    """The URL of the running task's input with this name; any other name is returned as it is."""
-    names, urls = (getattr(Task, one, ()) for one in ("inputs", "urls"))
-    found: str = dict(zip(names, urls, strict=True)).get(name, name)
-    return found
+    """The URL of the running task's input with this name; any other name is returned as it is.
+
+    Raises ValueError if different inputs have the name.
+    """
+    inputs = list(zip(getattr(Task, "inputs", ()), getattr(Task, "urls", ()), strict=True))
+    found: list[str] = [url for shown, url in inputs if name in (shown, origin_of(shown)[0])]
+    if len(set(found)) > 1:
+        raise ValueError(f"{len(found)} inputs of this task are named {name}: open `Task.urls`")
+    return found[0] if found else name
+
+
+def this_inputs() -> list[str]:
+    """A name for each input, by which it can be opened; several chunks of a file have one each."""
+    names = functions.this_inputs()
+    return names if len(names) == len(Task.inputs) else list(Task.inputs)

@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from peerdisco.dataflow.texts.decoding import origin_of
+
 KEY = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")
 KEYS_MAX = 1000
 """The maximum number of side results per task."""
@@ -25,7 +27,7 @@ class TaskFacts:
         taskid: Number of the task within it.
         attempt: Number of the attempt within the job.
         group_label: The label that a grouped task works on, else 0.
-        inputs: The display name of each input.
+        inputs: The display name of each input, which for a chunk says which lines it has.
         urls: Where each of them is, for clients.
         side_results: What `put` has kept so far.
     """
@@ -94,8 +96,16 @@ def this_partition() -> int:
 
 
 def this_inputs() -> list[str]:
-    """What this task reads, by display name."""
-    return list(Task.inputs)
+    """The names of what this task reads. A file has one name, however it was split."""
+    names: list[str] = []
+    split: set[str] = set()
+    for shown in Task.inputs:
+        name, _ = origin_of(shown)
+        if name == shown or name not in split:
+            names.append(name)
+        if name != shown:
+            split.add(name)
+    return names
 
 
 def put(key: str, value: bytes) -> None:

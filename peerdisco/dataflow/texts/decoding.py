@@ -137,7 +137,7 @@ class _Blocks(io.BufferedIOBase):
         return next(self._blocks, b"")
 
 
-_PART = re.compile(r"lines (?P<first>\d+) to \d+ of (?P<file>.*)", re.DOTALL)
+_PART = re.compile(r"(?:lines|records) (?P<first>\d+) to \d+ of (?P<file>.*)", re.DOTALL)
 
 
 def origin_of(name: str) -> tuple[str, int]:

@@ -16,7 +16,7 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-from peerdisco.functions.task import Task
+from peerdisco.functions.task import Task, this_inputs
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.loading import BadFunctions
 from peerdisco.worker.process.handover import OWNER_VARIABLE
@@ -54,7 +54,7 @@ def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
         "PEERDISCO_JOB": Task.jobname,
         "PEERDISCO_STAGE": Task.stage,
         "PEERDISCO_TASK": str(Task.taskid),
-        "PEERDISCO_INPUT": " ".join(Task.inputs[:1])[:INPUT_CHARACTERS_MAX].replace("\0", ""),
+        "PEERDISCO_INPUT": " ".join(this_inputs()[:1])[:INPUT_CHARACTERS_MAX].replace("\0", ""),
         **(extra or {}),
     }
 

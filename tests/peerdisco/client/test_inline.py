@@ -62,8 +62,8 @@ def test_a_job_runs_here_with_two_maps_and_two_reduces(tmp_path):
     job = Job("count").run(runner="inline", input=[tmp_path / "text"], map=watched, reduce=add)
     assert {"to": 2, "be": 2, "or": 1, "not": 1} == dict(job.result()) == dict(result_iterator(job))
     assert [
-        ("map", [f"lines 1 to 1 of {tmp_path}/text"]),
-        ("map", [f"lines 2 to 2 of {tmp_path}/text"]),
+        ("map", [f"{tmp_path}/text"]),
+        ("map", [f"{tmp_path}/text"]),
         "reduce",
         "reduce",
     ] == tasks

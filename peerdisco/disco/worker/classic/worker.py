@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from peerdisco.disco import worker
-from peerdisco.disco.opening import open_input
+from peerdisco.disco.opening import open_input, this_inputs
 from peerdisco.disco.task import Task, put, this_master
 from peerdisco.disco.util import data_err, err, msg
 from peerdisco.disco.worker import Params
 from peerdisco.disco.worker.classic import func
 from peerdisco.disco.worker.classic.func import *  # noqa: F403 - as in Disco
-from peerdisco.functions import get, this_host, this_inputs, this_name, this_partition
+from peerdisco.functions import get, this_host, this_name, this_partition
 from peerdisco.util import takes_out
 from peerdisco.worker.returned import USE_OUT, WITH_OUT, check_has_run
 from peerdisco.worker.streams import chained
