@@ -190,11 +190,13 @@ def blobs(
     tags: tuple[str, ...], ignore_missing: bool, prefix: bool, files: DDFS, output: Output
 ) -> None:
     """List the blobs of tags and of the tags in them."""
+    from peerdisco.client.storage.entries import as_stored
+
     found = existing(files, expanded(files, tags, prefix=prefix), ignore_missing=ignore_missing)
-    reached = []
+    reached: list[list[str]] = []
     for name in found:
         files.get(name)  # this tag must exist, unlike the tags in it
-        reached += files.blobs(name)
+        reached += map(as_stored, files.blobs(name))
     print_urls(reached, output)
 
 

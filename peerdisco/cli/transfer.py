@@ -52,6 +52,9 @@ jobs_option = click.option(
 @click.argument("names", nargs=-1, required=True, metavar="FILE...")
 @click.option("-r", "--recursive", is_flag=True, help="Also push the files in directories.")
 @click.option(
+    "--keep-paths", is_flag=True, help="Name each file by its path as given, with directories."
+)
+@click.option(
     "-x", "--tarballs", is_flag=True, help="Files are tar archives: push the files in them."
 )
 @click.option("-z", "--compress", is_flag=True, help="With -x: compress each file with gzip.")
@@ -70,6 +73,7 @@ def push(
     tag: str,
     names: tuple[str, ...],
     recursive: bool,
+    keep_paths: bool,
     tarballs: bool,
     compress: bool,
     include: str,
@@ -102,8 +106,34 @@ def push(
             for name in found
             if include in str(name) and not (exclude and exclude in str(name))
         ]
+        if keep_paths:
+            found = list(map(_named_by_path, found))
+        elif recursive:
+            _warn_of_equal_names(found)
     stored = files.push(tag, found, replicas=replicas, update=update, durability=durability)
     _print_stored(stored, output)
+
+
+def _named_by_path(file: Any) -> Any:
+    """A local file with its path as its name; as in tar, that never leads out of a directory."""
+    if not isinstance(file, str | Path) or has_scheme(str(file)):
+        return file
+    parts = os.path.normpath(file).split(os.sep)
+    return file, "/".join(part for part in parts if part not in ("", os.pardir))
+
+
+def _warn_of_equal_names(files: Iterable[Any]) -> None:
+    from peerdisco.client.warnings import warn
+
+    first: dict[str, Path] = {}
+    for path in (Path(file) for file in files if isinstance(file, str | Path)):
+        if (other := first.setdefault(path.name, path)) != path:
+            with warnings_printed():
+                warn(
+                    f"{other} and {path} both get the name {path.name}; --keep-paths stores "
+                    "their directories too"
+                )
+            return
 
 
 @click.command()
@@ -279,6 +309,7 @@ def _entries(
     """Replica lists of everything that the arguments mean."""
     from peerdisco.cli.job import resolve_job
     from peerdisco.client.job import Job
+    from peerdisco.client.storage.entries import as_stored
     from peerdisco_webui.rest.disco_urls import blob_of
 
     before = ""
@@ -294,7 +325,7 @@ def _entries(
         elif ignore_missing and not files.exists(name):
             continue
         else:
-            yield from files.blobs(name, ignore_missing=ignore_missing)
+            yield from map(as_stored, files.blobs(name, ignore_missing=ignore_missing))
 
 
 def _print_stored(stored: Stored, output: Output) -> None:

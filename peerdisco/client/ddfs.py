@@ -20,7 +20,7 @@ from peerdisco.client.cluster import check_durability
 from peerdisco.client.errors import BadInput, NotFound, TokenNeeded, Unavailable
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.storage.chunks import CHUNK_BYTES, LINE_BYTES_MAX, Piece
-from peerdisco.client.storage.entries import blob_name, entry_of, name_in
+from peerdisco.client.storage.entries import as_listed, as_stored, blob_name, entry_of, name_in
 from peerdisco.client.storage.sources import (
     COPY_BYTES,
     FILES_AT_ONCE,
@@ -284,7 +284,7 @@ class DDFS:
         expanded: list[File | NamedFile] = []
         for file in files:
             if isinstance(file, str) and istag(file):
-                for replicas in self.blobs(file, ignore_missing=False):
+                for replicas in map(as_stored, self.blobs(file, ignore_missing=False)):
                     known = file_name(replicas)
                     expanded.append((_remote(replicas[0], file), known.name if known else ""))
             else:
@@ -386,6 +386,7 @@ class DDFS:
         """The entries of a tag and of all tags that it refers to, newest first.
 
         With `ignore_missing` a tag that does not exist counts as empty; else it raises NotFound.
+        The entry of a chunk is a list of one URL; `urls` also shows the one with its file name.
         """
         try:
             view = self.get(tag, token)
@@ -394,12 +395,13 @@ class DDFS:
                 raise
             return []
         sent_token = self.read_token(parse_tag(tag), token)
-        return self.blobs_of(view, ignore_missing=ignore_missing, token=sent_token)
+        entries = self.blobs_of(view, ignore_missing=ignore_missing, token=sent_token)
+        return list(map(as_listed, entries))
 
     def blobs_of(
         self, view: TagView, *, ignore_missing: bool = True, token: str | None = None
     ) -> list[list[str]]:
-        """Like `blobs`, for a tag that has already been read."""
+        """Like `blobs`, for a tag that has already been read, and with all URLs of each entry."""
         return list(
             expand(
                 self.cluster,
@@ -605,7 +607,7 @@ class DDFS:
 def _replica_lists(urls: Urls) -> list[list[str]]:
     """Entries as lists of URLs, with the tokens removed from the URLs of tags."""
     entries = [urls] if isinstance(urls, str) else urls
-    lists = [[entry] if isinstance(entry, str) else list(entry) for entry in entries]
+    lists = [[entry] if isinstance(entry, str) else as_stored(entry) for entry in entries]
     return [[_without_token(url) for url in replicas] for replicas in lists]
 
 
@@ -652,7 +654,7 @@ def _distinct(sources: Iterable[Source]) -> Iterator[Source]:
             raise BadInput(
                 f"{seen[source.blob_name]} and {source.name} would both be stored as "
                 f"{printable_name(source.blob_name)}, and an update compares names: pass "
-                "(file, name) pairs, or push without update"
+                "(file, name) pairs or --keep-paths, or push without update"
             )
         if source.blob_name:
             seen[source.blob_name] = source.name

@@ -13,6 +13,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.indexes import expand_indexes
 from peerdisco.client.opening import Reader, read_any
 from peerdisco.client.resolve import Peer, connect
+from peerdisco.client.storage.entries import without_second_urls
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tagging.walking import expand
 
@@ -76,7 +77,7 @@ def result_iterator(
     if isinstance(urls, _Waitable):
         urls = urls.wait()
     read = reader or _record_reader(trusted=trusted)
-    for entry in [urls] if isinstance(urls, str | Replicas) else urls:
+    for entry in [urls] if isinstance(urls, str | Replicas) else without_second_urls(urls):
         cluster = entry.cluster if isinstance(entry, Replicas) else connect(peer)
         entries = expand(cluster, [entry], token=default_token(write=False))
         for replicas in expand_indexes(cluster, entries):

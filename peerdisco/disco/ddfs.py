@@ -13,6 +13,7 @@ import msgspec
 from peerdisco import client
 from peerdisco.client.ddfs import TOKENS, URLS
 from peerdisco.client.opening import open_any
+from peerdisco.client.storage.entries import as_stored
 from peerdisco.client.tagging.tagnames import InvalidTag, canonizetag, istag, relativizetag, tagname
 from peerdisco.disco.inputs import literal_raw
 from peerdisco.disco.opening import input_url
@@ -225,7 +226,7 @@ def _urls(tag: Any) -> list[str]:
 
 def _outward(entry: Sequence[str]) -> list[str]:
     """An entry as Disco's programs read it."""
-    urls = sorted(entry, key=lambda url: not url.startswith(DISCO))
+    urls = sorted(as_stored(entry), key=lambda url: not url.startswith(DISCO))
     return [unwrap_text(url) for url in urls]
 
 

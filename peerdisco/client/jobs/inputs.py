@@ -18,7 +18,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.indexes import over_http, read_index
 from peerdisco.client.jobs.remote_files import remote_files
-from peerdisco.client.storage.entries import entry_of
+from peerdisco.client.storage.entries import as_stored, entry_of, without_second_urls
 from peerdisco.client.storage.sources import FILES_AT_ONCE, is_plain, sources_of
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
@@ -177,7 +177,7 @@ def _as_list(inputs: Iterable[Input]) -> list[Input]:
     if isinstance(inputs, str | Path):
         return [inputs]
     try:
-        return list(inputs)
+        return list(without_second_urls(inputs))
     except TypeError:
         raise BadInput(f"input must be a list of names or URLs; got {inputs!r}") from None
 
@@ -189,7 +189,7 @@ def _find(cluster: Cluster, entry: Input, protected: OnProtectedTag) -> list[Loc
     if not isinstance(entry, str):
         if isinstance(entry, bytes) or not isinstance(entry, Iterable):
             raise BadInput(f"an input must be a name, a URL or a list of URLs; got {entry!r:.100}")
-        urls = tuple(entry)
+        urls = tuple(as_stored(entry))
         if not urls or not all(isinstance(url, str) and has_scheme(url) for url in urls):
             raise BadInput(f"a nested input list must contain replica URLs; got {urls!r}")
         if istag(urls[0]) or urls[0].startswith(DIR):

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound
+from peerdisco.client.storage.entries import as_stored
 from peerdisco.client.tagging.tagnames import canonizetag, istag, parse_tag
 from peerdisco_common.urls import tag_name, tag_url
 
@@ -30,7 +31,7 @@ def expand(
     A tag that is referred to several times is expanded each time.
     """
     for entry in urls:
-        replicas = [entry] if isinstance(entry, str) else list(entry)
+        replicas = [entry] if isinstance(entry, str) else as_stored(entry)
         if not replicas or not istag(replicas[0]):
             yield from [replicas] if replicas else []
             continue

@@ -360,3 +360,17 @@ def test_a_terminated_command_leaves_no_temporary_files(servers, tmp_path):
         pushing.terminate()
         assert pushing.wait() == 128 + signal.SIGTERM
     assert os.listdir(tmp_path) == []
+
+
+def test_files_of_one_name_in_different_directories_can_be_told_apart(run, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for folder in ("a", "b"):
+        (tmp_path / "in" / folder).mkdir(parents=True)
+        (tmp_path / "in" / folder / "x").write_text(folder)
+    plain = run("ddfs", "push", "-r", "t", "in")
+    assert "in/a/x and in/b/x both get the name x; --keep-paths" in plain.stderr
+    assert run("ddfs", "cat", "t").stdout == "ab"
+    assert run("ddfs", "push", "-ru", "--keep-paths", "u", "./in/a").stderr == ""
+    again = run("ddfs", "push", "-ru", "--keep-paths", "u", "in")
+    assert again.stderr == "skipped, already in u: in/a/x\n"
+    assert run("ddfs", "cat", "u").stdout == "ba"
