@@ -57,9 +57,10 @@ class NativeBuild(BuildHookInterface):  # type: ignore[type-arg]  # its own conf
         build_data["artifacts"].append(f"{FOLDER}/{REASON if failure else LIBRARY}")
 
 
-def compile_loops(folder: Path, library: Path) -> str:
-    """Compile the module; why that failed, or an empty string."""
-    command = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+def compile_loops(folder: Path, library: Path, compiler: str = "") -> str:
+    """Compile the module; why that failed, or an empty string. `compiler` is a command line."""
+    compiler = compiler or os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc"
+    command = shlex.split(compiler)
     if which(command[0]) is None:  # what compiled this Python may be on another machine
         command = ["cc"]
     # As in __init__.py, which cannot be imported yet.

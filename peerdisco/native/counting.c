@@ -232,11 +232,11 @@ counts_add(Counts *self, PyObject *arguments)
     }
     int key_kind = kind_of(keys), value_kind = kind_of(values);
     if (key_kind < 0 || value_kind < 0 || (counts != NULL && !can_add_up(&self->table, counts)))
-        Py_RETURN_FALSE;
+        return Py_NewRef(Py_False);
     uint32_t kind = key_kind * KINDS + value_kind;
     if (count_columns(&self->table, keys, values, counts, kind) == FAILED)
         return NULL;
-    Py_RETURN_TRUE;
+    return Py_NewRef(Py_True);
 }
 
 /* The columns of one kind of pairs. */

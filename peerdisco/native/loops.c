@@ -50,7 +50,7 @@ combine(PyObject *Py_UNUSED(module), PyObject *arguments)
         if (outcome == FAILED)
             return NULL;
     }
-    Py_RETURN_NONE;
+    return Py_NewRef(Py_None);
 }
 
 static PyObject *

@@ -8,6 +8,11 @@
 #include <stdint.h>
 #include <string.h>
 
+/* In the headers of 3.12 and early 3.13 these take no reference, which 3.11 needs (gh-134989). */
+#undef Py_RETURN_NONE
+#undef Py_RETURN_TRUE
+#undef Py_RETURN_FALSE
+
 /* Counts and sizes are not checked for what would overflow fewer bits. */
 _Static_assert(sizeof(Py_ssize_t) == 8, "the module needs a machine of 64 bits");
 

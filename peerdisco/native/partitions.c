@@ -187,5 +187,5 @@ labels(PyObject *Py_UNUSED(module), PyObject *arguments)
     Py_XDECREF(result);
     if (outcome == FAILED)
         return NULL;
-    Py_RETURN_NONE;
+    return Py_NewRef(Py_None);
 }

@@ -195,7 +195,7 @@ sort(PyObject *Py_UNUSED(module), PyObject *columns)
     if (count < 2)
         return Py_NewRef(columns);
     if (count > ROWS_MAX)
-        Py_RETURN_NONE;
+        return Py_NewRef(Py_None);
     Row *rows = PyMem_Malloc((size_t)(count + count / 2) * sizeof(Row));
     if (rows == NULL)
         return PyErr_NoMemory();
@@ -261,7 +261,7 @@ split(PyObject *Py_UNUSED(module), PyObject *arguments)
         return NULL;
     Py_ssize_t count = PyList_Size(labels);
     if (count > ROWS_MAX)
-        Py_RETURN_NONE;
+        return Py_NewRef(Py_None);
     uint32_t *sizes = PyMem_Calloc(2 * LABELS_MAX + 2 * (size_t)count, sizeof(uint32_t));
     if (sizes == NULL)
         return PyErr_NoMemory();
