@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import io
 import pickle
+import sys
 from collections.abc import Callable
 from importlib import import_module
 from typing import Any
@@ -86,11 +87,28 @@ class _NeedsFallback(Exception):
 
 
 class _Unpickler(pickle.Unpickler):
+    def __init__(self, file: io.BytesIO, **options: Any) -> None:
+        super().__init__(file, **options)
+        self._constructors: list[object] = []
+
+    def load(self) -> Any:
+        value = super().load()
+        if self._constructors:
+            # One that the value still refers to was not called, and stands for the class itself.
+            self.memo.clear()
+            self._constructors.append(object())
+            *counts, unused = map(sys.getrefcount, self._constructors)
+            self._constructors.clear()
+            if max(counts) > unused:
+                raise _NeedsFallback
+        return value
+
     def find_class(self, module_name: str, global_name: str, /) -> Any:
         name = known_name(module_name, global_name)
         if name in SAFE_CLASSES:
             return getattr(import_module(name[0]), name[1])
         if name in CALL_ONLY:
             # The bound slot `type.__call__` constructs, but has no attributes to write to.
-            return getattr(import_module(name[0]), name[1]).__call__
+            self._constructors.append(getattr(import_module(name[0]), name[1]).__call__)
+            return self._constructors[-1]
         raise _NeedsFallback

@@ -57,7 +57,6 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
     memo: dict[int, Any]
     append: Callable[[Any], None]
     read: Callable[[int], bytes]
-    readinto: Callable[[Any], int]
     readline: Callable[[], bytes]
     proto: int
 
@@ -75,8 +74,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
 
     def load(self) -> Any:
         """The value in the next pickle."""
-        self.read, self.readinto = self._file.read, self._file.readinto
-        self.readline = self._file.readline
+        self.read, self.readline = self._file.read, self._file.readline
         self.stack, self.metastack = [], []
         self.append, self.proto, self._uncalled = self.stack.append, 0, 0
         read, dispatch = self.read, self.dispatch
@@ -129,14 +127,17 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
     # Calls
 
     def _call(self, function: Any, arguments: Any) -> Any:
+        if type(arguments) is not tuple:
+            raise pickle.UnpicklingError("the arguments of a call must be a tuple")
         if type(function) is _Definition:
+            self._check_structure(arguments)
             return self._define(function.name, arguments)
         if type(function) is Constructor:
             self._uncalled -= 1
             constructor: Constructor | None = function
         else:
             constructor = self._constructors.get(id(function))
-        if constructor is None or constructor.call is None or type(arguments) is not tuple:
+        if constructor is None or constructor.call is None:
             return self._placeholder(function, arguments)
         if arguments and type(arguments[0]) is Named:
             return self._member(function, arguments)
@@ -180,6 +181,12 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
                 not isinstance(value, dict) or all(map(self._is_inert, value.values()))
             )
         return id(type(value)) not in self._program_classes
+
+    def _check_structure(self, value: Any) -> None:
+        """Refuse an object of the program in place of what is taken apart, as by its `__iter__`."""
+        for part in value if type(value) is tuple else (value,):
+            if id(type(part)) in self._program_classes:
+                raise pickle.UnpicklingError(f"unexpected {type(part).__qualname__}")
 
     def _reconstruct(self, kind: Any, base: Any, state: Any) -> Any:
         """`copyreg._reconstructor`, which old protocols use in place of the NEWOBJ opcode."""
@@ -249,7 +256,8 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         self.append(self._call(kind, arguments))
 
     def _load_newobj_ex(self) -> None:
-        if self.stack.pop():
+        keywords = self.stack.pop()
+        if type(keywords) is not dict or keywords:
             raise pickle.UnpicklingError("keyword arguments for __new__ are not supported")
         self._load_newobj()
 
@@ -264,6 +272,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         # An object gets its state once: others may rely on what it was, down to its memory.
         _, fill = self._unfilled.pop(id(instance), (None, None))
         if fill is not None:
+            self._check_structure(state)
             fill(instance, state)
         elif not self._allows_placeholders():
             raise pickle.UnpicklingError(f"a {type(instance).__qualname__} takes no state")
@@ -312,6 +321,10 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
     def _load_get(self) -> None:
         self._get(int(self.readline()))
 
+    def _load_bytearray8(self) -> None:
+        """Python's would first fill as many bytes as the pickle claims."""
+        self.append(bytearray(self.read(struct.unpack("<Q", self.read(8))[0])))
+
     def _load_frame(self) -> None:
         self.read(8)  # The size is only a hint for buffering.
 
@@ -332,6 +345,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         pickle.BINGET[0]: _load_binget,
         pickle.LONG_BINGET[0]: _load_long_binget,
         pickle.GET[0]: _load_get,
+        pickle.BYTEARRAY8[0]: _load_bytearray8,
         pickle.DUP[0]: _load_never,
         pickle.EXT1[0]: _load_never,
         pickle.EXT2[0]: _load_never,

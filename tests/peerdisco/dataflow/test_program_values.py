@@ -205,7 +205,7 @@ class Loud:
 
     __post_init__ = _say
     __setattr__ = __call__ = __iter__ = __len__ = __str__ = __index__ = _say
-    append = extend = add = update = __setitem__ = __bool__ = __int__ = __bytes__ = _say
+    append = extend = add = update = __setitem__ = __bool__ = __int__ = __bytes__ = get = _say
 
 
 def _loud():
@@ -235,6 +235,23 @@ def test_no_order_of_a_pickle_reaches_a_method(orders):
     pickled = pickle.dumps(_loud(), 2).removesuffix(b".")
     with pytest.raises((CorruptRecords, UnsafeRecord)):
         loaded(pickled + orders + b".")
+
+
+@pytest.mark.parametrize("placeholders", [False, True])
+@pytest.mark.parametrize(
+    "template",
+    [
+        b"cbuiltins\nlist\n%sR.",  # as the arguments of a call
+        b"cbuiltins\nlist\n)%s\x92.",  # as its keywords
+        b"cbuiltins\nKeyError\n)R%sb.",  # as a state
+        b"ccloudpickle\n_make_skeleton_class\n(NNN%sNtR.",  # as the attributes of a class
+    ],
+)
+def test_an_object_of_the_program_is_not_taken_apart_by_its_methods(template, placeholders):
+    pickled = pickle.dumps(_loud(), 2)[2:].removesuffix(b".")
+    with pytest.raises(CorruptRecords) as raised:
+        loads_untrusted(template % pickled, placeholders=placeholders)
+    assert "called a method" not in str(raised.value)
 
 
 @pytest.mark.parametrize(

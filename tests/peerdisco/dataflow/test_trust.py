@@ -11,6 +11,7 @@ import io
 import ipaddress
 import os
 import pickle
+import tracemalloc
 from typing import Any
 
 import pytest
@@ -48,6 +49,24 @@ HARMLESS: list[Any] = [
 def test_harmless_values_are_rebuilt_without_trust(value):
     rebuilt = loads_untrusted(pickle.dumps(value, 5))
     assert (value, type(value)) == (rebuilt, type(rebuilt))
+
+
+@pytest.mark.parametrize("kind", [decimal.Decimal, collections.Counter])
+def test_a_class_that_is_a_value_is_read_as_that_class(kind):
+    assert [kind(), kind] == loads_untrusted(pickle.dumps([kind(), kind], 5))
+    counters = loads_untrusted(pickle.dumps(collections.defaultdict(kind), 5))
+    assert kind is counters.default_factory
+
+
+def test_a_bytearray_takes_no_more_memory_than_its_pickle_has():
+    claim = pickle.BYTEARRAY8 + (100 << 20).to_bytes(8, "little")
+    tracemalloc.start()
+    try:
+        with pytest.raises(CorruptRecords):
+            loads_untrusted(b"cuuid\nUUID\n" + claim + b"ab.")
+        assert tracemalloc.get_traced_memory()[1] < 50 << 20
+    finally:
+        tracemalloc.stop()
 
 
 class Evil:
