@@ -223,7 +223,7 @@ def _second_version(job: _JobDict) -> _StagesAndInputs:
     inputs = []
     for entry in _list(job, "inputs"):
         match entry:
-            case [int(label), int(_), urls]:
+            case [int(label), int(_), urls] if not isinstance(label, bool):
                 inputs.append(PackInput(label, _urls(urls)))
             case str() | [str(), *_]:
                 inputs.append(PackInput(0, _urls(entry)))

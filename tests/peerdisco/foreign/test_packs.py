@@ -54,6 +54,10 @@ def test_a_pipeline_has_stages_of_two_or_three_parts_and_labelled_inputs():
         (disco_pack({"owner": "ada"}), "jobpack missing key 'prefix'"),
         (disco_pack({**MAPREDUCE, "prefix": "a.b"}), "invalid prefix"),
         (disco_pack({**MAPREDUCE, "input": [3]}), "invalid_job_inputs"),
+        (
+            disco_pack({**PIPELINE, "pipeline": [], "inputs": [[True, 0, "u:a"]]}, version=2),
+            "invalid_job_inputs",
+        ),
         (disco_pack(MAPREDUCE, jobenvs={"A=": "b"}), "jobenvs: 'A=' has = in its name"),
         (disco_pack({**MAPREDUCE, "save_results": 1}), "invalid_job_save_results"),
         (disco_pack({**MAPREDUCE, "save_info": "hdfs,x"}), "invalid_job_save_info"),
