@@ -14,7 +14,7 @@ import struct
 import zlib
 from collections.abc import Callable, Iterator
 from itertools import chain
-from typing import Any, BinaryIO, cast
+from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords
 from peerdisco.dataflow.texts.decoding import line_decoder
@@ -160,4 +160,9 @@ def _records(data: bytes, line: DecodeLine, *, trusted: bool, placeholders: bool
     load = unpickler(source, trusted=trusted, placeholders=placeholders, **options)
     load_bytes = unpickler(source, trusted=trusted, encoding="bytes", errors="strict")
     while (place := source.tell()) < len(data):
-        yield line(cast("bytes", load_bytes())) if data[place] in _STRINGS else load()
+        if data[place] not in _STRINGS:
+            yield load()
+        elif type(text := load_bytes()) is bytes:
+            yield line(text)
+        else:
+            raise CorruptRecords("Disco's record stream is damaged: a line has more than its text")

@@ -21,6 +21,7 @@ from __future__ import annotations
 import io
 import pickle
 import struct
+import sys
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -284,13 +285,16 @@ def _columns(columns: object, records: int) -> Batch:
         case (list() | tuple() as keys, list() | tuple() as values, None | list() as counts):
             batch = Batch(keys, values, counts)
             sizes = {len(keys), len(values), len(keys if counts is None else counts)}
-            if len(sizes) == 1 and _countable(counts) and batch.records == records:
+            if len(sizes) == 1 and _countable(batch) and batch.records == records <= sys.maxsize:
                 return batch
     raise CorruptRecords("the record stream is damaged: a batch does not contain columns")
 
 
-def _countable(counts: Sequence[object] | None) -> bool:
-    return counts is None or set(map(type, counts)) <= {int}
+def _countable(batch: Batch) -> bool:
+    if batch.counts is None:
+        return True
+    has_pairs = isinstance(batch.values, list)  # others have no counts, see `runs.bare`
+    return has_pairs and set(map(type, batch.counts)) <= {int} and min(batch.counts, default=0) >= 0
 
 
 def _explain_magic(magic: bytes) -> str:

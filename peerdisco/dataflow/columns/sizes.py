@@ -45,7 +45,7 @@ def _claimed(message: Any) -> int:
     end = buffers + 4 + _BUFFER.size * _number("<I", data, buffers)
     body = memoryview(message.body or b"")
     # Each begins with its size, or with -1 if it was left as it is.
-    places = _BUFFER.iter_unpack(data[buffers + 4 : end])
+    places = _BUFFER.iter_unpack(bytes(data[buffers + 4 : end]))  # a view may crash: gh-77894
     return sum(max(0, _number("<q", body, place)) for place, length in places if length)
 
 

@@ -166,6 +166,7 @@ def test_a_damaged_stream_of_disco_says_where():
         (good + bytes(bad[:5]), f"truncated at byte {len(good)}"),
         (good + b"expected a hunk begins here", f"expected a hunk at byte {len(good)}"),
         (good + bytes(bad[:-1]) + b"X", "has a wrong checksum"),
+        (disco_hunk(b"U\x01a\x85.", compress=False), "a line has more than its text"),
         (disco_hunk(b"", compress=False)[:-8] + struct.pack("<Q", 1 << 40), "expected a hunk"),
     ]:
         with pytest.raises(CorruptRecords, match=word):

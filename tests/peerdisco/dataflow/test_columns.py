@@ -1,6 +1,7 @@
 """Tables in record streams, and the partitions of their rows."""
 
 import datetime as dt
+import gc
 import io
 import math
 import struct
@@ -11,10 +12,12 @@ import pytest
 from peerdisco import Columns
 from peerdisco.dataflow.batches import read_tables
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords
+from peerdisco.dataflow.record_stream import _FRAME, TABLE, Frame
 from peerdisco.dataflow.segments import SegmentWriter
 
 pa = pytest.importorskip("pyarrow")
 collect = pytest.importorskip("peerdisco.dataflow.columns.collect")
+stored = pytest.importorskip("peerdisco.dataflow.columns.stored")
 
 MASK = (1 << 64) - 1
 MISSING = 0x7FF8 << 48
@@ -164,6 +167,21 @@ def test_damaged_and_truncated_tables_are_errors(files, store):
     for bad in (data[:middle], data[:-20], data[:middle] + b"??" + data[middle + 2 :]):
         with pytest.raises(CorruptRecords, match=r"truncated|damaged"):
             list(read_tables(io.BytesIO(bad), trusted=False))
+
+
+def test_the_error_for_a_damaged_table_can_be_collected_as_garbage():
+    """A memoryview that is still exported crashes the collector of some Pythons."""
+    data = bytes(stored.encoded(Columns(pa.table({"a": [1, 2]}), "a")).data)[_FRAME.size :]
+    messages = []
+    for place in range(len(data)):
+        damaged = data[:place] + b"\x7f" + data[place + 1 :]
+        try:
+            stored.decoded(Frame(TABLE, damaged, 2), trusted=False)
+        except CorruptRecords as error:
+            messages.append(str(error))
+            error.cycle = error
+    assert any("outside of it" in message for message in messages)
+    gc.collect()
 
 
 ZEROS = bytes(1 << 20)

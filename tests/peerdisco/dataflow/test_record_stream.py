@@ -57,6 +57,19 @@ def test_counted_records_are_expanded():
     assert [("a", 1)] * 3 + [("b", 2)] == records_of(data)
 
 
+@pytest.mark.parametrize(
+    "batch",
+    [
+        Batch(["a", "b"], [1, 2], [3, -1]),
+        Batch(["a"], [1], [1 << 63]),
+        Batch(["a"], (None,), [2]),
+    ],
+)
+def test_counts_that_cannot_be_expanded_are_damage(batch):
+    with pytest.raises(CorruptRecords):
+        records_of(stream_of(batch))
+
+
 def test_an_empty_stream_has_a_head_and_an_end():
     data = stream_of()
     assert detect(data) is RECORD_STREAM
