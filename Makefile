@@ -6,6 +6,9 @@
 #   make simulate SEED=17 one seeded cluster make bench NAME=walking
 #   make storms SEEDS=100 100 clusters under seeded disasters, and every schedule ever kept
 # STORMS=no keeps them out of make test.
+#   make fuzz             our parsers on mutated input, then the differential tests, 10 minutes each
+# MINUTES=1 is for each target, TARGETS="native unpickler" chooses among tests/fuzz/targets/ and
+# "differential".
 #   make reference        docs/reference/, from help texts and docstrings
 # PYTHON=python3.13 chooses the interpreter, WHEELS=DIR installs without a network.
 
@@ -14,6 +17,7 @@ PYTHON ?= $(shell .ci/find-python)
 BIN = $(VENV)/bin
 STAMP = $(VENV)/.complete
 DATA_STAMP = $(VENV)/.data-libraries
+FUZZ_STAMP = $(VENV)/.fuzzer
 SEED ?= 17
 # These seeds have been seen clean, on CPython 3.11; a change of the code makes other plays of them.
 SEEDS ?= 200
@@ -27,7 +31,7 @@ PYTEST = $(BIN)/python -m pytest -q -n $$(($(JOBS) + 1)) --dist worksteal
 # Tests and storms start hundreds of interpreters: without byte code each would compile for seconds.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: demo test test-fast check format reference simulate swarm storms bench wheel lock clean
+.PHONY: demo test test-fast check format reference simulate swarm storms fuzz bench wheel lock clean
 
 demo: $(STAMP)
 	@$(BIN)/peerdisco demo $(ARGS)
@@ -63,6 +67,10 @@ storms: $(STAMP)
 	$(BIN)/peerdisco simulate corpus --jobs $(JOBS)
 	@$(MAKE) --no-print-directory swarm
 
+fuzz: MINUTES = 10
+fuzz: $(DATA_STAMP) $(FUZZ_STAMP)
+	@$(BIN)/python -m tests.fuzz.run --minutes $(MINUTES) --jobs $(JOBS) $(TARGETS)
+
 bench: $(STAMP)
 	@test -n "$(NAME)" || { echo "make bench NAME=... where NAME is one of:"; \
 	  ls benchmarks | sed -n 's/^\([a-z][a-z_]*\)\.py$$/  \1/p'; exit 2; }
@@ -80,10 +88,15 @@ clean:
 	rm -rf dist build .pytest_cache .mypy_cache .ruff_cache .hypothesis
 
 # They may not be built for the newest Python yet, or not be among the WHEELS.
+INSTALL_OPTIONAL = $(BIN)/python -m pip install -qq --disable-pip-version-check --only-binary :all: \
+  $(if $(WHEELS),--no-index --find-links "$(WHEELS)") -r $< && touch $@
+
 $(DATA_STAMP): tests/requirements.txt | $(STAMP)
-	@$(BIN)/python -m pip install -qq --disable-pip-version-check --only-binary :all: \
-	  $(if $(WHEELS),--no-index --find-links "$(WHEELS)") -r $< && touch $@ || \
+	@$(INSTALL_OPTIONAL) || \
 	  echo "The libraries of $< cannot be installed, so their tests are skipped." >&2
+
+$(FUZZ_STAMP): tests/fuzz/requirements.txt | $(STAMP)
+	@$(INSTALL_OPTIONAL) || echo "atheris cannot be installed, so inputs are mutated blindly." >&2
 
 # Other libraries are installed when the lock has changed; else only peerdisco itself is installed again.
 $(STAMP): requirements.lock pyproject.toml $(wildcard peerdisco/native/*.[ch])

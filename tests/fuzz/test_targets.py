@@ -1,0 +1,20 @@
+"""Each target of `make fuzz` passes its seeds and a few mutations, which are the same each time."""
+
+import subprocess
+
+import pytest
+
+from peerdisco import native
+from tests.fuzz.run import ROOT, TARGETS, engine
+
+MUTATIONS = 300
+
+
+@pytest.mark.parametrize("name", TARGETS)
+def test_a_target_finds_nothing_near_its_seeds(name, tmp_path):
+    if name == "native" and native.loops is None:
+        pytest.skip(native.missing)
+    command = engine(name, "--folder", tmp_path, "--mutations", MUTATIONS)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert 0 == done.returncode, done.stdout + done.stderr
+    assert f"executed_units: {MUTATIONS}" in done.stdout
