@@ -138,3 +138,9 @@ def test_a_file_of_the_node_may_be_replaced_or_grow_but_not_be_rewritten(tmp_pat
     for content in (b"", OLD.upper() * 2):
         with pytest.raises(OSError, match=r"app\.log was \w+ while it was being read"):
             lines_despite(lambda content=content: path.write_bytes(content))
+
+
+def test_a_pattern_matches_tags_as_files(files, servers, monkeypatch):
+    monkeypatch.setitem(fsspec.config.conf, "ddfs", {"peer": servers.addresses[0]})
+    files.pipe({"logs/a.txt": b"a\n", "logs/b.csv": b"b\n"})
+    assert read("ddfs://logs/*.txt") == [("ddfs://logs/a.txt", "a\n")]
