@@ -3,7 +3,7 @@
     8 bytes   MAGIC, with the version in its last byte
     4 bytes   length of the header
     header    CBOR: the JobSpec and the version of cloudpickle that made the payload
-    payload   CBOR: two pickles, the functions and the parameters
+    payload   CBOR: two pickles, the functions and the parameters, and files of the program
 
 Daemons read the header only, and everything that can be refused is refused there: another Python
 minor would load the functions and crash when it calls them. Only `peerdisco/worker` unpickles the
@@ -12,17 +12,12 @@ payload. `build` runs at the client, where the functions are; `parse` anywhere.
 
 from __future__ import annotations
 
-import _thread
-import io
 import re
 import struct
 import sys
-from collections import ChainMap
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import lru_cache, partial
-from operator import attrgetter
-from types import CellType, CodeType, FunctionType, ModuleType
-from typing import IO, Any, ClassVar, NamedTuple, cast
+from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
+from typing import IO, Any, NamedTuple, cast
 
 import msgspec
 
@@ -30,7 +25,11 @@ from peerdisco import limits
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.job_options import Destination, sent_to, wire_version
 from peerdisco.messages import INPUTS_MAX, WIRE, Grouping, JobSpec, RunOptions, Stage
-from peerdisco.program_modules import imported_modules, own_modules_by_value
+from peerdisco.program.extras import pickled_with_extras
+from peerdisco.program.files import Package, needed_packages, source_lines
+from peerdisco.program.modules import own_modules_by_value
+from peerdisco.program.pickling import Contents, pickled
+from peerdisco.program.pickling import Unpicklable as Unpicklable
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.urls import split_token
 
@@ -57,28 +56,10 @@ PLAIN_HEADER_BYTES = 1 << 20
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 """The `major.minor` of this interpreter."""
 
-STAGES = "stages"
-"""The pickled key of a pipeline's functions, which are mapped by the names of its stages."""
-
 READY_MADE_MODULE = "peerdisco.functions"
 """Nodes of the first release do not have this module."""
 
-HINTED = "hinted"
-"""The pickled key of classes that only type hints mention, and of modules that are sent whole."""
-
-THREAD_CLASS = ("threading", "Thread")
-"""A thread must be refused explicitly: it consists of locks, which can be pickled here."""
-
-IDENTIFIER = re.compile(r"[^\W\d]\w*")
-
 _HEAD = struct.Struct(">8sI")
-
-_Cached = type(lru_cache(len))
-_LOCKS: dict[type, Callable[[], object]] = {
-    type(make()): make for make in (_thread.allocate_lock, _thread.RLock)
-}
-"""The constructor of each type of lock. A lock is per process, so it is unpickled as a new one."""
-_Reduce = Callable[[CodeType], tuple[Any, tuple[Any, ...]]]
 
 
 class BadPack(ValueError):
@@ -87,10 +68,6 @@ class BadPack(ValueError):
 
 class PythonMismatch(BadPack):
     """The pack was made by another Python minor than the one that should run it."""
-
-
-class Unpicklable(TypeError):
-    """One of the job's functions or parameters cannot be sent. The message says which and why."""
 
 
 class Header(Message, frozen=True, array_like=True):
@@ -112,12 +89,16 @@ class Payload(Message, frozen=True, array_like=True):
         params: The parameters, pickled separately because every task gets its own copy.
         modules: The program's own modules, of which the pickles may hold parts.
         disco_pack: A Disco job pack, whose worker runs the tasks instead of functions.
+        sources: The lines of the functions, for tracebacks; see `program/files.py`.
+        packages: The program's packages whose files its functions may read.
     """
 
     functions: bytes
     params: bytes
     modules: tuple[str, ...] = ()
     disco_pack: bytes = b""
+    sources: bytes = b""
+    packages: tuple[Package, ...] = ()
 
 
 class Pack(NamedTuple):
@@ -155,12 +136,14 @@ def new_spec(
     return JobSpec(name=name, stages=stages, python=PYTHON, wire=wire, **(derived | fields))
 
 
-def build(spec: JobSpec, functions: Mapping[str, Any]) -> bytes:
+def build(
+    spec: JobSpec, functions: Mapping[str, Any], warn: Callable[[str], None] = lambda _: None
+) -> bytes:
     """Pack a job.
 
     `functions` maps the names of the options that go to workers, `params` among them, to their
-    values. The user's own modules are pickled by value. Raises Unpicklable, and BadPack as
-    `check_new` does.
+    values. The user's own modules are pickled by value. `warn` is told what will differ in
+    the tasks. Raises Unpicklable, and BadPack as `check_new` does.
     """
     import cloudpickle
 
@@ -168,11 +151,20 @@ def build(spec: JobSpec, functions: Mapping[str, Any]) -> bytes:
     with own_modules_by_value():
         apart = ("params", DISCO_PACK)
         code = {name: value for name, value in functions.items() if name not in apart}
-        pickled = _pickle_all(code), _pickle("params", functions.get("params"))
+        contents = Contents()
+        params = pickled("params", functions.get("params"), contents)
+        pickles = pickled_with_extras(code, contents, warn), params
         own = sorted(cloudpickle.list_registry_pickle_by_value())
-        named = tuple(name for name in own if _is_named(name, pickled))
-        payload = Payload(*pickled, named, functions.get(DISCO_PACK, b""))
-    if _is_named(READY_MADE_MODULE, pickled):
+        payload = Payload(
+            *pickles,
+            modules=tuple(name for name in own if _is_named(name, pickles)),
+            disco_pack=functions.get(DISCO_PACK, b""),
+            sources=source_lines(contents.own_functions()),
+            packages=needed_packages(contents.own_functions(), warn),
+        )
+        if contents.generators:
+            warn(contents.about_generators())
+    if _is_named(READY_MADE_MODULE, pickles):
         spec = msgspec.structs.replace(spec, wire=max(2, spec.wire))
     header = encode(Header(spec, cloudpickle.__version__))
     return _HEAD.pack(MAGIC[:-1] + bytes([spec.wire]), len(header)) + header + encode(payload)
@@ -183,7 +175,7 @@ def _is_named(module: str, pickles: tuple[bytes, ...]) -> bool:
     name = module.encode()
     # A pickled string follows its length, whose last byte may look like a letter.
     whole = re.compile(rb"(?:\x8c.|X.{4}|[^\w.])" + re.escape(name) + rb"(?!\w)", re.DOTALL)
-    return any(name in pickled and whole.search(pickled) for pickled in pickles)
+    return any(name in one and whole.search(one) for one in pickles)
 
 
 def parse(data: bytes, *, python: str | None = PYTHON) -> Pack:
@@ -338,191 +330,6 @@ def _explain_start(data: bytes) -> str:
     return "not a job pack"
 
 
-def _pickle_all(functions: Mapping[str, object]) -> bytes:
-    try:
-        seen: list[object] = []
-        code = _dumps(dict(functions), seen)
-    except Exception:
-        for name, function in _named_functions(functions):
-            _pickle(name, function)
-        raise  # Each can be pickled alone, but not all together. This is rare.
-    hinted: list[object] = []
-    required: Any = functions.get("required_modules", ())
-    while missing := [
-        one
-        for one in (*_hinted(seen), *map(_WholeModule, imported_modules(seen, required)))
-        if one not in seen and one not in hinted
-    ]:
-        hinted += missing
-        try:
-            # Modules come first, because unpickling `surroundings` needs them.
-            code = _dumps({HINTED: hinted, **functions}, seen)
-        except Exception:
-            break  # the job may run without these extras
-    return code
-
-
-class _WholeModule:
-    """Pickles a module of the program with all its variables that can be pickled."""
-
-    def __init__(self, module: ModuleType) -> None:
-        self._module = module
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, _WholeModule) and self._module is other._module
-
-    def __hash__(self) -> int:
-        return hash(self._module)
-
-    def __reduce__(self) -> tuple[Any, tuple[str, dict[str, Any]]]:
-        from cloudpickle.cloudpickle import dynamic_subimport
-
-        variables = {
-            name: value
-            for name, value in vars(self._module).items()
-            if not (name.startswith("__") or isinstance(value, ModuleType)) and _is_picklable(value)
-        }
-        return dynamic_subimport, (self._module.__name__, variables)
-
-
-def _is_picklable(value: object) -> bool:
-    try:
-        return bool(_dumps(value))
-    except Exception:
-        return False
-
-
-def _named_functions(functions: Mapping[str, object], prefix: str = "") -> Iterator[Any]:
-    """The functions of a job, also those of a pipeline's stages, with their display names."""
-    for name, value in functions.items():
-        if isinstance(value, Mapping):
-            yield from _named_functions(value, "" if name == STAGES else f"{prefix}{name}.")
-        else:
-            yield prefix + name, value
-
-
-def _hinted(definitions: Iterable[object]) -> Iterator[object]:
-    """The program's classes that are named in string type hints, where no code uses them."""
-    import cloudpickle
-
-    own = {"__main__", *cloudpickle.list_registry_pickle_by_value()} & sys.modules.keys()
-    for one in definitions:
-        module = getattr(one, "__module__", "")
-        if module not in own:
-            continue
-        try:
-            hints = [hint for hint in one.__annotations__.values() if isinstance(hint, str)]
-        except Exception:  # noqa: S112 - since Python 3.14 they are evaluated, which may fail
-            continue
-        known = vars(sys.modules[module])
-        for name in dict.fromkeys(IDENTIFIER.findall(" ".join(hints))):
-            kind = known.get(name)
-            if isinstance(kind, type) and kind.__module__ in own:
-                yield kind
-
-
-def _pickle(name: str, value: object) -> bytes:
-    try:
-        return _dumps(value)
-    except Exception as error:
-        raise Unpicklable(_explain(name, value, error)) from error
-
-
-def _dumps(value: object, seen: list[object] | None = None) -> bytes:
-    """Pickle; `seen` gets the functions and classes in it."""
-    import cloudpickle  # only clients that submit need it
-
-    known = cloudpickle.CloudPickler.dispatch_table
-    ours: dict[type, Callable[[Any], Any]] = {
-        CodeType: partial(_with_file_name, known[CodeType]),
-        _Cached: partial(_with_cache, (*cloudpickle.list_registry_pickle_by_value(), "__main__")),
-        **{kind: partial(_new_lock, make) for kind, make in _LOCKS.items()},
-    }
-
-    class ProgramPickler(cloudpickle.CloudPickler):  # type: ignore[misc]  # it has no types
-        dispatch_table: ClassVar[Any] = ChainMap(ours, known)
-
-        def reducer_override(self, value: Any) -> Any:
-            if isinstance(value, _thread._local):  # noqa: SLF001 - threading names it
-                return type(value), ()
-            if _is_thread(value):
-                raise TypeError(f"{value} cannot leave this process")
-            if seen is not None and isinstance(value, type | FunctionType):
-                seen.append(value)
-            return super().reducer_override(value)
-
-    buffer = io.BytesIO()
-    ProgramPickler(buffer).dump(value)
-    return buffer.getvalue()
-
-
-def _is_thread(value: object) -> bool:
-    """Whether a value is a thread, without importing `threading`."""
-    return any((kind.__module__, kind.__name__) == THREAD_CLASS for kind in type(value).__mro__)
-
-
-def _new_lock(make: Callable[[], object], _: object) -> tuple[Any, tuple[()]]:
-    return make, ()
-
-
-def _with_file_name(reduce: _Reduce, code: CodeType) -> tuple[Any, tuple[Any, ...]]:
-    """Reduce a code object as cloudpickle does, but keep its file name for tracebacks."""
-    rebuild, arguments = reduce(code)
-    named = [code.co_filename if _is_placeholder_file_name(part) else part for part in arguments]
-    return rebuild, tuple(named)
-
-
-def _with_cache(by_value: tuple[str, ...], function: Any) -> str | tuple[Any, tuple[Any, ...]]:
-    """Reduce an `lru_cache` function; cloudpickle would send a name that nodes may lack."""
-    module, name = function.__module__, getattr(function, "__qualname__", "")
-    is_own = f"{module}.".startswith(tuple(f"{own}." for own in by_value))
-    try:
-        # A cache around a library's function has that function's name, but is another object.
-        is_named = not is_own and attrgetter(name)(sys.modules.get(module)) is function
-    except AttributeError:
-        is_named = False
-    return name if is_named else (_cached, (function.__wrapped__, function.cache_parameters()))
-
-
 def _cached(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
+    """Packs of earlier releases name this function."""
     return lru_cache(**parameters)(function)
-
-
-def _is_placeholder_file_name(part: object) -> bool:
-    return isinstance(part, str) and part == "<dynamic-code>"
-
-
-def _explain(name: str, value: object, error: Exception) -> str:
-    culprit = _culprit(value)
-    what = "the job's params" if name == "params" else f"the job's {name} function"
-    through = f" through its {culprit}" if culprit else ""
-    return (
-        f"{what} cannot be sent to the nodes{through}: {error}. Open files, sockets, "
-        "threads and connections cannot leave this machine: create them inside the "
-        "function"
-    )
-
-
-def _culprit(function: object) -> str:
-    """Describes the closure or global variable of a function that cannot be pickled."""
-    code = getattr(function, "__code__", None)
-    if code is None:
-        return ""
-    variables = getattr(function, "__globals__", {})
-    cells = zip(code.co_freevars, getattr(function, "__closure__", None) or (), strict=True)
-    candidates = [(f"closure variable {name!r}", _contents(cell)) for name, cell in cells]
-    named = [name for name in code.co_names if name in variables]
-    candidates += [(f"global {name!r}", variables[name]) for name in named]
-    for label, candidate in candidates:
-        try:
-            _dumps(candidate)
-        except Exception as error:
-            return f"{label} ({type(error).__name__})"
-    return ""
-
-
-def _contents(cell: CellType) -> object:
-    try:
-        return cell.cell_contents
-    except ValueError:
-        return None  # not assigned yet

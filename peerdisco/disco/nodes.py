@@ -24,7 +24,7 @@ from peerdisco.disco.imports import install
 from peerdisco.disco.task import Task, put, this_master
 from peerdisco.disco.util import data_err, err, msg
 from peerdisco.disco.worker.classic import func
-from peerdisco.program_modules import codes
+from peerdisco.program.modules import codes
 
 MODULES = ("functools", "itertools", "os", "random", "re", "string", "sys", "time")
 """Modules that are always injected, because most programs used them."""

@@ -14,11 +14,9 @@ import socket
 import sys
 from pathlib import Path
 
-from peerdisco.worker.definitions import Definitions
-from peerdisco.worker.loading import FunctionCache
-from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.process.children import die_with_parent
 from peerdisco.worker.process.parent import TASK_ROLE, Parent
+from peerdisco.worker.process.program import ProgramCache
 from peerdisco.worker.process.task import run_tasks
 
 
@@ -32,7 +30,7 @@ def main(arguments: list[str]) -> None:
     sys.path.append("lib")  # the job's required files, in the working directory of a task
     if is_task:
         frames, output = map(int, arguments[1:3])
-        functions = FunctionCache(LocalFiles(root), Definitions)
+        functions = ProgramCache(root)
         slower = f"tasks start in new interpreters, which is slower: {arguments[3]}"
         run_tasks(root, functions, frames, output, slower)
     with socket.socket(fileno=int(arguments[0])) as control:

@@ -9,18 +9,27 @@ its globals. Anything that a later cloudpickle writes differently is loaded in t
 from __future__ import annotations
 
 import io
+import os
 import pickle
 import sys
-from collections.abc import Callable, Sequence
-from importlib.machinery import ModuleSpec
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import spec_from_file_location
+from pathlib import Path
 from types import FunctionType, ModuleType
-from typing import Any
+from typing import Any, get_origin
 
 import cloudpickle
+
+from peerdisco.worker.loading import CLASSES
 
 MAIN = "__main__"
 PROGRAM = "peerdisco.worker.process.main_shim"
 """The module that `multiprocessing` imports in place of the program's main module."""
+
+CLASS_HOOKS = ("__init_subclass__",)
+METACLASS_HOOKS = ("__new__", "__init__")
 
 
 class Definitions:
@@ -29,6 +38,7 @@ class Definitions:
     def __init__(self) -> None:
         self._modules: dict[str, ModuleType] = {}
         self._defined: list[tuple[str, Any]] = []
+        self._folders: Mapping[str, Path] = {}
         self.functions: list[FunctionType] = []
 
     def load(self, data: bytes, modules: Sequence[str] = (), /) -> Any:
@@ -38,7 +48,16 @@ class Definitions:
             if "<" not in one.__qualname__:
                 vars(self.module(name)).setdefault(one.__name__, one)
         self._defined.clear()
+        self.locate(self._folders)
         return loaded
+
+    def locate(self, folders: Mapping[str, Path]) -> None:
+        """Let the modules of these top-level packages find their files in these folders."""
+        self._folders = folders
+        for name, module in self._modules.items():
+            top, *inner = name.split(".")
+            if top in folders:
+                _locate(module, folders[top].joinpath(*inner))
 
     def module(self, name: str) -> ModuleType:
         """The program's module of that name, which `sys.modules` holds from now on."""
@@ -63,6 +82,28 @@ class Definitions:
     def defined(self, module: str, one: Any) -> None:
         """Remember a function or class for its module."""
         self._defined.append((module, one))
+
+
+def _locate(module: ModuleType, path: Path) -> None:
+    """Make a module look as if it was imported from that path, which has no suffix."""
+    is_package = path.is_dir() and not path.with_suffix(".py").exists()
+    file = str(path / "__init__.py" if is_package else path.with_suffix(".py"))
+    module.__loader__ = loader = _DataLoader(module.__name__, file)
+    module.__spec__ = spec_from_file_location(module.__name__, file, loader=loader)
+    if is_package:
+        module.__path__ = [str(path)]
+    # On a shared file system a program may reach beyond its package, or write beside its files.
+    if not os.path.exists(getattr(module, "__file__", None) or ""):
+        module.__file__ = file
+
+
+class _DataLoader(SourceFileLoader):
+    """Reads what `pkgutil.get_data` looks for beside a module's `__file__` from the sent files."""
+
+    def get_data(self, path: str) -> bytes:
+        folder = os.path.dirname(sys.modules[self.name].__file__ or self.path)
+        sent = os.path.join(os.path.dirname(self.path), os.path.relpath(path, folder))
+        return super().get_data(os.path.normpath(sent))
 
 
 class _Unpickler(pickle.Unpickler):
@@ -101,12 +142,41 @@ class _Unpickler(pickle.Unpickler):
         return function
 
     def _class(self, make: Callable[..., type], *arguments: Any) -> type:
-        kind = make(*arguments)
+        # cloudpickle would make a second class and drop it, which `__subclasses__()` still lists.
+        known = (CLASSES.get(one) for one in arguments[-2:-1] if isinstance(one, str))
+        if (kind := next(known, None)) is None:
+            with self._without_hooks(arguments):
+                kind = make(*arguments)
         if kind.__module__ in self._own:
             self._definitions.defined(kind.__module__, kind)
         return kind
 
     _enum = _class
+
+    @contextmanager
+    def _without_hooks(self, arguments: tuple[Any, ...]) -> Iterator[None]:
+        """Suspend the program's code that runs when a class is made with this metaclass and bases.
+
+        It has run in the program, and what it did there was pickled. Here it would see a class
+        without attributes, and register it a second time.
+        """
+        metaclasses = [one for one in arguments if isinstance(one, type)]
+        bases = [one for some in arguments if isinstance(some, tuple) for one in some]
+        hooks = {
+            (owner, name): vars(owner)[name]
+            for kinds, names in ((bases, CLASS_HOOKS), (metaclasses, METACLASS_HOOKS))
+            for kind in kinds
+            for owner in getattr(get_origin(kind) or kind, "__mro__", ())
+            for name in names
+            if owner.__module__ in self._own and name in vars(owner)
+        }
+        for owner, name in hooks:
+            delattr(owner, name)
+        try:
+            yield
+        finally:
+            for (owner, name), hook in hooks.items():
+                setattr(owner, name, hook)
 
     def _module(
         self, make: Callable[..., ModuleType], name: str, names: dict[str, Any]

@@ -16,8 +16,10 @@ from peerdisco.dataflow.errors import BadRecord, BadRow, CorruptRecords, Unreada
 from peerdisco.jobpack import BadPack, PythonMismatch
 from peerdisco.limits import OverLimit
 from peerdisco.messages import ErrorKind, TaskError
+from peerdisco.program.files import sources_shown
 from peerdisco.worker.entries import InputError
-from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
+from peerdisco.worker.failed_record import describe_record
+from peerdisco.worker.loading import BadFunctions, Functions, MissingHere, WorkerFailed
 from peerdisco.worker.messages import escape_surrogates
 
 if TYPE_CHECKING:
@@ -43,12 +45,12 @@ def explain(
     url: str,
     record: int,
     place: str,
-    retry_on: tuple[type[Exception], ...] = (),
+    functions: Functions | None = None,
 ) -> TaskError:
     """The TaskError for an exception that ended a task.
 
     `url` and `record` are the task's position in its input. `place` names the worker, in the last
-    line of the traceback. `retry_on` are further exceptions that count as transient.
+    line of the traceback. `functions` are those of the job, if they could be loaded.
     """
     kind = _kind_of(error)
     out_of_memory = isinstance(error, MemoryError)
@@ -57,7 +59,11 @@ def explain(
         message = f"the task ran out of memory ({message})"
     is_format = isinstance(error, BadRow | UnreadableKind)  # the message names file and line
     has_trace = out_of_memory or (kind is ErrorKind.USER and not is_format)
-    trace = escape_surrogates(_user_traceback(error)) if has_trace else ""
+    with sources_shown(functions.payload.sources if functions else b""):
+        trace = escape_surrogates(_user_traceback(error)) if has_trace else ""
+    if trace and functions and not out_of_memory:
+        trace += _record_line(error, functions)
+    retry_on = functions.options.retry_on if functions else ()
     is_user_exception = kind is ErrorKind.USER and not _needs_no_type_name(error)
     if trace:
         trace = f"{trace[-TRACEBACK_CHARACTERS_MAX:]}  ({place})\n"
@@ -132,6 +138,17 @@ def _user_traceback(error: BaseException) -> str:
     if not any(part.stack for part in _chain(summary)):
         return ""  # no frame is the user's
     return "".join(summary.format())
+
+
+def _record_line(error: BaseException, functions: Functions) -> str:
+    """The line of a traceback that shows the record; empty if no variable holds it."""
+    calls, trace = [], error.__traceback__
+    while trace is not None:
+        if not trace.tb_frame.f_code.co_filename.startswith(_HIDDEN):
+            calls.append(trace)
+        trace = trace.tb_next
+    shown = describe_record(calls, functions.options.map)
+    return f"  (record: {escape_surrogates(shown)})\n" if shown else ""
 
 
 def _chain(

@@ -17,6 +17,7 @@ import cloudpickle
 from peerdisco import jobpack
 from peerdisco.dataflow.files import Files
 from peerdisco.functions.params import Params
+from peerdisco.program.extras import EXTRAS, STAGES
 from peerdisco_common.bounded import BoundedDict
 
 PACKS_MAX = 4
@@ -28,7 +29,7 @@ MAP, REDUCE = "map", "reduce"
 Function = Callable[..., Any]
 
 # There is no public interface. With a cloudpickle that lacks it, tasks may share classes.
-_CLASSES: dict[str, type] = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_ID", {})
+CLASSES: dict[str, type] = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_ID", {})
 """cloudpickle's registry of classes pickled by value: the same id unpickles to the same class."""
 
 
@@ -110,8 +111,8 @@ class WorkerOptions:
     def from_mapping(cls, named: Mapping[str, Any]) -> WorkerOptions:
         """The options in a pack's mapping. Its other keys only matter while it is unpickled."""
         known = _fields_in(named, cls)
-        if (stages := known.get(jobpack.STAGES)) is not None:
-            known[jobpack.STAGES] = {
+        if (stages := known.get(STAGES)) is not None:
+            known[STAGES] = {
                 name: StageOptions(**_fields_in(one, StageOptions)) for name, one in stages.items()
             }
         return cls(**known)
@@ -143,11 +144,16 @@ def _fields_in(named: Mapping[str, Any], kind: type[Any]) -> dict[str, Any]:
 
 @dataclass(frozen=True, slots=True)
 class Functions:
-    """A job as one task has loaded it: its options, and its parameters, which are still pickled."""
+    """A job as one task has loaded it: its options, and its parameters, which are still pickled.
+
+    Attributes:
+        extras: Only kept alive: nothing else may refer to a subclass.
+    """
 
     options: WorkerOptions
     payload: jobpack.Payload
     loader: Loader
+    extras: object = None
 
     def params(self) -> Any:
         """A fresh copy of the job's parameters, or empty ones. Raises BadFunctions."""
@@ -162,7 +168,7 @@ class FunctionCache:
         self._files = files
         self._loader = loader
         self._packs: BoundedDict[tuple[str, str], _Pickled] = BoundedDict(PACKS_MAX)
-        self._own_classes = frozenset(_CLASSES)
+        self._own_classes = frozenset(CLASSES)
         self._prepared: dict[tuple[str, str], Functions] = {}
 
     def prepare(self, pack_id: str, path: str) -> Functions | None:
@@ -179,9 +185,9 @@ class FunctionCache:
         slot = (pack_id, path)
         if (prepared := self._prepared.pop(slot, None)) is not None:
             return prepared
-        for class_id in list(_CLASSES):
+        for class_id in list(CLASSES):
             if class_id not in self._own_classes:
-                _CLASSES.pop(class_id, None)  # the previous task may have changed it
+                CLASSES.pop(class_id, None)  # the previous task may have changed it
         pickled = self._packs.use(slot) or _read(self._files, path)
         self._packs[slot] = pickled
         return pickled.load(self._loader())
@@ -206,7 +212,7 @@ class _Pickled:
             raise type(error)(f"{error} ({versions})") from error
         if not isinstance(named, dict):
             raise BadFunctions("the job pack does not contain named functions")
-        return Functions(WorkerOptions.from_mapping(named), self.payload, loader)
+        return Functions(WorkerOptions.from_mapping(named), self.payload, loader, named.get(EXTRAS))
 
 
 def _read(files: Files, path: str) -> _Pickled:

@@ -20,6 +20,7 @@ from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment
 from peerdisco.jobpack import Payload
 from peerdisco.messages import WIRE, Assignment, Input, JobSpec
+from peerdisco.program.pickling import shared_generators
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.entries import Entries
 from peerdisco.worker.loading import Functions, WorkerOptions
@@ -182,5 +183,6 @@ class _ParamsCopier:
     def load(self, data: bytes, modules: tuple[str, ...], /) -> Any:
         del data, modules
         with suppress(TypeError):  # what cannot be copied, such as a lock, is shared
-            return copy.deepcopy(self._params)
+            shared = {id(generator): generator for generator, *_ in shared_generators()}
+            return copy.deepcopy(self._params, shared)
         return self._params

@@ -231,7 +231,7 @@ class _Attempt:
             url=entries.url if entries is not None else "",
             record=entries.position if entries is not None else -1,
             place=f"{worker}: {task.stage_name} task {task.task}",
-            retry_on=self._loaded.options.retry_on if self._loaded is not None else (),
+            functions=self._loaded,
         )
         input_warnings = entries.warnings if entries is not None else ()
         return Failed(explained, warnings=(*warnings, *input_warnings))

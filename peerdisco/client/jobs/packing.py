@@ -48,11 +48,12 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     if spec.save_results and spec.temporary:
         raise BadJob("temporary results cannot be saved under a tag: choose one of the two")
     protected: list[str] = []
+    warnings: list[str] = []
     inputs: Any = plan.values.get("input")
     found = find_inputs(cluster, inputs, plan.values.get("schemes", ()), protected.append)
     try:
         if any(isinstance(entry, Path) for entry in found):
-            pack = _build(spec, plan.functions)
+            pack = _build(spec, plan.functions, [])
             _check(cluster, pack, count_inputs(found, split=plan.splits))
         pushed = push_inputs(
             cluster,
@@ -72,9 +73,11 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
             temporary_tag=input_tag(name) if pushed.pushed else "",
             protected_tags=tuple(dict.fromkeys(protected)),
         )
-        pack = _build(spec, plan.functions)
+        pack = _build(spec, plan.functions, warnings)
     except (jobpack.Unpicklable, jobpack.BadPack) as error:
         raise BadJob(str(error)) from error
+    for message in warnings:
+        warn(message)
     is_read = plan.stages[0].grouping is Grouping.SPLIT  # a task of `group_all` runs without input
     if is_read and not found and not isinstance(inputs, ResultUrls):
         warn("the job has no input")
@@ -106,11 +109,11 @@ def _check(cluster: Cluster, pack: bytes, inputs: int) -> None:
     jobpack.parse(pack, python=cluster.python() or None)
 
 
-def _build(spec: JobSpec, functions: dict[str, Any]) -> bytes:
+def _build(spec: JobSpec, functions: dict[str, Any], warnings: list[str]) -> bytes:
     from peerdisco import jobpack
 
     with _PICKLING:
-        return jobpack.build(spec, functions)
+        return jobpack.build(spec, functions, warnings.append)
 
 
 def worker_pack(

@@ -14,11 +14,10 @@ PACK_VARIABLE = "PEERDISCO_JOB_PACK"
 """Names the file of the job pack in the environment of a task."""
 
 if __name__ == "__mp_main__":
-    from peerdisco.worker.definitions import MAIN, Definitions
-    from peerdisco.worker.loading import FunctionCache
-    from peerdisco.worker.local_files import LocalFiles
+    from peerdisco.worker.definitions import MAIN
+    from peerdisco.worker.process.program import ProgramCache
 
-    FunctionCache(LocalFiles(Path("/")), Definitions).load("", os.environ[PACK_VARIABLE])
+    ProgramCache(Path("/")).load("", os.environ[PACK_VARIABLE])
     globals().update(
         {name: one for name, one in vars(sys.modules[MAIN]).items() if name[:2] != "__"}
     )

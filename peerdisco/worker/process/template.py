@@ -20,12 +20,12 @@ from pathlib import Path
 from types import FunctionType
 from typing import NoReturn
 
-from peerdisco.program_modules import codes, import_statements
+from peerdisco.program.modules import codes, import_statements
 from peerdisco.worker.definitions import Definitions
 from peerdisco.worker.loading import FunctionCache
-from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.handover import Descriptors, Request, receive, report_status
+from peerdisco.worker.process.program import ProgramCache
 from peerdisco.worker.process.task import redirect_output, run_tasks
 
 IDLE_S = 20.0
@@ -49,7 +49,7 @@ def run_template(root: Path, control: socket.socket, request: Request) -> NoRetu
     first = receive(control)
     if first is None or first[1] is None:
         os._exit(0)
-    functions = FunctionCache(LocalFiles(root), Definitions)
+    functions = ProgramCache(root)
     # What the imports print belongs to the task that comes first.
     redirect_output(os.dup(first[1].output))
     prepared = functions.prepare(request.pack, request.path)
@@ -71,7 +71,7 @@ def run_template(root: Path, control: socket.socket, request: Request) -> NoRetu
 
 def run_alone(root: Path, descriptors: Descriptors) -> NoReturn:
     """Be the first task process of a job, which loads the job's functions by itself."""
-    functions = FunctionCache(LocalFiles(root), Definitions)
+    functions = ProgramCache(root)
     run_tasks(root, functions, descriptors.frames, descriptors.output)
 
 

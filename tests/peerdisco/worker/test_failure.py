@@ -1,5 +1,6 @@
 """How a task fails: whose fault, where, at which record, and that the worker goes on."""
 
+import functools
 import io
 import json
 import subprocess
@@ -35,6 +36,46 @@ def test_a_raising_map_is_shown_with_its_own_frames_its_input_and_its_record(ben
     assert "in parse" in lines[1]
     assert lines[-1] == "  (worker under test: map task 3)"
     assert "worker/tasks.py" not in error.traceback
+
+
+def failing_loop(records, params):
+    password = "not to be shown"
+    for word, count in records:
+        yield word, count / (word != "b") / len(password)
+
+
+def logged(function):
+    @functools.wraps(function)
+    def wrapper(*arguments):
+        return function(*arguments)
+
+    return wrapper
+
+
+class Parser:
+    def __call__(self, line, params, base=10):
+        yield int(line, base), 1
+
+
+@pytest.mark.parametrize(
+    "function",
+    [parse, logged(parse), Parser(), Parser().__call__, functools.partial(Parser(), base=8)],
+)
+def test_a_failed_map_shows_its_record(bench, function):
+    error = bench.fail("map", {"map": function}, bench.text("1\n2\nthird\n4\n")).error
+    assert "  (record: line = 'third\\n')" in error.traceback.splitlines()
+
+
+def test_a_failed_reduce_shows_the_variables_of_its_loop_and_no_others(bench):
+    mapped = bench.map({"map": lambda line, params: [(line[0], 7)]}, bench.text("a\nb\n"))
+    error = bench.fail("reduce", {"reduce": failing_loop}, *bench.segments(mapped, 0)).error
+    assert "  (record: word = 'b', count = 7)" in error.traceback.splitlines()
+
+
+def test_a_large_record_is_shortened(bench):
+    error = bench.fail("map", {"map": parse}, bench.text("x" * 100_000)).error
+    assert "(record: line = 'xxx" in error.traceback
+    assert len(error.traceback) < 3000
 
 
 def test_causes_are_shown_too_and_also_without_our_frames(bench):

@@ -13,7 +13,7 @@ from typing import Any
 
 from peerdisco.disco.error import DiscoError
 from peerdisco.disco.nodes import MODULES, named_modules, plain_function, unknown_names
-from peerdisco.program_modules import codes
+from peerdisco.program.modules import codes
 
 ModuleSpec = str | tuple[str, str]
 """For `required_modules`: a name, or that of a local module and its file."""

@@ -11,10 +11,12 @@ import os
 import sys
 import sysconfig
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from importlib import import_module
+from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.util import find_spec, resolve_name
 from itertools import chain
+from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 
 OURS = {f"peerdisco{part}" for part in ("", "_dht", "_election", "_gossip", "_sim", "_webui")}
@@ -24,6 +26,7 @@ LOAD_OPCODES = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT")
 """These load the operands of IMPORT_NAME: its level, and then the names after `import`."""
 
 MODULES_REMEMBERED_MAX = 10_000
+FOLDERS_REMEMBERED_MAX = 1000
 
 
 @contextmanager
@@ -45,6 +48,24 @@ def own_modules_by_value() -> Iterator[None]:
             cloudpickle.unregister_pickle_by_value(sys.modules[name])
 
 
+def own_names() -> set[str]:
+    """The names of the program's own modules, within `own_modules_by_value`."""
+    import cloudpickle
+
+    return {"__main__", *cloudpickle.list_registry_pickle_by_value()}
+
+
+def own_package_folder(top: str) -> str:
+    """The folder of the program's top-level package of that name; empty if there is none."""
+    with suppress(ImportError, ValueError):  # a module without a spec, such as `__main__`
+        if top.isidentifier() and _is_own_package(top, _library_directories()):
+            spec = find_spec(top)
+            # Any folder can be imported, so one without `__init__.py` counts only if it has been.
+            if spec is not None and (spec.has_location or top in sys.modules):
+                return next(map(os.path.abspath, spec.submodule_search_locations or ()), "")
+    return ""
+
+
 def imported_modules(
     definitions: Iterable[object], required: Iterable[str]
 ) -> Iterator[ModuleType]:
@@ -55,7 +76,7 @@ def imported_modules(
     import cloudpickle
 
     libraries = _library_directories()
-    own = {"__main__", *cloudpickle.list_registry_pickle_by_value()}
+    own = own_names()
     functions = [
         one for one in definitions if isinstance(one, FunctionType) and one.__module__ in own
     ]
@@ -116,6 +137,20 @@ def codes(code: CodeType) -> Iterator[CodeType]:
             yield from codes(part)
 
 
+def code_names(function: FunctionType) -> set[str]:
+    """The global names, attributes and imported modules in a function's code."""
+    return {name for code in codes(function.__code__) for name in code.co_names}
+
+
+def variables(function: FunctionType) -> Iterator[tuple[str, object]]:
+    """The closure variables and globals that a function refers to, as (description, value)."""
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # not assigned yet
+            yield f"closure variable {name!r}", cell.cell_contents
+    for name in sorted(code_names(function) & function.__globals__.keys()):
+        yield f"global {name!r}", function.__globals__[name]
+
+
 def _is_own(name: str, module: ModuleType, libraries: tuple[str, ...]) -> bool:
     """Whether a module is the user's own: neither the library's, nor installed, nor ours."""
     top = name.partition(".")[0]
@@ -129,16 +164,48 @@ def _is_own(name: str, module: ModuleType, libraries: tuple[str, ...]) -> bool:
 
 @functools.lru_cache(MODULES_REMEMBERED_MAX)  # a program may submit many jobs
 def _is_installed(path: str, libraries: tuple[str, ...]) -> bool:
-    if path.startswith(libraries):
+    if (path + os.sep).startswith(libraries):
         return True  # nearly all modules end here, without a disk access
     place = os.path.realpath(path)
     named = {"site-packages", "dist-packages"} & set(place.split(os.sep))
     return bool(named) or place.startswith(libraries)
 
 
-@functools.cache
 def _library_directories() -> tuple[str, ...]:
-    """The directories of standard and installed modules, also with links resolved."""
+    """The paths of standard and installed modules, each with a separator at its end."""
+    paths = list(_standard_directories())
+    with suppress(OSError):  # the working directory has been removed
+        here = os.getcwd()
+        named = list(map(os.path.abspath, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
+        for folder in map(os.path.abspath, map(str, sys.path)):
+            is_shared = folder in named and not Path(folder).is_relative_to(here)
+            paths += _libraries_in(folder, is_shared)
+    return tuple(paths)
+
+
+@functools.lru_cache(FOLDERS_REMEMBERED_MAX)
+def _libraries_in(folder: str, is_shared: bool) -> tuple[str, ...]:
+    """What an installer has put into a folder, as `pip install --target` does.
+
+    A folder is shared if it is on PYTHONPATH and outside the working directory. Libraries in any
+    other belong to the project, and are sent like its own code unless some of them are compiled.
+    """
+    if _is_installed(folder, _standard_directories()):
+        return ()
+    files: list[str] = []
+    with suppress(OSError):
+        for record in sorted(Path(folder).glob("*.dist-info/RECORD")):
+            lines = record.read_text(errors="replace").splitlines()
+            files += (line.partition(",")[0] for line in lines)
+    if not is_shared and not any(file.endswith(tuple(EXTENSION_SUFFIXES)) for file in files):
+        return ()
+    tops = dict.fromkeys(file.partition("/")[0] for file in files if file[:1] not in "./")
+    return tuple(os.path.join(folder, top, "") for top in tops)
+
+
+@functools.cache
+def _standard_directories() -> tuple[str, ...]:
+    """The directories of the standard library and of site-packages, also with links resolved."""
     paths = [sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")]
     everywhere = dict.fromkeys([*paths, *map(os.path.realpath, paths)])
     return tuple(path.rstrip(os.sep) + os.sep for path in everywhere)

@@ -1,0 +1,6 @@
+"""What of a user's program goes into a job's pack, so that its functions behave on the nodes.
+
+`modules.py` tells its own modules from libraries, and `pickling.py` pickles what its functions
+refer to. `extras.py` adds what they find by other means, and `files.py` their source lines and data
+files. Next: `peerdisco/worker/definitions.py`, which loads it all.
+"""

@@ -1,0 +1,150 @@
+"""The files of a program that go with its functions: their source lines, and data of its packages.
+
+Both are compressed, and a node reads them only when it needs them.
+"""
+
+from __future__ import annotations
+
+import linecache
+import os
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from types import FunctionType, ModuleType
+
+from peerdisco.program.modules import code_names, codes, own_package_folder, variables
+from peerdisco_common.codec import Message, decode, encode
+
+SOURCE_CHARACTERS_MAX = 256 << 10
+"""Functions beyond this much source are sent without it."""
+
+PACKAGE_BYTES_MAX = 16 << 20
+PACKAGE_FILES_MAX = 2000
+"""The files of a larger package are not sent. Folders count, too."""
+
+RESOURCE_READERS = ("importlib.resources", "importlib_resources", "pkgutil", "pkg_resources")
+"""Modules that read the files of a package, given its name."""
+
+LOCATIONS = frozenset({"__file__", "__path__"})
+
+_Sources = dict[str, dict[int, bytes]]
+"""Lines by their numbers, by the name of their file."""
+
+
+class Package(Message, frozen=True, array_like=True):
+    """A top-level package of the program.
+
+    Attributes:
+        folder: Where the program has it.
+        compressed: Its files; empty if they are too large.
+    """
+
+    name: str
+    folder: str
+    compressed: bytes
+
+    def files(self) -> dict[str, bytes]:
+        """The contents by their paths in the package."""
+        return decode(zlib.decompress(self.compressed), dict[str, bytes])
+
+
+def source_lines(functions: Iterable[FunctionType]) -> bytes:
+    """The lines of these functions, also of those in the cells of a notebook."""
+    sources: _Sources = {}
+    left = SOURCE_CHARACTERS_MAX
+    for function in functions:
+        name, first = function.__code__.co_filename, function.__code__.co_firstlineno
+        ends = (end or 0 for code in codes(function.__code__) for _, end, *_ in code.co_positions())
+        if name not in sources:
+            linecache.checkcache(name)  # the module may have been edited and reloaded
+        lines = linecache.getlines(name)[first - 1 : max(ends, default=0)]
+        left -= sum(map(len, lines))
+        if left < 0:
+            break
+        if lines and name.isprintable():  # else it may not be valid UTF-8
+            encoded = (line.encode(errors="replace") for line in lines)
+            sources.setdefault(name, {}).update(enumerate(encoded, first))
+    return zlib.compress(encode(sources), 1) if sources else b""
+
+
+@contextmanager
+def sources_shown(compressed: bytes) -> Iterator[None]:
+    """Within this context tracebacks show these `source_lines`, not this machine's files."""
+    sources = decode(zlib.decompress(compressed), _Sources) if compressed else {}
+    before = dict(linecache.cache)
+    for name, known in sources.items():
+        lines = [known.get(number, b"\n").decode() for number in range(1, max(known) + 1)]
+        linecache.cache[name] = (0, None, lines, name)  # without a time it is never reloaded
+    try:
+        yield
+    finally:
+        for name in sources:
+            linecache.cache.pop(name, None)
+        linecache.cache.update(before)
+
+
+def needed_packages(
+    functions: Sequence[FunctionType], warn: Callable[[str], None]
+) -> tuple[Package, ...]:
+    """The program's packages whose files these functions may read. For most jobs there are none."""
+    if any(map(_reads_resources, functions)):
+        names = [name for one in functions for name in (*_modules(one), *_texts(one))]
+    else:
+        names = [name for one in functions if LOCATIONS & code_names(one) for name in _modules(one)]
+    packages = []
+    for name in dict.fromkeys(name.partition(".")[0] for name in names):
+        if folder := own_package_folder(name):
+            files = _read_files(Path(folder))
+            if files is None:
+                warn(
+                    f"the files of the package {name} are not sent with the job, since they exceed "
+                    f"{PACKAGE_BYTES_MAX >> 20} MiB or {PACKAGE_FILES_MAX} files: tasks find them "
+                    f"only on nodes that have {folder}. Send those that they need as required_files"
+                )
+            compressed = b"" if files is None else zlib.compress(encode(files), 1)
+            packages.append(Package(name, folder, compressed))
+    return tuple(packages)
+
+
+def _reads_resources(function: FunctionType) -> bool:
+    names = [*code_names(function), *_modules(function)]
+    is_reader = any(name.startswith(RESOURCE_READERS) for name in names)
+    return is_reader or ("importlib" in names and "resources" in names)
+
+
+def _modules(function: FunctionType) -> Iterator[str]:
+    """The module of a function, and those of the modules and functions that it refers to."""
+    yield function.__globals__["__name__"]
+    for _, value in variables(function):
+        if issubclass(type(value), ModuleType):
+            yield getattr(value, "__name__", "")
+        elif type(value) is FunctionType:
+            yield value.__module__ or ""
+
+
+def _texts(function: FunctionType) -> Iterator[str]:
+    """The strings in a function and in its variables, which may be names of packages."""
+    constants = [one for code in codes(function.__code__) for one in code.co_consts]
+    values = (*constants, *(function.__defaults__ or ()), *(one for _, one in variables(function)))
+    return (one for one in values if type(one) is str)
+
+
+def _read_files(folder: Path) -> dict[str, bytes] | None:
+    """The files below a folder, except for hidden ones and caches; None if they exceed a limit."""
+    paths: list[Path] = []
+    count = 0
+    for parent, folders, names in os.walk(folder, followlinks=True):
+        folders[:] = sorted(filter(_is_sent, folders))
+        paths += (Path(parent, name) for name in sorted(filter(_is_sent, names)))
+        count += len(folders) + len(names)
+        if count > PACKAGE_FILES_MAX:
+            return None
+    paths = [path for path in paths if path.is_file() and os.access(path, os.R_OK)]
+    if sum(path.stat().st_size for path in paths) > PACKAGE_BYTES_MAX:
+        return None
+    return {path.relative_to(folder).as_posix(): path.read_bytes() for path in paths}
+
+
+def _is_sent(name: str) -> bool:
+    return name.isprintable() and not name.startswith(".") and name != "__pycache__"

@@ -1,0 +1,232 @@
+"""Pickles a program's functions and values: as cloudpickle does, and what it cannot or gets wrong.
+
+Nodes of every release load these pickles, so they name no function of peerdisco for that.
+"""
+
+from __future__ import annotations
+
+import _thread
+import io
+import operator
+import sys
+from collections import ChainMap
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import lru_cache, partial, singledispatch
+from types import CodeType, FunctionType
+from typing import Any, ClassVar
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+from peerdisco.program.modules import own_names, variables
+
+THREAD_CLASS = "threading.Thread"
+"""A thread must be refused explicitly: it consists of locks, which can be pickled here."""
+
+STATELESS_CLASSES = frozenset({"_thread._local", "random.SystemRandom"})
+"""Their objects have no state that means anything in another process, which gets new ones."""
+
+GENERATOR_CLASSES = frozenset(
+    {
+        "random.Random",
+        "numpy.random.mtrand.RandomState",
+        "numpy.random._generator.Generator",
+        "numpy.random.bit_generator.BitGenerator",
+        "torch._C.Generator",
+    }
+)
+"""Generators of random numbers. Classes are named, so that nothing is imported for them."""
+
+SHARED_GENERATORS = {
+    "random": "_inst",
+    "numpy.random.mtrand": "_rand",
+    "torch": "default_generator",
+}
+"""The variable in which a library has its own generator, by module. Functions such as
+`random.random` are its methods. It is pickled by name, since each task process seeds it anew."""
+
+_Cached = type(lru_cache(len))
+_DISPATCHER = singledispatch(len).__code__  # type: ignore[attr-defined]  # it is a function
+_LOCKS: dict[type, Callable[[], object]] = {
+    type(make()): make for make in (_thread.allocate_lock, _thread.RLock)
+}
+"""The constructor of each type of lock. A lock is per process, so it is unpickled as a new one."""
+_Reduce = Callable[[CodeType], tuple[Any, tuple[Any, ...]]]
+
+
+class Unpicklable(TypeError):
+    """One of the job's functions or parameters cannot be sent. The message says which and why."""
+
+
+@dataclass(slots=True)
+class Contents:
+    """What the pickles of a job contain.
+
+    Attributes:
+        definitions: Functions and classes, by their ids.
+        generators: Generators of random numbers that were pickled with their state.
+    """
+
+    definitions: dict[int, Any] = field(default_factory=dict)
+    generators: list[object] = field(default_factory=list)
+
+    def own_functions(self) -> list[FunctionType]:
+        """The functions that the program's own modules define."""
+        own = own_names()
+        functions = (one for one in self.definitions.values() if isinstance(one, FunctionType))
+        return [one for one in functions if one.__globals__.get("__name__") in own]
+
+    def about_generators(self) -> str:
+        """A warning about the generators, which names one of them."""
+        ids = dict.fromkeys(map(id, self.generators))
+        names = (
+            f"its {label}"
+            for function in self.own_functions()
+            for label, value in variables(function)
+            if id(value) in ids
+        )
+        name = next(names, f"a {type(self.generators[0]).__name__} object")
+        return (
+            f"the job takes a generator of random numbers along ({name}): each task gets a copy, "
+            "so all tasks draw the same numbers. Create the generator inside the function, for "
+            "example with the seed Task.taskid"
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """Unpickling it calls the function."""
+
+    function: Callable[..., Any]
+    arguments: tuple[Any, ...]
+
+    def __reduce__(self) -> tuple[Callable[..., Any], tuple[Any, ...]]:
+        """The call."""
+        return self.function, self.arguments
+
+
+def pickled(name: str, value: object, contents: Contents | None = None) -> bytes:
+    """The pickle of the job's function or option of that name. Raises Unpicklable."""
+    try:
+        return dumps(value, contents)
+    except Exception as error:
+        raise Unpicklable(_explain(name, value, error)) from error
+
+
+def is_picklable(value: object) -> bool:
+    """Whether `dumps` succeeds."""
+    try:
+        return bool(dumps(value))
+    except Exception:
+        return False
+
+
+def dumps(value: object, contents: Contents | None = None) -> bytes:
+    """Pickle, and add what the pickle contains to `contents`."""
+    import cloudpickle  # only clients that submit need it
+
+    found = Contents() if contents is None else contents
+    known = cloudpickle.CloudPickler.dispatch_table
+    ours: dict[type, Callable[[Any], Any]] = {
+        CodeType: partial(_with_file_name, known[CodeType]),
+        _Cached: partial(_with_cache, tuple(own_names())),
+        **dict.fromkeys((WeakKeyDictionary, WeakValueDictionary), _with_items),
+        **{kind: partial(_new_lock, make) for kind, make in _LOCKS.items()},
+    }
+    class_names: dict[int, frozenset[str]] = {}
+
+    class ProgramPickler(cloudpickle.CloudPickler):  # type: ignore[misc]  # it has no types
+        dispatch_table: ClassVar[Any] = ChainMap(ours, known)
+
+        def reducer_override(self, value: Any) -> Any:
+            kind = type(value)
+            if (classes := class_names.get(id(kind))) is None:
+                names = (f"{one.__module__}.{one.__name__}" for one in kind.__mro__)
+                classes = class_names[id(kind)] = frozenset(names)
+            if THREAD_CLASS in classes:
+                raise TypeError(f"{value} cannot leave this process")
+            if classes & STATELESS_CLASSES:
+                return kind, ()
+            if classes & GENERATOR_CLASSES:
+                for generator, module, name in shared_generators():
+                    if generator is value:
+                        return getattr, (sys.modules[module], name)
+                found.generators.append(value)
+            elif isinstance(value, type | FunctionType):
+                found.definitions[id(value)] = value
+                if is_dispatcher(value):  # its cache may hold classes that cannot be pickled
+                    vars(value)["_clear_cache"]()
+            return super().reducer_override(value)
+
+    buffer = io.BytesIO()
+    ProgramPickler(buffer).dump(value)
+    return buffer.getvalue()
+
+
+def shared_generators() -> Iterator[tuple[object, str, str]]:
+    """Those of `SHARED_GENERATORS` that are loaded, each with its module and its name."""
+    for module, name in SHARED_GENERATORS.items():
+        with suppress(KeyError, AttributeError):
+            yield getattr(sys.modules[module], name), module, name
+
+
+def is_dispatcher(value: object) -> bool:
+    """Whether it is a function that `functools.singledispatch` has made."""
+    return isinstance(value, FunctionType) and value.__code__ is _DISPATCHER
+
+
+def _with_items(mapping: Any) -> tuple[Any, ...]:
+    return type(mapping), (), None, None, iter(list(mapping.items()))
+
+
+def _new_lock(make: Callable[[], object], _: object) -> tuple[Any, tuple[()]]:
+    return make, ()
+
+
+def _with_file_name(reduce: _Reduce, code: CodeType) -> tuple[Any, tuple[Any, ...]]:
+    """Reduce a code object as cloudpickle does, but keep its file name for tracebacks."""
+    rebuild, arguments = reduce(code)
+    named = [code.co_filename if _is_placeholder_file_name(part) else part for part in arguments]
+    return rebuild, tuple(named)
+
+
+def _with_cache(by_value: tuple[str, ...], function: Any) -> str | tuple[Any, tuple[Any, ...]]:
+    """Reduce an `lru_cache` function; cloudpickle would send a name that nodes may lack."""
+    module, name = function.__module__, getattr(function, "__qualname__", "")
+    is_own = f"{module}.".startswith(tuple(f"{own}." for own in by_value))
+    try:
+        # A cache around a library's function has that function's name, but is another object.
+        is_named = not is_own and operator.attrgetter(name)(sys.modules.get(module)) is function
+    except AttributeError:
+        is_named = False
+    if is_named:
+        return name
+    given = function.cache_parameters()
+    decorator = Call(lru_cache, (given["maxsize"], given["typed"]))
+    return operator.call, (decorator, function.__wrapped__)
+
+
+def _is_placeholder_file_name(part: object) -> bool:
+    return isinstance(part, str) and part == "<dynamic-code>"
+
+
+def _explain(name: str, value: object, error: Exception) -> str:
+    culprit = _culprit(value)
+    what = "the job's params" if name == "params" else f"the job's {name} function"
+    through = f" through its {culprit}" if culprit else ""
+    return (
+        f"{what} cannot be sent to the nodes{through}: {error}. Open files, sockets, "
+        "threads and connections cannot leave this machine: create them inside the "
+        "function"
+    )
+
+
+def _culprit(function: object) -> str:
+    """Describes the closure or global variable of a function that cannot be pickled."""
+    function = getattr(function, "__func__", function)
+    for label, candidate in variables(function) if isinstance(function, FunctionType) else ():
+        try:
+            dumps(candidate)
+        except Exception as error:
+            return f"{label} ({type(error).__name__})"
+    return ""

@@ -1,0 +1,79 @@
+"""Finds the record at which a function has failed in the variables of its traceback.
+
+Remembering each record would slow every task. So this shows variables as they are at the failure:
+the first parameter of a map, or else the variables of the outermost function's running loops. No
+others are shown, since they may hold secrets.
+"""
+
+from __future__ import annotations
+
+import dis
+import inspect
+import re
+import reprlib
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import takewhile
+from types import TracebackType
+from typing import Any
+
+VALUE_CHARACTERS_MAX = 300
+ITEMS_MAX = 20
+"""Of each list or dictionary in a record."""
+
+_ADDRESS = re.compile(r" at 0x[0-9a-f]+>")
+
+
+def describe_record(calls: Sequence[TracebackType], mapper: Callable[..., Any] | None) -> str:
+    """Such as `line = 'text'`; empty if unknown. `calls` are the user's, the outermost first."""
+    if not calls:
+        return ""
+    with suppress(Exception):  # the user's objects may fail in any way
+        for call in calls:
+            if mapper is not None and call.tb_frame.f_code is _code_of(mapper):
+                entry = next(iter(inspect.signature(mapper).parameters))
+                return f"{entry} = {_shortened(call.tb_frame.f_locals[entry])}"
+        values = calls[0].tb_frame.f_locals
+        return ", ".join(
+            f"{name} = {_shortened(values[name])}"
+            for name in dict.fromkeys(_loop_variables(calls[0]))
+            if name in values and not isinstance(values[name], Iterator)
+        )
+    return ""
+
+
+def _code_of(function: Any) -> object:
+    """The code of a callable, which may be decorated, bound, a partial or an object; or None."""
+    function = inspect.unwrap(function.func if isinstance(function, partial) else function)
+    return getattr(function, "__code__", None) or getattr(function.__call__, "__code__", None)
+
+
+def _loop_variables(call: TracebackType) -> Iterator[str]:
+    """The targets of the `for` statements around the failed instruction, the outermost first."""
+    steps = list(dis.get_instructions(call.tb_frame.f_code))
+    for number, step in enumerate(steps):
+        if step.opname == "FOR_ITER" and step.offset < call.tb_lasti < step.argval:
+            for store in takewhile(_assigns, steps[number + 1 :]):
+                if store.offset >= call.tb_lasti:  # it still has the value of the round before
+                    return
+                if store.opname.startswith("STORE_"):
+                    # Python 3.13 joins two instructions into one with two names.
+                    names = store.argval if isinstance(store.argval, tuple) else (store.argval,)
+                    yield from names[: store.opname.count("STORE_")]
+
+
+def _assigns(step: dis.Instruction) -> bool:
+    return step.opname.startswith(("STORE_FAST", "STORE_DEREF", "UNPACK_", "EXTENDED_ARG"))
+
+
+def _shortened(value: object) -> str:
+    """A value in one line of limited length, without addresses, which differ between attempts."""
+    short = reprlib.Repr()
+    short.maxlevel = 3
+    short.maxstring = short.maxother = short.maxlong = VALUE_CHARACTERS_MAX
+    short.maxlist = short.maxtuple = short.maxdict = short.maxset = ITEMS_MAX
+    if isinstance(value, bytes):
+        value = value[: VALUE_CHARACTERS_MAX + 1]
+    text = _ADDRESS.sub(">", " ".join(short.repr(value).splitlines()))
+    return text if len(text) <= VALUE_CHARACTERS_MAX else f"{text[:VALUE_CHARACTERS_MAX]}..."

@@ -1,0 +1,53 @@
+"""A job's program in a task process: its definitions in modules, its packages' files on disk."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+from peerdisco.program.files import Package
+from peerdisco.worker.definitions import Definitions
+from peerdisco.worker.loading import FunctionCache, Functions
+from peerdisco.worker.local_files import LocalFiles
+
+
+class ProgramCache(FunctionCache):
+    """Loads packs below `root` as programs."""
+
+    def __init__(self, root: Path) -> None:
+        super().__init__(LocalFiles(root), Definitions)
+        self._root = root
+
+    def load(self, pack_id: str, path: str) -> Functions:
+        """The functions of a pack. Its packages are written beside it, and removed with it."""
+        functions = super().load(pack_id, path)
+        if packages := functions.payload.packages:
+            home = (self._root / f"{path}-packages").absolute()
+            assert isinstance(functions.loader, Definitions)
+            functions.loader.locate({one.name: _unpacked(one, home) for one in packages})
+            if str(home) not in sys.path:  # for packages of which no code was pickled
+                sys.path.insert(0, str(home))
+        return functions
+
+
+def _unpacked(package: Package, home: Path) -> Path:
+    """The folder of a package on this node. It appears whole, since tasks run side by side."""
+    if not package.compressed:
+        return Path(package.folder)
+    folder = home / package.name
+    if not folder.exists():
+        home.mkdir(exist_ok=True)
+        draft = Path(tempfile.mkdtemp(prefix=".", dir=home))
+        try:
+            files = LocalFiles(draft)
+            for path, content in package.files().items():
+                with files.open_write(path) as file:
+                    file.write(content)
+            draft.rename(folder)
+        except OSError:
+            shutil.rmtree(draft, ignore_errors=True)
+            if not folder.exists():  # else another task was faster
+                raise
+    return folder
