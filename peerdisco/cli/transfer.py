@@ -87,11 +87,11 @@ def push(
     """Store each file unchanged as one blob in a tag. `-` is standard input.
 
     -u compares names, not contents. After a connection failure, the upload of a large file resumes
-    where it stopped.
+    where it stopped. A folder that Spark or pandas wrote is stored with its partition columns.
     """
     if compress and not tarballs:
         raise click.UsageError("-z compresses the files in archives, so it requires -x.")
-    found: Iterable[Any] = _paths(names, recursive=recursive)
+    found: Iterable[Any] = _paths(names, recursive=recursive, tables=not tarballs)
     if tarballs:
         found = (
             (content, member)
@@ -110,7 +110,8 @@ def push(
             found = list(map(_named_by_path, found))
         elif recursive:
             _warn_of_equal_names(found)
-    stored = files.push(tag, found, replicas=replicas, update=update, durability=durability)
+    with warnings_printed():
+        stored = files.push(tag, found, replicas=replicas, update=update, durability=durability)
     _print_stored(stored, output)
 
 
@@ -340,13 +341,17 @@ def _print_stored(stored: Stored, output: Output) -> None:
         click.echo(f"skipped, already in {tag.name}: {shown}{rest}", err=True)
 
 
-def _paths(names: Iterable[str], *, recursive: bool) -> Iterator[Any]:
+def _paths(names: Iterable[str], *, recursive: bool, tables: bool = False) -> Iterator[Any]:
     """Files in the order given, those of a directory in order of their names."""
+    from peerdisco.client.storage.folders import is_table, with_tables
+
     for name in names:
         if name == STDIN:
             yield sys.stdin.buffer
         elif recursive and Path(name).is_dir():
             yield from (path for path in sorted(Path(name).rglob("*")) if path.is_file())
+        elif tables and is_table(name):
+            yield from with_tables([name])
         elif os.path.isdir(name):  # Path would raise over a long raw:// URL
             hint = "Is a directory; pass the files in it, as in DIR/*, or use `push -r`"
             raise IsADirectoryError(errno.EISDIR, hint, name)

@@ -21,6 +21,7 @@ from peerdisco.client.errors import BadInput, NotFound, TokenNeeded, Unavailable
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.storage.chunks import CHUNK_BYTES, LINE_BYTES_MAX, Piece
 from peerdisco.client.storage.entries import as_listed, as_stored, blob_name, entry_of, name_in
+from peerdisco.client.storage.folders import with_tables
 from peerdisco.client.storage.sources import (
     COPY_BYTES,
     FILES_AT_ONCE,
@@ -138,7 +139,8 @@ class DDFS:
             tag: The tag to extend.
             files: Paths, URLs and open binary files, or pairs of one of these and a name for its
                 blob. The default name is that of the file, without directories. Disco's programs
-                see the `safe_name` of it.
+                see the `safe_name` of it. A folder that Spark or pandas wrote stands for its files,
+                whose names then include the folders of partition columns.
             replicas: Copies of each blob, 1 to 7. A new tag, or one with fewer copies, stores the
                 number as its attribute `ddfs:replicas`, which applies to all its blobs. Default:
                 the number of the tag, else that of the cluster.
@@ -307,7 +309,7 @@ class DDFS:
         tag = self.job_tag(jobname)
         named = [
             (source.file, source.blob_name and self.job_blob(jobname, source.blob_name))
-            for source in sources_of(_listed(files))
+            for source in sources_of(with_tables(_listed(files)))
         ]
         self.push(tag, named, update=True, token=token)
         return tag

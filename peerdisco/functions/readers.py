@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 from peerdisco.dataflow.batches import read_tables
@@ -16,6 +17,7 @@ from peerdisco.dataflow.formats import RECORD_STREAM, TABLE_STREAM, detect
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.texts.streams import peek
 from peerdisco.functions.streams import utf8_lines
+from peerdisco.table_folders import is_marker, partition_values
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -56,20 +58,31 @@ def file_reader(
 def parquet_reader(
     fd: BinaryIO,
     size: int = 0,  # noqa: ARG001 - the signature of a reader
-    url: str = "",  # noqa: ARG001 - the signature of a reader
+    url: str = "",
     params: Any = None,  # noqa: ARG001 - the signature of a reader
     *,
     columns: Sequence[str] | None = None,
     batch_rows: int = BATCH_ROWS,
+    text_partitions: Sequence[str] = (),
 ) -> Iterator[pa.RecordBatch]:
     """Parquet files: each entry is a `pyarrow.RecordBatch` of at most `batch_rows` rows.
 
-    `columns` names those to read. pyarrow must be installed on the nodes.
-    """
-    from pyarrow import parquet
+    A file without rows gives one empty batch. `columns` names those to read; an unknown one raises
+    BadRow. pyarrow must be installed on the nodes.
 
-    names = None if columns is None else list(columns)
-    yield from parquet.ParquetFile(fd).iter_batches(batch_rows, columns=names)
+    Folders such as `year=2026` directly above a file are columns too: of integers if the values are
+    digits, unless `text_partitions` names them. `_SUCCESS` and checksum files are skipped.
+    """
+    from peerdisco.dataflow.columns.parquet import read_parquet
+
+    if not is_marker(url):
+        constants = partition_values(url, _names(text_partitions))
+        wanted = None if columns is None else _names(columns)
+        yield from read_parquet(fd, url or "a file", wanted, constants, batch_rows)
+
+
+def _names(names: Sequence[str]) -> list[str]:
+    return [names] if isinstance(names, str) else list(names)
 
 
 @reads(ReaderKind.TABLES)
@@ -81,16 +94,22 @@ def arrow_reader(
 ) -> Iterator[pa.RecordBatch]:
     """Arrow files and streams (Feather too): each entry is a `pyarrow.RecordBatch` in them.
 
-    It also reads results of other jobs, if these have yielded `Columns`.
+    It also reads results of other jobs, if these have yielded `Columns`. A table without rows gives
+    one empty batch.
     """
     from pyarrow import ipc
+
+    from peerdisco.dataflow.columns.frames import batches_of
 
     head, fd = peek(fd)
     if detect(head) in (RECORD_STREAM, TABLE_STREAM):
         for columns in read_tables(fd, trusted=True):
-            yield from columns.table.to_batches()
-    elif head.startswith(ARROW_FILE):
+            yield from batches_of(columns.table)
+        return
+    if head.startswith(ARROW_FILE):
         file = ipc.open_file(fd)
-        yield from map(file.get_batch, range(file.num_record_batches))
+        batches = map(file.get_batch, range(file.num_record_batches))
     else:
-        yield from ipc.open_stream(fd)
+        file = batches = ipc.open_stream(fd)
+    first = next(batches, None)
+    yield from batches_of(file.schema.empty_table()) if first is None else chain([first], batches)

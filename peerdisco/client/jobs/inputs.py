@@ -19,6 +19,7 @@ from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.indexes import over_http, read_index
 from peerdisco.client.jobs.remote_files import remote_files
 from peerdisco.client.storage.entries import as_stored, entry_of, without_second_urls
+from peerdisco.client.storage.folders import local_table
 from peerdisco.client.storage.sources import FILES_AT_ONCE, is_plain, sources_of
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
@@ -185,7 +186,7 @@ def _as_list(inputs: Iterable[Input]) -> list[Input]:
 def _find(cluster: Cluster, entry: Input, protected: OnProtectedTag) -> list[Location]:
     """A file of this machine, or the URLs of inputs elsewhere."""
     if isinstance(entry, Path):
-        return [_local_file(entry)]
+        return _local_files(entry)
     if not isinstance(entry, str):
         if isinstance(entry, bytes) or not isinstance(entry, Iterable):
             raise BadInput(f"an input must be a name, a URL or a list of URLs; got {entry!r:.100}")
@@ -204,11 +205,12 @@ def _find(cluster: Cluster, entry: Input, protected: OnProtectedTag) -> list[Loc
     if has_scheme(entry):
         return [(_readable_by_nodes(cluster, entry),)]
     if Path(entry).exists():
-        return [_local_file(Path(entry))]
+        return _local_files(Path(entry))
     if "/" not in entry and _tag_exists(cluster, entry):
         return _find_tag(cluster, entry, protected)
     if found := sorted(glob(entry, recursive=True)):
-        return [_local_file(Path(one)) for one in found]
+        # `**` matches a folder and its files.
+        return list(dict.fromkeys(file for one in found for file in _local_files(Path(one))))
     raise BadInput(
         f"input {entry!r} not found: neither a file on this machine "
         f"({Path(entry).absolute()}) nor a tag of the cluster. For a file that exists on "
@@ -234,14 +236,15 @@ def _find_tag(cluster: Cluster, text: str, protected: OnProtectedTag) -> list[Lo
     return [tuple(entry) for entry in expand(cluster, [TAG + ref.name], token=token)]
 
 
-def _local_file(path: Path) -> Path:
-    if path.is_dir():
-        raise BadInput(f"{path} is a directory; pass the files in it, as in glob('{path}/*')")
+def _local_files(path: Path) -> list[Location]:
+    """A file, or the files of a table that is a folder."""
     try:
+        if path.is_dir():
+            return [file for name in local_table(path) for file in _local_files(path / name)]
         is_plain(path)
     except OSError as error:
         raise BadInput(f"cannot read {path}: {error.strerror}") from None
-    return path
+    return [path]
 
 
 def _tag_exists(cluster: Cluster, name: str) -> bool:

@@ -20,6 +20,7 @@ from peerdisco.client.jobs.inputs import count_inputs, find_inputs, push_inputs
 from peerdisco.client.jobs.planning import Plan
 from peerdisco.client.names import input_tag, owner
 from peerdisco.client.results import ResultUrls
+from peerdisco.client.storage.folders import with_partition_types
 from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.client.warnings import warn
 from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec
@@ -51,6 +52,11 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     warnings: list[str] = []
     inputs: Any = plan.values.get("input")
     found = find_inputs(cluster, inputs, plan.values.get("schemes", ()), protected.append)
+    reader = plan.functions.get("map_reader")
+    names = (str(entry if isinstance(entry, Path) else entry[0]) for entry in found)
+    if (typed := with_partition_types(reader, names)) is not reader:
+        plan.functions["map_reader"] = typed  # an inline job runs these, not the pack's
+        spec = msgspec.structs.replace(spec, wire=max(3, spec.wire))
     try:
         if any(isinstance(entry, Path) for entry in found):
             pack = _build(spec, plan.functions, [])

@@ -1,0 +1,111 @@
+"""Which files of a folder are the table that Spark or pandas wrote there; see `table_folders.py`.
+
+Any other folder is refused, since only its user knows which of its files are meant.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from peerdisco.client.errors import BadInput
+from peerdisco.client.storage.sources import File, NamedFile
+from peerdisco.client.warnings import warn
+from peerdisco.table_folders import PARQUET, is_partition, mixed_columns, partition_folders
+
+LOGS = {"_delta_log": "Delta Lake", ".hoodie": "Hudi", "_spark_metadata": "Spark's streaming"}
+"""Folders with a log of which files count: others beside them hold outdated rows."""
+
+
+def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]:
+    """What a push stores: for each folder its files, named with their partition columns.
+
+    Warns of a file that is passed by itself and would lose such columns.
+    """
+    is_warned = False
+    for file in files:
+        name = os.fspath(file) if isinstance(file, str | Path) else ""
+        if is_table(name):
+            yield from ((Path(name, inside), inside) for inside in local_table(Path(name)))
+            continue
+        if not is_warned and name.endswith(PARQUET) and (folders := partition_folders(name)):
+            is_warned = True
+            warn(
+                f"{name} is stored without its partition columns, {'/'.join(folders)}: to keep "
+                "them, push just the folder of the whole table"
+            )
+        yield file
+
+
+def with_partition_types(reader: Any, names: Iterable[str]) -> Any:
+    """A job's reader, told which partition columns are text although some of their values are not.
+
+    Each task sees the name of one file only. Any other reader is returned as it is.
+    """
+    if reader is None:
+        return None
+    from peerdisco.functions.readers import parquet_reader  # it loads zstandard
+
+    if getattr(reader, "func", reader) is not parquet_reader:
+        return reader
+    options = getattr(reader, "keywords", {})
+    wanted, given = options.get("columns"), options.get("text_partitions", ())
+    mixed = [column for column in mixed_columns(names) if wanted is None or column in wanted]
+    texts = [*([given] if isinstance(given, str) else given), *mixed]
+    return partial(reader, text_partitions=texts) if mixed else reader
+
+
+def is_table(name: str) -> bool:
+    """Whether a name is that of a folder on this machine that holds a table."""
+    try:
+        return os.path.isdir(name) and bool(local_table(Path(name)))  # Path raises over a long URL
+    except BadInput:
+        return False
+
+
+def local_table(folder: Path) -> list[str]:
+    """The files of a table on this machine, relative to its folder. Raises BadInput and OSError."""
+
+    def fail(error: OSError) -> None:
+        raise error
+
+    names: list[str] = []
+    for place, folders, files in os.walk(folder, onerror=fail, followlinks=True):
+        inside = Path(place).relative_to(folder)
+        names += [(inside / name).as_posix() for name in files]
+        # Of other folders the name is enough to know that they are no part of a table.
+        names += [f"{(inside / name).as_posix()}/" for name in folders if not is_partition(name)]
+        folders[:] = filter(is_partition, folders)
+    return table_files(str(folder), names)
+
+
+def table_files(folder: str, names: Iterable[str]) -> list[str]:
+    """Of all files below a folder, relative to it, those that hold its table. Raises BadInput."""
+    paths = [name.split("/") for name in sorted(names)]
+    if log := next((LOGS[path[0]] for path in paths if path[0] in LOGS), None):
+        raise BadInput(
+            f"{folder} is a table of {log}, whose log says which files count: export it as Parquet"
+        )
+    data = [path for path in paths if not any(map(_is_hidden, path))]
+    is_parquet = all(path[-1].endswith(PARQUET) for path in data)
+    deepest = max(data, key=len, default=[])
+    is_table = is_parquet or ["_SUCCESS"] in paths
+    if not data or not is_table or not all(is_partition(one) for path in data for one in path[:-1]):
+        raise BadInput(
+            f"{folder} is a directory, and not a table as Spark or pandas write it; pass the files "
+            f"in it, as in '{folder}/*'"
+        )
+    if len(deepest) > 1 and not is_parquet:
+        pattern = "/".join([folder, *"*" * len(deepest)])
+        raise BadInput(
+            f"{folder} has partition columns such as {deepest[0]}, which only Parquet files get: "
+            f"pass '{pattern}', and take them from `this_inputs()`"
+        )
+    return ["/".join(path) for path in data]
+
+
+def _is_hidden(name: str) -> bool:
+    return name.startswith(".") or (name.startswith("_") and not is_partition(name))

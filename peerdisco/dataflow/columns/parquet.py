@@ -1,0 +1,69 @@
+"""Reads a Parquet file in batches, with the columns that its folders add; for `parquet_reader`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from importlib import import_module
+from itertools import accumulate
+from typing import Any, BinaryIO
+
+from peerdisco.dataflow.errors import BadRow
+
+pa: Any = import_module("pyarrow")
+parquet: Any = import_module("pyarrow.parquet")
+
+
+def read_parquet(
+    fd: BinaryIO,
+    name: str,
+    columns: Sequence[str] | None,
+    constants: Mapping[str, object],
+    batch_rows: int,
+) -> Iterator[Any]:
+    """At least one batch, with these columns or all. Raises BadRow for an unknown column.
+
+    `constants` are further columns with one value each; those that the file has too are ignored.
+    """
+    try:
+        file = parquet.ParquetFile(fd)
+    except pa.ArrowInvalid as error:
+        raise BadRow(f"{name} is not a whole Parquet file: {error}") from None
+    own = file.schema_arrow.names
+    added = {column: value for column, value in constants.items() if column not in own}
+    stored = None
+    if columns is not None:
+        added = {column: added[column] for column in columns if column in added}
+        stored = [column for column in columns if column not in added]
+        known = {*own, *_nested_names(file)}
+        if unknown := [column for column in stored if column not in known]:
+            every = ", ".join(dict.fromkeys([*own, *constants]))
+            raise BadRow(f"{name} has no column {unknown[0]!r}: it has {every}")
+    for batch in _batches(file, stored, batch_rows):
+        yield _extended(batch, added, columns) if added else batch
+
+
+def _nested_names(file: Any) -> Iterator[str]:
+    """`address.city` names a field of a struct."""
+    for column in file.schema:
+        yield from accumulate(column.path.split("."), "{}.{}".format)
+
+
+def _batches(file: Any, columns: Sequence[str] | None, batch_rows: int) -> Iterator[Any]:
+    if file.metadata.num_rows:
+        yield from file.iter_batches(batch_rows, columns=columns)
+    else:
+        schema = file.read(columns).schema
+        yield pa.record_batch([pa.nulls(0, kind) for kind in schema.types], schema=schema)
+
+
+def _extended(batch: Any, added: Mapping[str, object], order: Sequence[str] | None) -> Any:
+    arrays = [*batch.columns, *(pa.repeat(value, batch.num_rows) for value in added.values())]
+    schema = batch.schema
+    for column, array in zip(added, arrays[batch.num_columns :], strict=True):
+        schema = schema.append(pa.field(column, array.type))
+    whole = pa.record_batch(arrays, schema=schema)
+    if order is None:
+        return whole
+    return whole.select(
+        list(dict.fromkeys(c if c in schema.names else c.split(".")[0] for c in order))
+    )
