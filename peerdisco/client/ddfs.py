@@ -309,7 +309,7 @@ class DDFS:
         tag = self.job_tag(jobname)
         named = [
             (source.file, source.blob_name and self.job_blob(jobname, source.blob_name))
-            for source in sources_of(with_tables(_listed(files)))
+            for source in sources_of(_listed(files))
         ]
         self.push(tag, named, update=True, token=token)
         return tag
@@ -645,7 +645,7 @@ def _sources(files: File | Iterable[File | NamedFile], *, distinct: bool) -> Ite
     check = _distinct if distinct else iter
     if isinstance(files, Iterator) and not hasattr(files, "read"):
         return check(map(source_of, files))
-    return iter(list(check(sources_of(_listed(files)))))
+    return iter(list(check(sources_of(with_tables(_listed(files))))))
 
 
 def _distinct(sources: Iterable[Source]) -> Iterator[Source]:

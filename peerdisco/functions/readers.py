@@ -99,7 +99,7 @@ def arrow_reader(
     """
     from pyarrow import ipc
 
-    from peerdisco.dataflow.columns.frames import batches_of
+    from peerdisco.dataflow.columns.frames import batches_of, typed_batches
 
     head, fd = peek(fd)
     if detect(head) in (RECORD_STREAM, TABLE_STREAM):
@@ -112,4 +112,6 @@ def arrow_reader(
     else:
         file = batches = ipc.open_stream(fd)
     first = next(batches, None)
-    yield from batches_of(file.schema.empty_table()) if first is None else chain([first], batches)
+    yield from typed_batches(
+        batches_of(file.schema.empty_table()) if first is None else chain([first], batches)
+    )

@@ -240,7 +240,9 @@ def _local_files(path: Path) -> list[Location]:
     """A file, or the files of a table that is a folder."""
     try:
         if path.is_dir():
-            return [file for name in local_table(path) for file in _local_files(path / name)]
+            if names := local_table(path):
+                return [file for name in names for file in _local_files(path / name)]
+            raise BadInput(f"{path} is a directory; pass the files in it, as in '{path}/*'")
         is_plain(path)
     except OSError as error:
         raise BadInput(f"cannot read {path}: {error.strerror}") from None

@@ -1,7 +1,7 @@
-"""The files that a URL of fsspec names: expands patterns, and refuses folders.
+"""The files that a URL of fsspec names: expands patterns, and folders that are tables.
 
-Nodes open the files (`worker/remote_inputs.py`). They refuse folders too, since the client may
-lack the library or the credentials.
+Other folders are refused. Nodes open the files (`worker/remote_inputs.py`). They refuse any folder,
+since the client may lack the library or the credentials.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from contextlib import suppress
 from glob import has_magic
 
 from peerdisco.client.errors import BadInput
+from peerdisco.client.storage.folders import table_files
 
 CHAIN = "::"
 """Separates the URL of a file from that of the archive which contains it."""
@@ -20,7 +21,7 @@ def remote_files(url: str) -> list[str]:
     if "*" in url:
         return _matching(url)
     if url.endswith("/") and _is_folder(url):  # asking about every URL would be slow
-        raise _folder(url)
+        return _table(url)
     return [url]
 
 
@@ -39,10 +40,27 @@ def _matching(pattern: str) -> list[str]:
         if info.get("type") != "directory" and not name.endswith("/"):
             urls.append(url)
         elif not path.endswith(("**", "**/*")):  # these also match all that is in the folder
-            raise _folder(url)
+            urls += _table(url)
     if not urls:
         raise BadInput(f"no file matches {pattern}")
     return urls
+
+
+def _table(url: str) -> list[str]:
+    """The files of a folder as Spark and pandas write it. Raises BadInput for any other."""
+    first, chain, archive = url.partition(CHAIN)
+    folder = first.removesuffix("/")
+    try:
+        from fsspec.core import url_to_fs
+
+        system, path = url_to_fs(url)
+        found = [name for name in system.find(path) if not name.endswith("/")]
+    except Exception as error:  # as in `_matching`
+        raise BadInput(f"cannot list {url}: {type(error).__name__}: {error}") from error
+    names = [name.lstrip("/").removeprefix(path.strip("/")).lstrip("/") for name in found]
+    if not (files := table_files(folder, names)):
+        raise _folder(url)
+    return [f"{folder}/{name}{chain}{archive}" for name in files]
 
 
 def _url_of(match: str, pattern: str, path: str) -> str:

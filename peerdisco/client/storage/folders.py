@@ -67,7 +67,7 @@ def is_table(name: str) -> bool:
 
 
 def local_table(folder: Path) -> list[str]:
-    """The files of a table on this machine, relative to its folder. Raises BadInput and OSError."""
+    """The files of a table on this machine, relative to its folder. Like `table_files`."""
 
     def fail(error: OSError) -> None:
         raise error
@@ -83,7 +83,10 @@ def local_table(folder: Path) -> list[str]:
 
 
 def table_files(folder: str, names: Iterable[str]) -> list[str]:
-    """Of all files below a folder, relative to it, those that hold its table. Raises BadInput."""
+    """Of the files below a folder, relative to it, those of its table; none if it is no table.
+
+    Raises BadInput for a table that would be read wrongly.
+    """
     paths = [name.split("/") for name in sorted(names)]
     if log := next((LOGS[path[0]] for path in paths if path[0] in LOGS), None):
         raise BadInput(
@@ -94,10 +97,7 @@ def table_files(folder: str, names: Iterable[str]) -> list[str]:
     deepest = max(data, key=len, default=[])
     is_table = is_parquet or ["_SUCCESS"] in paths
     if not data or not is_table or not all(is_partition(one) for path in data for one in path[:-1]):
-        raise BadInput(
-            f"{folder} is a directory, and not a table as Spark or pandas write it; pass the files "
-            f"in it, as in '{folder}/*'"
-        )
+        return []
     if len(deepest) > 1 and not is_parquet:
         pattern = "/".join([folder, *"*" * len(deepest)])
         raise BadInput(

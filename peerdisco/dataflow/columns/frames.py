@@ -8,12 +8,12 @@ imported only for a DataFrame, or for a column of one of its own types. Next: `t
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 
 from peerdisco.dataflow.columns.arrays import PANDAS_TYPES, check_values
-from peerdisco.dataflow.columns.categories import is_ordered
 
 pa: Any = import_module("pyarrow")
 
@@ -55,8 +55,7 @@ def nullable_columns(schema: Any) -> set[str]:
 
 def with_pandas_types(table: Any) -> Any:
     """The table with its periods and intervals, if it was read before Arrow knew these types."""
-    names = ((field.metadata or {}).get(_EXTENSION, b"") for field in table.schema)
-    if not any(name.decode(errors="replace") in PANDAS_TYPES for name in names):
+    if not _lacks_pandas_types(table.schema):
         return table
     try:
         import_module("pandas.core.arrays.arrow.extension_types")
@@ -67,6 +66,20 @@ def with_pandas_types(table: Any) -> Any:
         for batch in batches_of(table):
             stream.write_batch(batch)
     return pa.ipc.open_stream(written.getvalue()).read_all()
+
+
+def typed_batches(batches: Iterable[Any]) -> Iterator[Any]:
+    """The batches of a file with their periods and intervals, if pandas is installed."""
+    for batch in batches:
+        if _lacks_pandas_types(batch.schema) and find_spec("pandas"):
+            yield from batches_of(with_pandas_types(pa.Table.from_batches([batch])))
+        else:
+            yield batch
+
+
+def _lacks_pandas_types(schema: Any) -> bool:
+    names = ((field.metadata or {}).get(_EXTENSION, b"") for field in schema)
+    return any(name.decode(errors="replace") in PANDAS_TYPES for name in names)
 
 
 def batches_of(table: Any) -> list[Any]:
@@ -124,12 +137,8 @@ def _nullable_dtype(field: Any, missing: int) -> str:
 
 
 def _converted(pd: Any, column: Any) -> Any:
-    """A column that Arrow cannot convert, or only with a loss; None for any other."""
+    """A column that Arrow would convert with a loss; None for any other."""
     kind = column.type
-    if is_ordered(kind):
-        array = column.combine_chunks()
-        categories = pd.Index(pa.table({"": array.dictionary}).to_pandas()[""]).rename(None)
-        return pd.Categorical.from_codes(array.indices.fill_null(-1), categories, ordered=True)
     # In a list a time would lose its zone, and in a struct nanoseconds would become a number.
     times = [(path, one) for path, one in leaves(kind) if path and pa.types.is_timestamp(one)]
     if any(one.unit == "ns" if path[-1] else one.tz for path, one in times):

@@ -7,6 +7,7 @@ from importlib import import_module
 from itertools import accumulate
 from typing import Any, BinaryIO
 
+from peerdisco.dataflow.columns.frames import typed_batches
 from peerdisco.dataflow.errors import BadRow
 
 pa: Any = import_module("pyarrow")
@@ -38,7 +39,7 @@ def read_parquet(
         if unknown := [column for column in stored if column not in known]:
             every = ", ".join(dict.fromkeys([*own, *constants]))
             raise BadRow(f"{name} has no column {unknown[0]!r}: it has {every}")
-    for batch in _batches(file, stored, batch_rows):
+    for batch in typed_batches(_batches(file, stored, batch_rows)):
         yield _extended(batch, added, columns) if added else batch
 
 

@@ -52,7 +52,7 @@ def as_table(data: Any) -> Any:
     plain = list(map(_plain, names, table.columns))
     fields = []
     for field, column in zip(table.schema, plain, strict=True):
-        is_decoded = pa.types.is_dictionary(field.type) and not is_ordered(field.type)
+        is_decoded = pa.types.is_dictionary(field.type) and not is_ordered(column.type)
         notes = {} if is_decoded else field.metadata or {}
         mark = {NULLABLE: b""} if field.name in nullable else {}
         fields.append(pa.field(field.name, column.type, metadata=notes | mark or None))
@@ -102,6 +102,10 @@ def _plain(name: str, column: Any) -> Any:
         column = column.cast(kind)
     if not is_ordered(kind):
         return decoded(column) if pa.types.is_dictionary(kind) else column
+    if isinstance(kind.value_type, pa.BaseExtensionType):  # Arrow cannot store these as categories
+        if have_own_order(column):
+            raise ValueError(f"the categories of {name!r} would lose their order: make them text")
+        return decoded(column)
     arrays = [
         pa.DictionaryArray.from_arrays(one.indices.cast(pa.int32()), one.dictionary, ordered=True)
         for one in column.chunks or [pa.nulls(0, kind)]

@@ -1,0 +1,102 @@
+"""Parquet files, and folders of them, as inputs."""
+
+from functools import partial
+
+import pytest
+
+from peerdisco import DDFS, BadInput, Columns, Job
+from peerdisco.dataflow.errors import BadRow
+from peerdisco.functions import arrow_reader, parquet_reader
+
+pa = pytest.importorskip("pyarrow")
+parquet = pytest.importorskip("pyarrow.parquet")
+
+ROWS = [
+    {"n": 0, "year": 2025, "code": "007"},
+    {"n": 1, "year": 2026, "code": "a/b"},
+    {"n": 2, "year": None, "code": "007"},
+]
+
+
+def itself(batch, params):
+    yield Columns(batch)
+
+
+def read(*inputs, reader=parquet_reader, peer=None):
+    job = Job("read", peer).run(runner="inline", input=inputs, map_reader=reader, map=itself)
+    return job.result().to_arrow()
+
+
+def touch(folder, *names):
+    for name in names:
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text("no table\n")
+
+
+@pytest.fixture
+def sales(tmp_path):
+    folder = tmp_path / "sales"
+    parquet.write_to_dataset(pa.Table.from_pylist(ROWS), folder, partition_cols=["year", "code"])
+    touch(folder, "_SUCCESS", "._SUCCESS.crc")
+    return folder
+
+
+@pytest.mark.parametrize(
+    "form", ["{}", "{}/*", "{}/**", "{}/*/*/*.parquet", "local://{}/", "local://{}/*"]
+)
+def test_a_folder_has_each_row_once_with_its_partition_columns(sales, form):
+    assert ROWS == read(form.format(sales)).sort_by("n").to_pylist()
+
+
+def test_only_partition_columns_can_be_asked_for(sales):
+    found = read(sales, reader=partial(parquet_reader, columns=["code"]))
+    assert ["007", "007", "a/b"] == sorted(found["code"].to_pylist())
+
+
+def test_a_pushed_folder_keeps_its_columns_and_single_files_warn(sales, cluster):
+    DDFS(cluster).push("sales", sales)
+    reader = partial(parquet_reader, text_partitions=["code"])
+    assert ROWS == read("tag://sales", reader=reader, peer=cluster).sort_by("n").to_pylist()
+    with pytest.warns(UserWarning, match="without its partition columns, year=2025/code=007"):
+        DDFS(cluster).push("files", sorted(sales.rglob("*.parquet")))
+
+
+@pytest.mark.parametrize(
+    ("names", "reason"),
+    [
+        (["a.parquet", "_delta_log/0.json"], "is a table of Delta Lake"),
+        (["a.parquet", "old/b.parquet"], "is a directory"),
+        (["a.parquet", "notes.txt"], "is a directory"),
+        (["_SUCCESS", "year=1/part-0.csv"], r"partition columns such as year=1.*/\*/\*"),
+    ],
+)
+def test_folders_that_would_be_read_wrongly_are_refused(tmp_path, names, reason):
+    touch(tmp_path, *names)
+    with pytest.raises(BadInput, match=reason):
+        read(tmp_path)
+
+
+def test_a_folder_of_texts_that_spark_wrote_is_an_input(tmp_path):
+    touch(tmp_path, "_SUCCESS", "part-00000", ".part-00000.crc", "_temporary/0/part-00001")
+    job = Job("lines").run(runner="inline", input=[tmp_path], map=lambda line, _: [(line, 1)])
+    assert [("no table\n", 1)] == list(job.result())
+
+
+def test_an_unknown_column_is_an_error(tmp_path):
+    parquet.write_table(pa.table({"n": [1], "at": [{"x": 1, "y": 2}]}), tmp_path / "a")
+    found = read(tmp_path / "a", reader=partial(parquet_reader, columns=["at.y", "n"]))
+    assert [{"at": {"y": 2}, "n": 1}] == found.to_pylist()
+    with pytest.raises(BadRow, match="a has no column 'm': it has n, at"):
+        read(tmp_path / "a", reader=partial(parquet_reader, columns=["n", "m"]))
+
+
+def test_a_table_without_rows_keeps_its_columns(tmp_path):
+    schema = pa.schema({"n": pa.int8(), "name": pa.string()})
+    parquet.write_table(schema.empty_table(), tmp_path / "a")
+    pa.ipc.new_file(tmp_path / "b", schema).close()
+    job = Job("empty").run(
+        runner="inline", input=[tmp_path / "a"], map_reader=parquet_reader, map=itself
+    )
+    assert schema == job.result().to_arrow().schema
+    assert schema == read(tmp_path / "b", reader=arrow_reader).schema
+    assert schema == read(*job.wait(), reader=arrow_reader).schema
