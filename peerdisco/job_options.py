@@ -431,6 +431,12 @@ _TABLE = (
         internal=True,
     ),
     Option(
+        "verbatim_raw",
+        "Whether a worker's copies of a `raw://` input are not decoded, as Disco's clients expect.",
+        Destination.WORKER,
+        internal=True,
+    ),
+    Option(
         DISCO_PACK,
         "A Disco job pack, whose worker runs the tasks instead of functions.",
         Destination.WORKER,

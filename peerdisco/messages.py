@@ -230,6 +230,7 @@ class TaskError(Message, frozen=True, array_like=True):
         origin: The display name of the input.
         exception: The exception of the user's code as data, see `peerdisco/worker/failure.py`.
         is_transient: Whether a retry may succeed, as after an outage of a server or of a node.
+        is_unloadable: Whether the node cannot load the job's functions, as for a missing library.
     """
 
     kind: ErrorKind
@@ -244,6 +245,7 @@ class TaskError(Message, frozen=True, array_like=True):
     out_of_memory: bool = False
     exception: bytes = b""
     is_transient: bool = False
+    is_unloadable: bool = False
 
 
 class SideResults(Message, frozen=True, array_like=True):

@@ -278,9 +278,8 @@ def records_decoded_in_the_daemon(module):
     if not _in_simulator(module) or module.package != "peerdisco" or module.matches(DECODING):
         return
     for line, name in _imported(module):
-        if name.startswith("peerdisco.dataflow") and not name.startswith(
-            "peerdisco.dataflow.texts"
-        ):
+        is_harmless = name.startswith(("peerdisco.dataflow.texts", "peerdisco.dataflow.errors"))
+        if name.startswith("peerdisco.dataflow") and not is_harmless:
             yield line, f"{name} is for workers and clients"
 
 

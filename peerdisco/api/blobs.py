@@ -143,7 +143,7 @@ class BlobsApi:
             async with self.open(blob.id, offset=start, size=stop - start) as pieces:
                 await response.prepare(request)
                 async for piece in pieces:
-                    await _write_piece(response, piece)
+                    await write_piece(response, piece)
         except Exception as error:
             if not response.prepared:
                 raise
@@ -243,7 +243,7 @@ async def _once(data: bytes) -> AsyncIterator[bytes]:
     yield data
 
 
-async def _write_piece(response: web.StreamResponse, piece: bytes) -> None:
+async def write_piece(response: web.StreamResponse, piece: bytes) -> None:
     """Write a piece; raises TimeoutError if the client stops reading."""
     for part in slices(piece):
         async with asyncio.timeout(READER_TIMEOUT_S):

@@ -34,6 +34,7 @@ from peerdisco.daemon.startup import (
     choose_ports,
     claimed,
     data_directory,
+    machine_names,
     node_name,
     record_memory,
     set_up_logging,
@@ -275,12 +276,13 @@ def _configure(
         advertise = advertised_address(options.advertise, listen_host, peer_port, others)
     except BadToken as error:
         raise ConfigurationError(f"--advertise: {error}") from None
+    advertised = (parse_address(options.advertise, peer_port)[0],) if options.advertise else ()
     return NodeConfig(
         name=node_name(root, options.name),
         advertise=advertise,
         listen_host=listen_host,
         peer_port=peer_port,
-        names=(parse_address(options.advertise, peer_port)[0],) if options.advertise else (),
+        names=(*advertised, *machine_names()),
         http_host=http[0] if http else LOOPBACK,
         http_port=http_port,
         slots=slots,

@@ -13,6 +13,7 @@ import itertools
 import json
 import logging
 import os
+import re
 import socket
 import sys
 import traceback
@@ -169,6 +170,12 @@ def node_name(root: Path, given: str | None) -> str:
     with contextlib.suppress(FileNotFoundError):
         return _readable((root / NAME_FILE).read_text("utf-8", errors="replace").strip())
     return _readable(socket.gethostname())
+
+
+def machine_names() -> tuple[str, ...]:
+    """The machine's name, if a URL can have it. Disco's clients use it by default."""
+    name = socket.gethostname()
+    return (name,) if re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.\-]{0,252}", name) else ()
 
 
 def _readable(name: str) -> str:

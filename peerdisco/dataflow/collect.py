@@ -19,7 +19,7 @@ from peerdisco.dataflow.buffer import RecordBuffer
 from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.keys import PartitionFunction, labels_of, partitioning_of
 from peerdisco.dataflow.record_stream import Batch, dumps_columns
-from peerdisco.dataflow.runs import RunLengths
+from peerdisco.dataflow.runs import RunLengths, bare
 from peerdisco.dataflow.segments import HELD_RECORDS, Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import PairColumns
 
@@ -128,6 +128,25 @@ class RunCollector:
         if kept.keys:
             split(Batch(kept.keys, kept.values, None), self._labels(kept.keys), batches)
         return batches
+
+
+class BareCollector:
+    """The collector of records that need not be pairs. All have one label, and keep their order."""
+
+    def __init__(self, segments: SegmentWriter, label: int, memory_bytes_max: int) -> None:
+        self._segments = segments
+        self._label = label
+        self._memory_bytes_max = memory_bytes_max
+
+    def add(self, pairs: Pairs) -> int:
+        batch = bare(list(pairs))
+        self._segments.hold({self._label: [batch]})
+        if self._segments.held_bytes > self._memory_bytes_max:
+            self._segments.spill({})
+        return entry_bytes(batch.keys, batch.values)
+
+    def finish(self) -> list[Segment]:
+        return self._segments.finish({})
 
 
 def columns(pairs: Pairs) -> tuple[list[Any], list[Any]]:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import io
 import pickle
-import struct
 import zlib
 from collections.abc import Callable, Iterator
 from itertools import chain
@@ -18,19 +17,16 @@ from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords
 from peerdisco.dataflow.texts.decoding import line_decoder
+from peerdisco.dataflow.texts.disco_hunks import HEAD, VERSION, hunk, pickled_line
 from peerdisco.dataflow.values.trust import unpickler
 
-VERSION = 128 + 1
 HUNK_BYTES = 1 << 20
 HUNK_BYTES_MAX = 1 << 30
 """The maximum size of a hunk, compressed or not."""
-ZLIB_LEVEL = 2
 
-_HEAD = struct.Struct("<BBIQ")
-HEAD_BYTES = _HEAD.size
+HEAD_BYTES = HEAD.size
 EMPTY_BYTES_MAX = len(zlib.compress(b""))
 """The maximum stored size of an empty hunk."""
-_BINSTRING, _STOP = b"T", b"."
 _STRINGS = b"TUS"
 """The opcodes with which the pickle of a Python 2 string starts."""
 
@@ -53,7 +49,7 @@ class DiscoWriter:
     def write(self, record: object) -> None:
         """Append a record; a line is bytes. Raises BadRecord for what cannot be pickled."""
         if isinstance(record, bytes):
-            self._hunk += _BINSTRING + struct.pack("<i", len(record)) + record + _STOP
+            self._hunk += pickled_line(record)
         else:
             try:
                 self._hunk += pickle.dumps(record, 1)
@@ -69,9 +65,7 @@ class DiscoWriter:
         self._flush()
 
     def _flush(self) -> None:
-        stored = zlib.compress(bytes(self._hunk), ZLIB_LEVEL)
-        head = _HEAD.pack(VERSION, 1, zlib.crc32(self._hunk), len(stored))
-        self.size += self._file.write(head) + self._file.write(stored)
+        self.size += self._file.write(hunk(bytes(self._hunk)))
         self._hunk.clear()
 
 
@@ -84,7 +78,7 @@ def is_disco_stream(head: bytes) -> bool:
     """
     if len(head) < HEAD_BYTES:
         return False
-    version, compressed, check, size = _HEAD.unpack_from(head)
+    version, compressed, check, size = HEAD.unpack_from(head)
     is_hunk = version == VERSION and compressed in (0, 1) and size <= HUNK_BYTES_MAX
     return is_hunk and (size <= EMPTY_BYTES_MAX if check == 0 else size > 0)
 
@@ -114,7 +108,7 @@ def read_hunks(
 ) -> Iterator[Iterator[Any]]:
     """Like `read_disco`, but yields the records of each hunk separately."""
     position = 0
-    while head := file.read(_HEAD.size):
+    while head := file.read(HEAD.size):
         data, size = _read_hunk(file, head, position)
         position += size
         yield _records(data, line, trusted=trusted, placeholders=placeholders)
@@ -122,9 +116,9 @@ def read_hunks(
 
 def _read_hunk(file: BinaryIO, head: bytes, position: int) -> tuple[bytes, int]:
     """The pickles in a hunk, and its stored size including the header."""
-    if len(head) < _HEAD.size:
+    if len(head) < HEAD.size:
         raise CorruptRecords(f"Disco's record stream is truncated at byte {position}")
-    version, compressed, check, size = _HEAD.unpack(head)
+    version, compressed, check, size = HEAD.unpack(head)
     if version != VERSION or compressed not in (0, 1) or size > HUNK_BYTES_MAX:
         raise CorruptRecords(
             f"Disco's record stream is damaged: expected a hunk at byte {position}"

@@ -22,7 +22,7 @@ from peerdisco.dataflow.columns import ColumnOrder
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.record_text import ReadBatches, RecordTextIndex, record_text
 from peerdisco.dataflow.runs import expand
-from peerdisco.dataflow.texts import compression, decoding, lines
+from peerdisco.dataflow.texts import compression, decoding, disco_hunks, lines
 from peerdisco.dataflow.texts.streams import READ_BYTES, buffered, joined, peek
 
 
@@ -214,7 +214,7 @@ RECORD_STREAM = FileFormat(
 )
 TABLE_STREAM = replace(RECORD_STREAM, magic=record_stream.TABLES_MAGIC)
 DISCO_STREAM = FileFormat(
-    magic=bytes([disco_stream.VERSION]),
+    magic=bytes([disco_hunks.VERSION]),
     check=lambda head, _: disco_stream.is_disco_stream(head),
     records=_disco_records,
     text=lambda file, _: record_text(_disco_batches, file),

@@ -79,6 +79,7 @@ def explain(
         out_of_memory=out_of_memory,
         exception=as_data(error) if is_user_exception else b"",
         is_transient=kind is ErrorKind.USER and _is_transient(error, retry_on),
+        is_unloadable=isinstance(error, MissingHere),
     )
 
 

@@ -73,6 +73,7 @@ class StageOptions:
     output_stream: Sequence[Function] = ()
     combine: bool = False
     sort: bool = False
+    repeats_input: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +107,7 @@ class WorkerOptions:
     retry_on: tuple[type[Exception], ...] = ()
     stages: Mapping[str, StageOptions] | None = None
     warnings: Sequence[str] = ()
+    verbatim_raw: bool = False
 
     @classmethod
     def from_mapping(cls, named: Mapping[str, Any]) -> WorkerOptions:

@@ -71,7 +71,9 @@ class StageTask(Task):
             yield from self._wait_for_all()
         while True:
             for label, inputs in self._calls(state):
-                self._call("process", interface, state, label, self._records(inputs))
+                records = partial(self._records, inputs)
+                given = RepeatedInput(records) if self._stage.repeats_input else records()
+                self._call("process", interface, state, label, given)
                 yield
             if not self.lacks_inputs:
                 break
@@ -144,6 +146,27 @@ class StageTask(Task):
         self._written.account(size)
         self.records_out += len(records)
         self.chunk_records = max(1, min(2 * self.chunk_records, CHUNK_BYTES // size, CHUNK_RECORDS))
+
+
+class RepeatedInput:
+    """The input of a Disco stage: each loop over it begins with the first record."""
+
+    def __init__(self, records: Callable[[], Iterator[Any]]) -> None:
+        self._open = records
+        self._records = records()
+        self._is_begun = False
+
+    def __iter__(self) -> Iterator[Any]:
+        if self._is_begun:
+            self._records = self._open()
+        self._is_begun = True
+        return iter(self._records)
+
+    def __next__(self) -> Any:
+        return next(self._records)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._records, name)
 
 
 class Interface:

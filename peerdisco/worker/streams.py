@@ -105,7 +105,8 @@ class OwnSegments(SegmentWriter):
             for key, value in read_records(records, trusted=True):
                 if (returned := out.add(key, value)) is not None:
                     check_has_run("add of an output stream", returned, "write them to the stream")
-        check_has_run("close of an output stream", out.close(), "write them to the stream")
+        if hasattr(out, "close"):
+            check_has_run("close of an output stream", out.close(), "write them to the stream")
         file.close()
         self._files.remove(segment.path)
         return Segment(segment.label, path, file.size, segment.records, opaque=True)
@@ -116,9 +117,9 @@ class OwnSegments(SegmentWriter):
                 continue
             made = function(stream, label, url, *optional_params(function, self._params))
             stream, url = made if isinstance(made, tuple) else (made, url)
-        if not (hasattr(stream, "add") and hasattr(stream, "close")):
+        if not hasattr(stream, "add"):
             raise BadFunctions(
-                f"the last output stream must return an object with add(key, value) and close(); "
+                f"the last output stream must return an object with add(key, value); "
                 f"got {stream!r:.100}"
             )
         return stream

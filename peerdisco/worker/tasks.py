@@ -7,13 +7,14 @@ nothing here is done once per record. The functions are called as by Disco's cla
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from itertools import chain, islice, repeat
 from typing import Any
 
 from peerdisco.dataflow.collect import (
     CHUNK_BYTES,
     CHUNK_RECORDS,
+    BareCollector,
     Collector,
     Labels,
     RunCollector,
@@ -143,10 +144,11 @@ class Task:
         if not takes_out(function):
             yield from self._collect(iter(function(records, self._params)), collector)
         else:
-            out = Out(self, collector)
+            out = Out(self, collector, self._bare_collector)
             returned = function(records, out, self._params)
             out.flush()
             check_no_records(WITH_OUT, returned, USE_OUT, has_written=self.records_out > 0)
+            return out.collector.finish()
         return collector.finish()
 
     def _grouped(self) -> ReduceInput:
@@ -213,6 +215,14 @@ class Task:
         target = Target(partitions, label)
         return TableCollector(self._segments(), self._request.memory_bytes_max, target)
 
+    def _bare_collector(self) -> Collector:
+        if self.records_out or self._stage.output_stream:
+            raise BadRecord(
+                "out.append needs a pair (key, value) after other pairs, and with an output stream"
+            )
+        memory = self._request.memory_bytes_max
+        return BareCollector(self._segments(), self._assignment.label, memory)
+
     def _segments(self) -> SegmentWriter:
         directory = self._request.output_directory
         if streams := self._stage.output_stream:
@@ -234,10 +244,21 @@ def _required(stage: str, function: Function | None) -> Function:
 class Out:
     """The `out` of a reduce with three arguments."""
 
-    def __init__(self, task: Task, collector: Collector) -> None:
+    def __init__(self, task: Task, collector: Collector, bare: Callable[[], Collector]) -> None:
         self._task = task
-        self._collector = collector
-        self._pairs: list[tuple[Any, Any]] = []
+        self.collector = collector
+        self._bare = bare
+        self._pairs: list[Any] = []
+
+    def append(self, record: Any) -> None:
+        """Write one record, as in Disco. If the first one is not a pair, none has to be."""
+        is_pair = isinstance(record, tuple) and len(record) == 2
+        if not is_pair and not isinstance(self.collector, BareCollector):
+            self.flush()
+            self.collector = self._bare()
+        self._pairs.append(snapshot((record, None))[0])
+        if len(self._pairs) >= self._task.chunk_records:
+            self.flush()
 
     def add(self, key: Any, value: Any) -> None:
         """Write one record."""
@@ -248,5 +269,5 @@ class Out:
     def flush(self) -> None:
         """Write the records that were added since the last call."""
         if self._pairs:
-            self._task.collect(self._pairs, self._collector)
+            self._task.collect(self._pairs, self.collector)
             self._pairs = []

@@ -6,13 +6,19 @@ returned one per replica. When a node fails, Disco's clients ask again with it i
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
+import io
 import re
 from collections.abc import Callable, Sequence
 
-from aiohttp import web
+from aiohttp import hdrs, web
 
-from peerdisco.api.blobs import COUNT_MAX, BlobsApi
+from peerdisco.api.blobs import COUNT_MAX, BlobsApi, write_piece
+from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
+from peerdisco.dataflow.texts import lines
+from peerdisco.dataflow.texts.disco_hunks import hunks_of_text
+from peerdisco.dataflow.texts.streams import buffered
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -29,6 +35,8 @@ from peerdisco_webui.verdict import READ_ONLY
 
 LONG_NAME = 200
 """A longer name of a blob is replaced by its hash, as in Disco."""
+CONVERTED_BYTES_MAX = 128 << 20
+"""A text chunk is held in memory while it is converted; a larger one is served as stored."""
 LIVING = (MemberState.ALIVE, MemberState.SUSPECT)
 
 _NAME = re.compile(r"[A-Za-z0-9_\-@:]{1,511}")
@@ -98,11 +106,36 @@ class DiscoBlobs:
         return json_response(disco_blob_url(without_port(request.host), blob.id, name), status=201)
 
     async def get(self, request: web.Request) -> web.StreamResponse:
-        """The bytes, or a range of them."""
+        """The bytes, or a range of them; of a text chunk, its lines in Disco's format."""
         name = request.match_info["name"]
         if _READ.fullmatch(name) is None:
             raise Refused(403, "Invalid blob name")
-        return await self._blobs.send(request, request.match_info["id"], name, lenient=True)
+        blob = await self._blobs.stat(request.match_info["id"])
+        may_be_chunk = len(lines.MAGIC) < blob.size <= CONVERTED_BYTES_MAX
+        if may_be_chunk and await self._read(blob.id, len(lines.MAGIC)) == lines.MAGIC:
+            return await _send_lines(request, await self._read(blob.id, blob.size))
+        return await self._blobs.send(request, blob.id, name, lenient=True)
+
+    async def _read(self, blob: str, size: int) -> bytes:
+        async with self._blobs.open(blob, offset=0, size=size) as pieces:
+            return b"".join([piece async for piece in pieces])
+
+
+async def _send_lines(request: web.Request, chunk: bytes) -> web.StreamResponse:
+    """Respond with a text chunk as `chain_reader` reads it. Its size is unknown: no ranges."""
+    response = web.StreamResponse(headers={hdrs.CONTENT_DISPOSITION: "attachment"})
+    response.content_type = "application/octet-stream"
+    if request.method == hdrs.METH_HEAD:
+        return response
+    await response.prepare(request)
+    try:
+        for hunk in hunks_of_text(buffered(lines.LinesStream(io.BytesIO(chunk)))):
+            await write_piece(response, hunk)
+            await asyncio.sleep(0)  # a fast reader never makes the write wait
+    except (OSError, CorruptRecords, UnreadableKind):
+        if request.transport is not None:  # a short response must not look complete
+            request.transport.abort()
+    return response
 
 
 def _receiver(request: web.Request, living: list[MemberView]) -> str:

@@ -138,7 +138,8 @@ class DiscoJobs:
         """Submit a job. Raises JobRefused, or Refused when the outcome is unknown."""
         self._unconfirmed.begin(digest, job, request)
         try:
-            made = await offload(len(body), jobpack.build, job, {DISCO_PACK: body})
+            values = {DISCO_PACK: body, "verbatim_raw": True}
+            made = await offload(len(body), jobpack.build, job, values)
             await self._jobs.submit(made)
         except JobUnreachable as error:
             self._unconfirmed.end(digest, request, is_known=False)

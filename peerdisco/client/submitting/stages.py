@@ -19,7 +19,7 @@ FUNCTIONS = {
     "input_hook": ("state", "labels"),
 }
 """The parameters of each function of a stage."""
-SWITCHES = ("combine", "sort")
+SWITCHES = ("combine", "sort", "repeats_input")
 STREAMS = {"input_chain": "input_stream", "output_chain": "output_stream"}
 """The names of the chains of streams in a job pack."""
 
@@ -112,7 +112,7 @@ def _grouping(stage: str, name: Any) -> Grouping:
 
 
 def _functions(name: str, stage: Stage) -> dict[str, Any]:
-    given = {key: getattr(stage, key) for key in (*FUNCTIONS, *SWITCHES)}
+    given: dict[str, Any] = {key: getattr(stage, key, None) for key in (*FUNCTIONS, *SWITCHES)}
     for key, arguments in FUNCTIONS.items():
         if given[key] is not None and not callable(given[key]):
             raise BadJob(f"{key} of stage {name!r} must be a function; got {given[key]!r:.100}")

@@ -20,7 +20,11 @@ from msgspec.structs import replace
 from peerdisco.coordination.state.batching import CommitBatcher
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.fitness import ALL_FIT, Fitness
-from peerdisco.coordination.state.giving_up import NodeFaults, is_fault_of_node
+from peerdisco.coordination.state.giving_up import (
+    NodeFaults,
+    is_fault_of_node,
+    is_unloadable_everywhere,
+)
 from peerdisco.coordination.state.history import PRINTED_MAX
 from peerdisco.coordination.state.log_events import (
     Assigned,
@@ -128,7 +132,7 @@ class CoordinatorCore:
         self._present: dict[str, None] = {}
         self._check_dead_at = now
         self._wall = 0.0
-        self._able = 1
+        self._able: Collection[str] = ("",)
         """How many nodes can run the job."""
         self._is_paused = False
         """Whether the job has warned that it waits for a paused node."""
@@ -273,7 +277,7 @@ class CoordinatorCore:
     ) -> Turn:
         """Decide everything that can be decided now."""
         able = dict.fromkeys(node for node in alive if node not in fitness.unfit)
-        self._wall, self._able = wall, len(able)
+        self._wall, self._able = wall, able
         pulls, known_faulty = self._take_heartbeats(), len(self._faulty)
         self._remove_dead(alive, fitness, now)
         for pull in pulls:
@@ -391,7 +395,7 @@ class CoordinatorCore:
             elif attempt is not None:
                 outcome = self._without_doubtful(attempt, outcome)
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
-                self._check_memory(attempt, outcome)
+                self._check_hopeless(attempt, outcome)
                 if _may_fail_all(outcome) and not fitness.has_absent:
                     self._scheduler.failed(draft, (attempt.stage, attempt.task), now)
             if attempt is not None:
@@ -426,12 +430,17 @@ class CoordinatorCore:
         if new_lines:
             self._record(LinesPrinted(tuple(new_lines), self._wall))
 
-    def _check_memory(self, attempt: Attempt, outcome: Outcome) -> None:
-        """End the job when a task needs more memory than any node has."""
-        if isinstance(outcome, Failed) and outcome.error.out_of_memory:
-            reason = self._draft.out_of_memory(attempt, outcome.error, self._able)
-            if reason is not None:
-                self.end(JobPhase.DEAD, reason, self._wall)
+    def _check_hopeless(self, attempt: Attempt, outcome: Outcome) -> None:
+        """End the job when no node has the memory or the libraries that a task needs."""
+        if not isinstance(outcome, Failed):
+            return
+        draft, error, reason = self._draft, outcome.error, None
+        if error.out_of_memory:
+            reason = draft.out_of_memory(attempt, error, len(self._able))
+        elif is_unloadable_everywhere(draft.task((attempt.stage, attempt.task)), error, self._able):
+            reason = draft.attributed(attempt, error)
+        if reason is not None:
+            self.end(JobPhase.DEAD, reason, self._wall)
 
     def _without_doubtful(self, attempt: Attempt, outcome: Outcome) -> Outcome:
         """The outcome, without lost inputs that may be unreachable for this node only.

@@ -85,6 +85,13 @@ def is_permanent(task: Task, error: TaskError, spec: JobSpec, wire: int) -> bool
     return sum(task.failures.values()) - task.failures.get(ErrorKind.NODE, 0) > retries
 
 
+def is_unloadable_everywhere(task: Task, error: TaskError, able: Collection[str]) -> bool:
+    """Whether no node can load a task's functions, so that a job's extra retries are futile."""
+    if not error.is_unloadable or task.done or task.failures.get(error.kind, 0) <= RETRIES:
+        return False
+    return all(node in task.failed_on for node in able)
+
+
 def lacks_too_many(failed: int, inputs: int, allowed: float, last: TaskError) -> TaskError | None:
     """The error of a job with more failed inputs than it allows; None while there are fewer."""
     if failed / inputs <= allowed:  # 0.29 * 100 is less than 29

@@ -105,7 +105,8 @@ class _Handler(BaseHTTPRequestHandler):
             self.send_error(HTTPStatus.NOT_FOUND, "no such input of this task")
             return
         size = file.stat().st_size
-        wanted = _RANGE.fullmatch(self.headers.get("Range", ""))
+        # Disco's workers always ask for a range, and take the 416 of an empty file for a failure.
+        wanted = _RANGE.fullmatch(self.headers.get("Range", "")) if size else None
         start = int(wanted[1]) if wanted else 0
         stop = min(int(wanted[2]) + 1, size) if wanted and wanted[2] else size
         if wanted and start >= size:

@@ -21,6 +21,8 @@ from http.client import HTTPException
 from io import BytesIO
 from pathlib import Path
 
+import msgspec
+
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.formats import DISCO_STREAM, ReadOptions, identify
 from peerdisco.dataflow.segments import Segment
@@ -45,6 +47,7 @@ from peerdisco.worker.messages import InputKind, LocalInput, RunTask
 from peerdisco.worker.process.children import withhold_privileges
 from peerdisco.worker.process.subprocesses import environment
 from peerdisco.worker.tasks import Task
+from peerdisco_common.urls import RAW
 
 HOME_BYTES_MAX = 8 << 30
 """Maximum size of a job's files after unpacking."""
@@ -147,6 +150,8 @@ class ForeignTask(Task):
         if not (is_raw or local.path or local.data):  # of a scheme that only the worker knows
             return (local.url,)
         copy = self._data / "inputs" / str(id_)
+        if is_raw and self._options.verbatim_raw:
+            local = msgspec.structs.replace(local, text=local.url.removeprefix(RAW))
         self._copy(local, copy)
         if self._user is not None:
             self._user.grant_input(copy)

@@ -2,6 +2,12 @@
 
 import io
 import json
+import pickle
+import struct
+import zlib
+from types import SimpleNamespace
+from urllib.parse import urlsplit
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -200,3 +206,66 @@ def test_a_classic_job_is_described_by_disco_s_keys(master):
     expected = {"input": ["raw://a"], "map?": True, "reduce?": True, "nr_reduces": 3}
     assert expected.items() <= job.jobpack().jobdict.items()
     assert "peerdisco.worker" == job.jobinfo()["worker"]
+
+
+def test_a_reduce_appends_records_that_are_not_pairs(master):
+    def keys(entries, out, params):
+        for key, count in entries:
+            out.append(key)
+            out.append([key])
+            out.add(key, count)
+
+    job = Job(master=master).run(input=["raw://ab"], map=once, reduce=keys)
+    assert ["ab", ["ab"], ("ab", 1)] == list(result_iterator(job.wait()))
+
+
+def test_an_output_stream_needs_no_close(master):
+    def plain(stream, partition, url, params):
+        return SimpleNamespace(add=lambda key, value: stream.write(f"{key}={value}\n".encode()))
+
+    streams = (func.reduce_output_stream, plain)
+    job = Job(master=master)
+    job.run(input=["raw://a"], map=once, reduce=func.nop_reduce, reduce_output_stream=streams)
+    assert [b"a=1\n"] == list(result_iterator(job.wait(), reader=None))
+
+
+def test_each_loop_of_a_stage_sees_its_whole_input(master, tmp_path):
+    def process(interface, state, label, entries):
+        first = next(iter(entries))
+        interface.output(0).add(first, (list(entries), list(entries)))
+
+    (tmp_path / "text").write_text("a\nb\n")
+    stages = [("split", Stage("read", process=process))]
+    job = Job(master=master).run(input=[str(tmp_path / "text")], pipeline=stages)
+    assert [(b"a\n", ([b"a\n", b"b\n"], [b"a\n", b"b\n"]))] == records(job)
+
+
+class Uninstalled:
+    def __reduce__(self):
+        return __import__, ("installed_nowhere",)
+
+
+def test_a_module_that_no_node_has_does_not_use_up_a_hundred_retries(master):
+    job = Job(master=master).run(input=["raw://a"], map=once, params=Uninstalled())
+    with pytest.raises(DiscoError, match="installed_nowhere"):
+        job.wait()
+    assert job.jobinfo()["pipeline"][0][5] < 10
+
+
+def test_discos_client_gets_a_text_chunk_in_discos_format(master, nodes, tmp_path):
+    """It is read here as Disco's `chain_reader` does: by struct, zlib and pickle."""
+    lines = [b"line %d \xc3\xa4\n" % number for number in range(30_000)]
+    (tmp_path / "text").write_bytes(b"".join(lines))
+    peerdisco.DDFS(nodes[0].address).chunk("converted", [str(tmp_path / "text")])
+    base = f"http://{nodes[0].address}"
+    with urlopen(f"{base}/ddfs/tag/converted") as response:
+        [[url]] = json.load(response)["urls"]
+    found = []
+    with urlopen(Request(base + urlsplit(url).path, headers={"Range": "bytes=0-99"})) as response:
+        while head := response.read(14):
+            version, compressed, check, size = struct.unpack("<BBIQ", head)
+            hunk = io.BytesIO(zlib.decompress(response.read(size)))
+            assert (129, 1, check) == (version, compressed, zlib.crc32(hunk.getvalue()))
+            while hunk.tell() < len(hunk.getvalue()):
+                found.append(pickle.load(hunk, encoding="bytes"))
+    assert lines == found

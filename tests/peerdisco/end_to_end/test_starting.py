@@ -1,6 +1,7 @@
 """Starting, joining, restarting and stopping nodes."""
 
 import contextlib
+import http.client
 import os
 import signal
 import socket
@@ -100,6 +101,17 @@ def test_nodes_join_by_token_and_status_says_which_losses_they_survive(
     assert second.stop() == 0
     second.start()
     second.wait_ready(members=3)
+
+
+def test_a_node_responds_to_the_name_of_its_machine_and_to_no_other(nodes):
+    node = nodes("alone")
+
+    def status(host):
+        with contextlib.closing(http.client.HTTPConnection(node.http)) as connection:
+            connection.request("GET", "/disco/version", headers={"Host": host})
+            return connection.getresponse().status
+
+    assert (200, 403) == (status(socket.gethostname()), status("elsewhere.example"))
 
 
 def test_a_restarted_node_has_its_identity_data_and_finished_jobs(nodes, connect_to):

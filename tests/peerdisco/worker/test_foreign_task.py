@@ -60,14 +60,16 @@ class Workers:
         self._patch = monkeypatch
         self._runs = 0
 
-    def run(self, script, *inputs, labels=(), later=(), jobenvs=None, **files):
+    def run(self, script, *inputs, labels=(), later=(), jobenvs=None, options=(), **files):
         """The outcome of a task."""
         directory = self._bench.root / f"work-{self._runs}"
         directory.mkdir()
         self._runs += 1
         self._patch.chdir(directory)
         pack = disco_pack(JOBDICT, script, version=2, jobenvs=jobenvs, **files)
-        request = self._bench.request(self._bench.pack({"disco_pack": pack}), "count", inputs)
+        request = self._bench.request(
+            self._bench.pack({"disco_pack": pack, **dict(options)}), "count", inputs
+        )
         given = tuple(Input((), label) for label in labels)
         missing = (1,) if later else ()
         assignment = msgspec.structs.replace(request.assignment, inputs=given, missing=missing)
@@ -182,6 +184,11 @@ say("DONE")
     raw = LocalInput("raw://a%20b", InputKind.TEXT, text="a b")
     written = workers.written(script, raw, LocalInput("url://c", InputKind.LINES))
     assert [(0, b"['raw://a%20b', b'a b', b'a b', ['url://c']]")] == written
+    as_for_disco = {"verbatim_raw": True}
+    written = workers.written(
+        script, raw, LocalInput("url://c", InputKind.LINES), options=as_for_disco
+    )
+    assert [(0, b"['raw://a%20b', b'a%20b', b'a%20b', ['url://c']]")] == written
 
 
 def test_a_flood_of_messages_ends_the_job(workers):

@@ -57,3 +57,11 @@ def test_other_users_of_the_machine_read_nothing_even_if_they_know_the_url(serve
     with pytest.raises((ConnectionError, http.client.HTTPException)):
         client.getresponse()
     client.close()
+
+
+def test_the_first_range_of_an_empty_input_is_no_error(tmp_path):
+    (tmp_path / "0").touch()
+    with serving(tmp_path) as server:
+        request = Request(f"{server.address}0", headers={"Range": "bytes=0-1023"})
+        with urlopen(request) as response:
+            assert (200, b"") == (response.status, response.read())

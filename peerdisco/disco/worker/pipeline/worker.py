@@ -23,6 +23,9 @@ class TaskInfo(NamedTuple):
 class Stage(stages.Stage):
     """One step of a pipeline; see `peerdisco.Stage`."""
 
+    repeats_input: ClassVar[bool] = True
+    """Each loop of `process` over its input begins with the first record."""
+
     @property
     def taskinfo(self) -> TaskInfo:
         """The running task."""

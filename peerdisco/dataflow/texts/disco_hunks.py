@@ -1,0 +1,36 @@
+"""Writes the hunks of Disco's record stream; `dataflow/disco_stream.py` describes and reads them.
+
+Nothing here unpickles, so a daemon may use it to serve a text to Disco's own client.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import Iterator
+from typing import BinaryIO
+
+VERSION = 128 + 1
+HEAD = struct.Struct("<BBIQ")
+"""Version, whether it is compressed, CRC-32 of the uncompressed bytes, stored size."""
+ZLIB_LEVEL = 2
+TEXT_BYTES = 1 << 17
+"""Text in each hunk of `hunks_of_text`: a few milliseconds of work."""
+
+
+def hunk(pickles: bytes) -> bytes:
+    """The hunk that holds these pickles; an empty one ends a stream."""
+    stored = zlib.compress(pickles, ZLIB_LEVEL)
+    return HEAD.pack(VERSION, 1, zlib.crc32(pickles), len(stored)) + stored
+
+
+def pickled_line(line: bytes) -> bytes:
+    """A line as the pickle of a Python 2 string."""
+    return b"T" + struct.pack("<i", len(line)) + line + b"."
+
+
+def hunks_of_text(text: BinaryIO) -> Iterator[bytes]:
+    """The stream whose records are the lines of a text."""
+    while lines := text.readlines(TEXT_BYTES):
+        yield hunk(b"".join(map(pickled_line, lines)))
+    yield hunk(b"")
