@@ -8,7 +8,7 @@ from __future__ import annotations
 import shutil
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
@@ -32,18 +32,31 @@ def decompressed(file: BinaryIO, name: str, *, archives: bool = False) -> Iterat
     Damage found inside the `with` block raises BadInput. So does an unsupported format, unless
     `archives` is set; then the file is yielded unchanged.
     """
+    with spooled(file) as (head, whole), damage_named(name):
+        yield compression.opened(head, whole, name, archives=archives)
+
+
+@contextmanager
+def spooled(file: BinaryIO) -> Iterator[tuple[bytes, BinaryIO]]:
+    """Like `peek`, but a zip archive that cannot seek is copied to a temporary file."""
     head, whole = peek(file)
-    with ExitStack() as spool:
-        if compression.is_zip(head) and not whole.seekable():
-            copy = spool.enter_context(tempfile.TemporaryFile(prefix="peerdisco-"))
-            shutil.copyfileobj(whole, copy)
-            copy.seek(0)
-            whole = copy
-        try:
-            yield compression.opened(head, whole, name, archives=archives)
-        except UnreadableKind as error:
-            raise BadInput(f"{name}: {error}") from error
-        except Exception as error:
-            if not compression.is_damage(error):
-                raise
-            raise BadInput(f"{name} is damaged or truncated: {error}") from error
+    if not compression.must_be_copied(head, whole):
+        yield head, whole
+        return
+    with tempfile.TemporaryFile(prefix="peerdisco-") as copy:
+        shutil.copyfileobj(whole, copy)
+        copy.seek(0)
+        yield head, copy
+
+
+@contextmanager
+def damage_named(name: str) -> Iterator[None]:
+    """Turn the errors for a damaged or unsupported file into BadInput."""
+    try:
+        yield
+    except UnreadableKind as error:
+        raise BadInput(f"{name}: {str(error).removeprefix(f'{name}: ')}") from error
+    except Exception as error:
+        if not compression.is_damage(error):
+            raise
+        raise BadInput(f"{name} is damaged or truncated: {error}") from error

@@ -92,16 +92,17 @@ def records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
     Placeholders stand for objects of classes that this program has not loaded.
     """
     from peerdisco.client.decompression import decompressed
-    from peerdisco.dataflow.formats import PLAIN, ReadOptions, identify
+    from peerdisco.dataflow.formats import ReadOptions, identify
 
     del size
     form, whole = identify(cast("BinaryIO", file))
-    options = ReadOptions(placeholders=True)
+    options = ReadOptions(name=url, placeholders=True)
     if form.is_chunk:
         yield from form.records(whole, options)
         return
     with decompressed(whole, url) as text:
-        yield from PLAIN.records(text, options)
+        form, content = identify(text)
+        yield from form.records(content, options)
 
 
 def _record_reader(*, trusted: bool) -> Reader:

@@ -14,14 +14,14 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain
-from typing import Any, BinaryIO, Protocol
+from typing import Any, BinaryIO, NoReturn, Protocol
 
-from peerdisco.dataflow import disco_stream, record_stream
+from peerdisco.dataflow import disco_stream, netstrings, record_stream
 from peerdisco.dataflow.batches import read_batches
 from peerdisco.dataflow.columns import ColumnOrder
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.record_text import ReadBatches, RecordTextIndex, record_text
-from peerdisco.dataflow.runs import expand
+from peerdisco.dataflow.runs import bare, expand, is_bare
 from peerdisco.dataflow.texts import compression, decoding, disco_hunks, lines
 from peerdisco.dataflow.texts.streams import READ_BYTES, buffered, joined, peek
 
@@ -94,11 +94,15 @@ class FileFormat:
         """Whether jobs and `ddfs chunk` write it, so that users expect its content, not bytes."""
         return self.index is not None
 
+    def matches(self, head: bytes, name: str = "") -> bool:
+        """Whether a file with these first HEAD_BYTES bytes has this format."""
+        return head.startswith(self.magic) and (self.check is None or self.check(head, name))
+
 
 def detect(head: bytes, name: str = "") -> FileFormat:
     """The format of a file, from its first HEAD_BYTES bytes; PLAIN if no other matches."""
     for form in FORMATS:
-        if head.startswith(form.magic) and (form.check is None or form.check(head, name)):
+        if form.matches(head, name):
             return form
     return PLAIN
 
@@ -109,6 +113,18 @@ def identify(file: BinaryIO, name: str = "") -> tuple[FileFormat, BinaryIO]:
     return detect(head, name), file
 
 
+def unpacked(file: BinaryIO, name: str = "") -> tuple[FileFormat, BinaryIO]:
+    """Like `identify`, but of the content of a compressed file. Raises UnreadableKind."""
+    form, file = identify(file, name)
+    return _content(file, name) if form is COMPRESSED else (form, file)
+
+
+def text_of(file: BinaryIO, name: str = "") -> BinaryIO:
+    """The text in a file of any format. Raises UnreadableKind, NoText and CorruptRecords."""
+    form, file = unpacked(file, name)
+    return form.text(file, ReadOptions(name=name))
+
+
 def detect_chunk(head: bytes) -> FileFormat:
     """The format of a file that must be a chunk or a result, even if it is truncated or damaged.
 
@@ -117,16 +133,7 @@ def detect_chunk(head: bytes) -> FileFormat:
     for form in FORMATS:
         if form.is_chunk and form.magic.startswith(head[: len(form.magic)]):
             return form
-    return RECORD_STREAM
-
-
-def text_in(file: BinaryIO) -> BinaryIO:
-    """The text of a chunk as a stream, or any other file unchanged.
-
-    Reading it raises NoText and CorruptRecords.
-    """
-    form, file = identify(file)
-    return form.text(file, ReadOptions()) if form.is_chunk else file
+    return NETSTRINGS if NETSTRINGS.matches(head) else RECORD_STREAM
 
 
 # Streams of records
@@ -136,7 +143,15 @@ def _stream_records(file: BinaryIO, options: ReadOptions) -> Iterator[Any]:
     batches = read_batches(
         file, trusted=options.trusted, placeholders=options.placeholders, order=options.order
     )
-    return chain.from_iterable(map(expand, batches))
+    return chain.from_iterable(map(expand, map(_as_bytes, batches) if options.raw else batches))
+
+
+def _as_bytes(batch: record_stream.Batch) -> record_stream.Batch:
+    """The same batch with bytes for lines: records that are strings and no pairs."""
+    if not is_bare(batch):
+        return batch
+    encode = partial(str.encode, errors="surrogateescape")
+    return bare([encode(one) if isinstance(one, str) else one for one in batch.keys])
 
 
 def _stream_batches(file: BinaryIO) -> Iterator[Iterator[Any]]:
@@ -184,9 +199,17 @@ def _decompressed(file: BinaryIO, options: ReadOptions) -> BinaryIO:
         return compression.opened(*peek(file), options.name, archives=options.archives)
 
 
-def _decompressed_blocks(file: BinaryIO, options: ReadOptions) -> Iterator[bytes]:
-    text = _decompressed(file, options)
-    with _errors_naming(options.name):
+def _decompressed_records(file: BinaryIO, options: ReadOptions) -> Iterator[Any]:
+    form, content = _content(file, options.name)
+    return form.records(content, options)
+
+
+def _content(file: BinaryIO, name: str) -> tuple[FileFormat, BinaryIO]:
+    return identify(joined(_blocks(_decompressed(file, ReadOptions(name=name)), name)))
+
+
+def _blocks(text: BinaryIO, name: str) -> Iterator[bytes]:
+    with _errors_naming(name):
         yield from iter(partial(text.read, READ_BYTES), b"")
 
 
@@ -201,6 +224,19 @@ def _errors_naming(name: str) -> Iterator[None]:
         if not compression.is_damage(error):
             raise
         raise CorruptRecords(f"{name} is damaged or truncated: {error}") from error
+
+
+# Formats that need a reader of their own
+
+
+def _for_reader(what: str, magic: bytes, reader: str) -> FileFormat:
+    def refuse(_file: BinaryIO, options: ReadOptions) -> NoReturn:
+        raise UnreadableKind(
+            f"{options.name or 'a file'}: it is {what}, not a text; read it with "
+            f"map_reader={reader}, and store it with `peerdisco ddfs push`"
+        )
+
+    return FileFormat(refuse, refuse, magic, check=lambda head, _: not compression.is_text(head))
 
 
 # The table
@@ -230,11 +266,20 @@ TEXT_CHUNK = FileFormat(
 )
 COMPRESSED = FileFormat(
     check=compression.is_compressed,
-    records=lambda file, options: _lines(joined(_decompressed_blocks(file, options)), options),
+    records=_decompressed_records,
     text=_decompressed,
     is_compressed=True,
 )
+PARQUET = _for_reader("a Parquet file", b"PAR1", "parquet_reader")
+ARROW = _for_reader("an Arrow file", b"ARROW1", "arrow_reader")
+NETSTRINGS = FileFormat(
+    check=lambda head, _: netstrings.is_netstrings(head),
+    records=lambda file, _: netstrings.read_netstrings(file),
+    text=lambda file, _: file,
+    has_records=True,
+)
+"""Not among FORMATS: it is a valid text too, so only readers of records look for it."""
 PLAIN = FileFormat(records=_lines, text=lambda file, _: file)
 
-FORMATS = (RECORD_STREAM, TABLE_STREAM, DISCO_STREAM, TEXT_CHUNK, COMPRESSED)
+FORMATS = (RECORD_STREAM, TABLE_STREAM, DISCO_STREAM, TEXT_CHUNK, PARQUET, ARROW, COMPRESSED)
 """The first match wins: a text chunk is also a valid zstd file."""

@@ -8,9 +8,12 @@ reader, whichever release made the pack.
 from __future__ import annotations
 
 import csv
+import dis
 import enum
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
+from types import FunctionType
 from typing import Any, TypeVar
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -74,6 +77,22 @@ def kind_of(reader: object) -> ReaderKind:
     if hasattr(function, "__wrapped__"):  # a wrapper may do anything with its file
         return ReaderKind.FILES
     return ReaderKind(getattr(function, _ATTRIBUTE, ReaderKind.FILES))
+
+
+def needs_size(reader: object) -> bool:
+    """Whether a reader may use its argument `size`, which for compressed files costs a pass."""
+    function = reader.func if isinstance(reader, partial) and not reader.args else reader
+    place = 1
+    if not isinstance(function, FunctionType):
+        function, place = type(function).__call__, 2
+    if not isinstance(function, FunctionType) or function.__code__.co_argcount <= place:
+        return True
+    name = function.__code__.co_varnames[place]
+    return any(
+        name in (step.argval if isinstance(step.argval, tuple) else (step.argval,))
+        for step in dis.get_instructions(function)
+        if step.opname not in ("DELETE_FAST", "LOAD_CONST")
+    )
 
 
 def splits_of(reader: object) -> tuple[bool, Dialect | None]:

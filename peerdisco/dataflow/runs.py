@@ -157,9 +157,14 @@ def bare(records: list[Any]) -> Batch:
     return Batch(records, (None,) * len(records), None)
 
 
+def is_bare(batch: Batch) -> bool:
+    """Whether `bare` made a batch."""
+    return isinstance(batch.values, tuple)
+
+
 def expand(batch: Batch) -> Iterator[Any]:
     """The records of a batch. Repeated ones are the same object, which makes grouping cheap."""
-    if isinstance(batch.values, tuple):
+    if is_bare(batch):
         return iter(batch.keys)
     pairs = zip(batch.keys, batch.values, strict=True)
     if batch.counts is None:

@@ -17,8 +17,8 @@ from functools import partial
 from itertools import islice
 from typing import Any, BinaryIO
 
-from peerdisco.dataflow.errors import BadRecord
-from peerdisco.dataflow.formats import ReadOptions, identify
+from peerdisco.dataflow.errors import BadRecord, UnreadableKind
+from peerdisco.dataflow.formats import ReadOptions, identify, unpacked
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
@@ -67,8 +67,8 @@ class MapCommand:
         self._raw = raw
 
     def __call__(self, file: BinaryIO, size: int, url: str) -> Iterator[Record]:
-        del size, url
-        return self._command.output(_text(file, raw=self._raw), raw=self._raw)
+        del size
+        return self._command.output(_text(file, url, raw=self._raw), raw=self._raw)
 
 
 class ReduceCommand:
@@ -127,15 +127,20 @@ def command_functions(functions: Mapping[str, Any]) -> dict[str, Any]:
 
 def text_reader(file: BinaryIO, size: int, url: str, *, raw: bool = False) -> Iterator[Record]:
     """A reader of lines as records: what is before the first tab, and what follows it."""
-    del size, url
-    return records(_text(file, raw=raw))
+    del size
+    return records(_text(file, url, raw=raw))
 
 
-def _text(file: BinaryIO, *, raw: bool) -> Iterator[bytes]:
+def _text(file: BinaryIO, name: str, *, raw: bool) -> Iterator[bytes]:
     """The lines of an input in blocks: of a text as UTF-8 unless `raw`, or one for each record."""
     if isinstance(file, io.StringIO):  # a `raw://` input of a job that reads bytes
         file = io.BytesIO(file.getvalue().encode())
-    form, file = identify(file)
+    try:
+        form, file = identify(file) if raw else unpacked(file, name)
+        if not (raw or form.has_records):
+            file = form.text(file, ReadOptions(name=name))
+    except UnreadableKind as error:
+        raise UnreadableKind(f"{error}. With encoding='bytes' a command gets it as it is") from None
     if form.has_records:
         found = form.records(file, ReadOptions(trusted=True))
         return _blocks(_line(one if _is_pair(one) else (one, None)) for one in found)

@@ -6,6 +6,7 @@ yields entries. `functools.partial` sets the options of these readers.
 
 from __future__ import annotations
 
+import io
 import json
 from collections.abc import Iterator, Sequence
 from itertools import chain
@@ -13,8 +14,9 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from peerdisco.dataflow.batches import read_tables
 from peerdisco.dataflow.errors import BadRow
-from peerdisco.dataflow.formats import RECORD_STREAM, TABLE_STREAM, detect
+from peerdisco.dataflow.formats import RECORD_STREAM, TABLE_STREAM, detect, text_of
 from peerdisco.dataflow.reader_kinds import ReaderKind, reads
+from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataflow.texts.streams import peek
 from peerdisco.functions.streams import utf8_lines
 from peerdisco.table_folders import is_marker, partition_values
@@ -35,13 +37,20 @@ def json_reader(
     params: Any = None,  # noqa: ARG001 - the signature of a reader
 ) -> Iterator[Any]:
     """JSON lines: each entry is the value in a line. Raises BadRow."""
-    for number, line in enumerate(utf8_lines(fd), 1):
+    name, lines_before = origin_of(url or "a file")
+    if isinstance(fd, io.BufferedReader | io.BytesIO):  # an input stream may pass lines
+        fd = text_of(fd, name)
+    for number, line in enumerate(utf8_lines(fd), lines_before + 1):
         if line.isspace():
             continue
         try:
             value = json.loads(line)
         except ValueError as error:
-            raise BadRow(f"{url or 'a file'}, line {number}: not valid JSON: {error}") from None
+            raise BadRow(
+                f"{name}, line {number}: not valid JSON: {error}. json_reader reads JSON lines, "
+                "with a whole value on each line; convert an array of several lines with "
+                "`jq -c '.[]'`, or read whole documents with file_reader"
+            ) from None
         yield value
 
 

@@ -11,7 +11,7 @@ What a map function gets, as an entry:
 - of a chunk that a reader made, each record as that yielded it;
 - of a job with `map_reader(fd, size, url[, params])`, whatever that yields. `fd` is a binary file:
   the text in a chunk or in a compressed file, the bytes of any other, such as an archive. In a job
-  with an `encoding` it is UTF-8. `size` is 0 where it is unknown, and `url` the name of the file
+  with an `encoding` it is UTF-8. `size` is that of `fd`, and `url` the name of the file
   if it has one. `chain_reader` gets chunks as they are.
 
 A reduce function gets the records of the stage before it. If it is the first stage itself, it gets
@@ -36,18 +36,21 @@ from peerdisco.dataflow.columns import ColumnOrder
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.formats import (
+    PLAIN,
     RECORD_STREAM,
     TABLE_STREAM,
+    TEXT_CHUNK,
     FileFormat,
     ReadOptions,
     identify,
 )
-from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
+from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of, needs_size
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.snapshot_records import take_chunk
-from peerdisco.dataflow.texts.compression import wants_compressed
+from peerdisco.dataflow.texts.compression import is_damage, wants_compressed
 from peerdisco.dataflow.texts.csv_parts import header_of
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
+from peerdisco.dataflow.texts.streams import READ_BYTES, measured
 from peerdisco.disk_space import NO_SPACE
 from peerdisco.file_versions import FileChanged, unchanged
 from peerdisco.job_options import BYTES
@@ -57,6 +60,9 @@ from peerdisco.worker.remote_inputs import RemoteInputs
 from peerdisco_common.urls import FILE
 
 COUNT_MAX = (1 << 63) - 1
+
+DAMAGE_BYTES = 4 * READ_BYTES
+"""More than decompression reads ahead."""
 
 WARNINGS_MAX = 20
 """The maximum number of warnings per task."""
@@ -229,7 +235,7 @@ class Entries:
     def _read_by_user(
         self, reader: Reader, local: LocalInput, form: FileFormat, file: BinaryIO
     ) -> Iterator[Any]:
-        name, encoding, kind = _name(local), self._encoding, kind_of(reader)
+        name, kind = _name(local), kind_of(reader)
 
         def read(file: IO[Any], size: int) -> Iterator[Any]:
             return iter(call_reader(reader, file, size, name, self._params))
@@ -238,20 +244,27 @@ class Entries:
             return read(io.StringIO(local.text), len(local.text))
         if kind is ReaderKind.STORED:
             return read(file, local.size)
-        text, size = file, _length(file)
+        stored_size, content = _length(file), file
         if form.is_compressed:
             header = partial(self._header_of, name) if kind is ReaderKind.FILES else None
             options = ReadOptions(name=name, archives=True, random_access=True, header_of=header)
-            text = form.text(file, options)
-        is_decompressed = text is not file
-        stored = is_decompressed and form.is_chunk
-        if stored:
-            size = _length(text)
-        if encoding is not None:
-            text = utf8(text, encoding, name=name, warn=self._warn, stored=stored)
-        if is_decompressed and not stored:
-            return _read_decompressed(read, text, file, size)
-        return read(text, size if encoding is None else 0)
+            content = form.text(file, options)
+        is_chunk = form is TEXT_CHUNK
+        converts = self._encoding is not None and (is_chunk or identify(content, name)[0] is PLAIN)
+        if not converts and (is_chunk or content is file):
+            return read(content, _length(content))
+
+        def text() -> BinaryIO:
+            content.seek(0)
+            if not converts:
+                return content
+            return utf8(content, self._encoding, name=name, warn=self._warn, stored=is_chunk)
+
+        size = _measured(text()) if needs_size(reader) else 0
+        if is_chunk or content is file:
+            return read(text(), size)
+        read_file = partial(read, file, stored_size)
+        return _read_decompressed(partial(read, text(), size), read_file, file)
 
     def _header_of(self, name: str, beginning: bytes) -> bytes:
         header, is_sure = header_of(beginning)
@@ -332,8 +345,18 @@ def _name(local: LocalInput) -> str:
     return local.origin or local.url
 
 
+def _measured(text: BinaryIO) -> int:
+    """The size of a text; of a damaged one, enough for its reader to meet the damage."""
+    try:
+        return measured(text)
+    except Exception as error:
+        if not is_damage(error):
+            raise
+        return text.tell() + DAMAGE_BYTES
+
+
 def _read_decompressed(
-    read: Callable[[BinaryIO, int], Iterator[Any]], text: BinaryIO, file: BinaryIO, size: int
+    read_text: Callable[[], Iterator[Any]], read_file: Callable[[], Iterator[Any]], file: BinaryIO
 ) -> Iterator[Any]:
     """The entries of a reader that gets the decompressed text of a file.
 
@@ -341,11 +364,11 @@ def _read_decompressed(
     itself is therefore retried with the original file.
     """
     try:
-        entries = read(text, 0)
+        entries = read_text()
         first = list(islice(entries, 1))
     except Exception as error:
         if not wants_compressed(error):
             raise
         file.seek(0)
-        return read(file, size)
+        return read_file()
     return chain(first, entries)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 import msgspec
 
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.formats import PLAIN, ReadOptions, identify
+from peerdisco.dataflow.formats import ReadOptions, identify
 from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of
 from peerdisco.dataflow.record_stream import Batch, Framed
 from peerdisco.dataflow.records import read_records
@@ -42,8 +42,10 @@ def reader_of(
 
     def read(file: Any, size: int, url: str, params: Any) -> Iterable[Any]:
         made = chained(own, file, size, url, params)
-        is_file = encoding != BYTES and hasattr(made, "read")
-        return _entries(made, url) if is_file else made
+        raw = encoding == BYTES
+        # Disco's streams may return objects that have `read`, but yield entries of their own.
+        is_file = isinstance(made, io.BufferedReader | io.BytesIO) if raw else hasattr(made, "read")
+        return _entries(made, url, raw=raw) if is_file else made
 
     return read
 
@@ -59,10 +61,10 @@ def chained(streams: Iterable[Reader | None], file: Any, size: int, url: str, pa
     return file
 
 
-def _entries(file: BinaryIO, url: str) -> Iterator[Any]:
+def _entries(file: BinaryIO, url: str, *, raw: bool) -> Iterator[Any]:
     """The entries of a file that no stream has converted: records, or the lines of a text."""
     form, file = identify(file)
-    return (form if form.has_records else PLAIN).records(file, ReadOptions(name=url, trusted=True))
+    return form.records(file, ReadOptions(name=url, trusted=True, raw=raw))
 
 
 def has_own_format(options: WorkerOptions) -> bool:

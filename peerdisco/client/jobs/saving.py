@@ -113,7 +113,9 @@ def save(
             WRITERS[form](content, str(path))
             return
         with COMPRESSIONS[compression](path) if compression else path.open("wb") as file:
-            text = io.TextIOWrapper(cast("Any", file), "utf-8", "surrogateescape", newline="")
+            # JSON must be UTF-8, and has this escape for the surrogates of undecodable bytes.
+            errors = "backslashreplace" if form == "jsonl" else "surrogateescape"
+            text = io.TextIOWrapper(cast("Any", file), "utf-8", errors, newline="")
             WRITERS[form](content, text)
             text.flush()
             text.detach()

@@ -12,11 +12,11 @@ import re
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from peerdisco.client.decompression import format_of
 from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.client.storage.chunk_writers import (
     DiscoChunk,
@@ -27,7 +27,8 @@ from peerdisco.client.storage.chunk_writers import (
 )
 from peerdisco.client.storage.chunks import CHUNK_BYTES, LINE_BYTES_MAX, too_long
 from peerdisco.client.storage.sources import Source
-from peerdisco.dataflow.reader_kinds import Dialect
+from peerdisco.dataflow.formats import PLAIN, identify
+from peerdisco.dataflow.reader_kinds import Dialect, needs_size
 from peerdisco.dataflow.snapshot_records import copied
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.compression import DAMAGE_ERRORS
@@ -137,9 +138,8 @@ def contents(
 ) -> Contents:
     """The items of an input; `file` is its text, or the file for its reader."""
     if chunking.reader is not None:
-        if chunking.encoding is not None:
-            file = utf8(file, chunking.encoding, name=source.name, warn=warnings.add)
-        records = _records(chunking.reader, file, source, chunking.record_bytes_max)
+        file, size = _for_reader(source, file, chunking, warnings)
+        records = _records(chunking.reader, file, size, source, chunking.record_bytes_max)
         if chunking.format is Format.ZSTD:
             return records, lambda chunk, _: RecordsChunk(chunk)
         return ([record] for record, _ in records), _disco(chunking)
@@ -241,12 +241,26 @@ def _disco(chunking: Chunking) -> MakeWriter:
     return lambda chunk, _: DiscoChunk(chunk, chunking.chunk_bytes)
 
 
+def _for_reader(
+    source: Source, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
+) -> tuple[BinaryIO, int]:
+    """The file that a reader gets, a text in UTF-8, and its size; 0 if it can be read only once."""
+    form, file = identify(file)
+    converted: Callable[[BinaryIO], BinaryIO] = lambda text: text  # noqa: E731 - replaced below
+    if chunking.encoding is not None and form is PLAIN:
+        converted = partial(utf8, encoding=chunking.encoding, name=source.name, warn=warnings.add)
+    size = 0
+    if source.path is not None and file.seekable() and needs_size(chunking.reader):
+        text = converted(file)
+        size = file.seek(0, io.SEEK_END) if text is file else streams.measured(text)
+        file.seek(0)
+    return converted(file), size
+
+
 def _records(
-    reader: Reader, file: BinaryIO, source: Source, limit: int
+    reader: Reader, file: BinaryIO, size: int, source: Source, limit: int
 ) -> Iterator[tuple[Any, int]]:
     """The records that a reader yields, and their sizes."""
-    path = source.path
-    size = 0 if path is None or format_of(path).is_compressed else path.stat().st_size
     number = 0
     try:
         for record in call_reader(reader, file, size, source.name, None):

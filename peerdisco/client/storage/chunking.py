@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, cast
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.decompression import decompressed, format_of
+from peerdisco.client.decompression import damage_named, decompressed, format_of, spooled
 from peerdisco.client.errors import BadInput
 from peerdisco.client.storage.chunk_contents import (
     Chunking,
@@ -34,7 +34,8 @@ from peerdisco.client.storage.chunks import Piece, Stopped, cut, whole
 from peerdisco.client.storage.sources import COPY_BYTES, Source
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, NoText
-from peerdisco.dataflow.formats import PLAIN, TEXT_CHUNK, ReadOptions, identify, text_in
+from peerdisco.dataflow.formats import PLAIN, TEXT_CHUNK, ReadOptions, identify, text_of
+from peerdisco.dataflow.texts.compression import is_compressed, wants_compressed
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco_webui.rest.file_names import Part
 from peerdisco_webui.rest.messages import BlobView
@@ -183,8 +184,8 @@ class _ChunkMaker:
         file = None if source.path is None else whole(source.path)  # before its format is read
         start = _start_of_text(source, self._chunking)
         if file is None or start is None:
-            if source.path is not None and format_of(source.path).is_compressed:
-                with self._opened(source):
+            if source.path is not None and format_of(source.path) is not PLAIN:
+                with source.open(self._cluster) as raw, self._opened(source, raw):
                     pass
             yield partial(self._stream, source)
             return
@@ -208,27 +209,44 @@ class _ChunkMaker:
             )
 
     def _stream(self, source: Source) -> _Puts:
-        with self._opened(source) as file:
+        with source.open(self._cluster) as raw, spooled(raw) as (head, file):
             try:
-                items, begin = contents(source, file, self._chunking, self.warnings)
-                return self._send(items, begin, self._chunking.chunk_bytes)
-            except (BadRecord, NoText) as error:
-                raise BadInput(f"{source.name}: {error}") from error
+                with self._opened(source, file) as content:
+                    return self._send_contents(source, content)
+            except BadInput as error:
+                # The first release passed zip archives unchanged, to readers that open them.
+                is_old_reader = error.__cause__ is not None and wants_compressed(error.__cause__)
+                if not (
+                    self._chunking.reader
+                    and is_old_reader
+                    and is_compressed(head)
+                    and file.seekable()
+                ):
+                    raise
+            file.seek(0)
+            with damage_named(source.name):
+                return self._send_contents(source, file)
+
+    def _send_contents(self, source: Source, file: BinaryIO) -> _Puts:
+        try:
+            items, begin = contents(source, file, self._chunking, self.warnings)
+            return self._send(items, begin, self._chunking.chunk_bytes)
+        except (BadRecord, NoText) as error:
+            raise BadInput(f"{source.name}: {error}") from error
 
     @contextmanager
-    def _opened(self, source: Source) -> Iterator[BinaryIO]:
+    def _opened(self, source: Source, raw: BinaryIO) -> Iterator[BinaryIO]:
         """The text of an input, or the file for its reader, which may be a whole archive."""
         is_read = self._chunking.reader is not None
-        with source.open(self._cluster) as raw:
-            form, whole = identify(raw)
-            if form is TEXT_CHUNK:
-                try:
-                    yield form.text(whole, ReadOptions())
-                except CorruptRecords as error:
-                    raise BadInput(f"{source.name} is damaged or truncated: {error}") from error
-                return
-            with decompressed(whole, source.name, archives=is_read) as file:
-                yield file if is_read else text_in(file)
+        form, whole = identify(raw)
+        if form is TEXT_CHUNK:
+            try:
+                yield form.text(whole, ReadOptions())
+            except CorruptRecords as error:
+                raise BadInput(f"{source.name} is damaged or truncated: {error}") from error
+            return
+        with decompressed(whole, source.name, archives=is_read) as file:
+            yield file if is_read else text_of(file, source.name)
 
     def _send(self, items: Iterator[Any], begin: MakeWriter, size: int | None) -> _Puts:
         """Send chunks of `size` bytes, or a single one; an empty input has none."""

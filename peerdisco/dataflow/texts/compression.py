@@ -8,6 +8,8 @@ unsupported methods are refused with a message that names the remedy.
 from __future__ import annotations
 
 import bz2
+import copy
+import errno
 import gzip
 import io
 import lzma
@@ -16,12 +18,20 @@ import zlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import BinaryIO, NamedTuple, NoReturn, Protocol, cast
+from typing import IO, Any, BinaryIO, NamedTuple, NoReturn, Protocol, cast
 
 import zstandard
 
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
-from peerdisco.dataflow.texts.streams import HEAD_BYTES, READ_BYTES, BlockStream, buffered, peek
+from peerdisco.dataflow.texts.streams import (
+    HEAD_BYTES,
+    READ_BYTES,
+    BlockStream,
+    buffered,
+    joined,
+    peek,
+    prefixed,
+)
 from peerdisco.dataflow.texts.zstd_frames import WINDOW_BYTES_MAX, is_zstd, read_frames
 
 DAMAGE_ERRORS = (EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, CorruptRecords)
@@ -30,8 +40,15 @@ DAMAGE_ERRORS = (EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, Corru
 LAYERS_MAX = 4
 """The maximum nesting of compression; downloads are sometimes compressed twice."""
 
+STREAMED_ZIP_BYTES_MAX = 64 << 20
+"""The maximum size of a zip archive that is copied to memory because it cannot seek."""
+
 _GZIP = b"\x1f\x8b"
 _ZIP = (b"PK\x03\x04", b"PK\x05\x06")
+_ZLIB = (b"x\x01", b"x\x5e", b"x\x9c", b"x\xda")
+_ZIP_ZSTD = 93
+_ZIP_LZMA_HAS_END = 2
+"""A flag of a member: its data has an end mark."""
 _BZIP2_BLOCKS = (b"1AY&SY", b"\x17rE8P\x90")
 """What follows `BZh9`, which a text may start with too: a block, or the end of an empty file."""
 
@@ -60,13 +77,15 @@ def opened(head: bytes, file: BinaryIO, name: str = "", *, archives: bool = Fals
 
     Args:
         head: The first HEAD_BYTES bytes, or all of a shorter file.
-        file: Positioned at its start. A zip archive must be seekable.
+        file: Positioned at its start.
         name: Identifies Brotli files.
         archives: Whether an unsupported format is returned unchanged, for a reader that knows it.
     """
     for _ in range(LAYERS_MAX):
         if (method := _method_of(head, name)) is None:
             return file
+        if must_be_copied(head, file):
+            file = _in_memory(file)
         try:
             blocks = method.reader(file)
         except UnreadableKind:
@@ -84,9 +103,57 @@ def gunzipped(file: BinaryIO) -> BinaryIO:
     return cast("BinaryIO", gzip.GzipFile(fileobj=file)) if head == _GZIP else file
 
 
-def is_zip(head: bytes) -> bool:
-    """Whether a file is a zip archive, which can be opened only if it is seekable."""
-    return head.startswith(_ZIP)
+def must_be_copied(head: bytes, file: BinaryIO) -> bool:
+    """Whether a file is a zip archive, whose index is at its end, and cannot seek."""
+    return head.startswith(_ZIP) and not file.seekable()
+
+
+def _in_memory(file: BinaryIO) -> BinaryIO:
+    copied = io.BytesIO()
+    while block := file.read(READ_BYTES):
+        copied.write(block)
+        if copied.tell() > STREAMED_ZIP_BYTES_MAX:
+            raise UnreadableKind(
+                f"it is a zip archive of more than {STREAMED_ZIP_BYTES_MAX >> 20} MiB, which "
+                "cannot be read from a stream; save it as a file first"
+            )
+    copied.seek(0)
+    return copied
+
+
+class Zip(zipfile.ZipFile):
+    """Reads members in bounded memory, which `zipfile` does only for the method deflate."""
+
+    def open(self, name: Any, *arguments: Any, **options: Any) -> IO[bytes]:
+        """A member, given as its ZipInfo. Reading it may raise CorruptRecords too."""
+        if name.compress_type not in (zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA, _ZIP_ZSTD):
+            return super().open(name, *arguments, **options)
+        stored = copy.copy(name)
+        stored.compress_type, stored.file_size = zipfile.ZIP_STORED, name.compress_size
+        del stored.CRC  # it is that of the content
+        file = cast("BinaryIO", super().open(stored, *arguments, **options))
+        return joined(_member_content(name, file))
+
+
+def _member_content(info: zipfile.ZipInfo, file: BinaryIO) -> Iterator[bytes]:
+    with file:
+        if info.compress_type == zipfile.ZIP_LZMA:
+            # Zip has four bytes before the properties, legacy LZMA has the size after them.
+            known = -1 if info.flag_bits & _ZIP_LZMA_HAS_END else info.file_size
+            head = file.read(9)[4:] + (known % (1 << 64)).to_bytes(8, "little")
+            blocks = _lzma_blocks(prefixed(head, file))
+        elif info.compress_type == zipfile.ZIP_BZIP2:
+            blocks = _streams(bz2.BZ2Decompressor, file)
+        else:
+            blocks = _zstd_blocks(file)
+        size = checksum = 0
+        for block in blocks:
+            size, checksum = size + len(block), zlib.crc32(block, checksum)
+            if size > info.file_size:
+                break
+            yield block
+    if (size, checksum) != (info.file_size, info.CRC):
+        raise zipfile.BadZipFile(f"{info.filename} has the wrong size or checksum")
 
 
 def is_damage(error: BaseException) -> bool:
@@ -131,7 +198,7 @@ class _Text(BlockStream):
                 pass
         target = offset + (0 if whence == io.SEEK_SET else self.position)
         if target < 0:
-            raise ValueError("negative position")
+            raise OSError(errno.EINVAL, "negative position")  # as of real files: zipfile expects it
         if target < self.position:
             self._file.seek(0)
             super().__init__(self._blocks_of(self._file))
@@ -229,16 +296,12 @@ def _lz4() -> Callable[[], _Decompressor]:
 
 def _only_text(file: BinaryIO) -> zipfile.ZipInfo:
     """The one text that is in a zip archive."""
-    if not file.seekable():
-        raise UnreadableKind(
-            "it is a zip archive, which cannot be read from a stream; save it as a file first"
-        )
     try:
-        with zipfile.ZipFile(file) as archive:
+        with Zip(file) as archive:
             found = [info for info in archive.infolist() if not _is_metadata(info)]
             if len(found) == 1 and not found[0].flag_bits & 1:
                 with archive.open(found[0]) as member:
-                    if _is_text(member.read(HEAD_BYTES)):
+                    if is_text(member.read(HEAD_BYTES)):
                         return found[0]
     except zipfile.BadZipFile as error:
         raise CorruptRecords(f"the zip archive is damaged or truncated: {error}") from error
@@ -256,7 +319,7 @@ def _only_text(file: BinaryIO) -> zipfile.ZipInfo:
 
 def _member(info: zipfile.ZipInfo, file: BinaryIO) -> Iterator[bytes]:
     try:
-        with zipfile.ZipFile(file) as archive, archive.open(info) as member:
+        with Zip(file) as archive, archive.open(info) as member:
             while block := member.read(READ_BYTES):
                 yield block
     except DAMAGE_ERRORS as error:
@@ -268,7 +331,7 @@ def _is_metadata(info: zipfile.ZipInfo) -> bool:
     return info.is_dir() or info.filename.startswith("__MACOSX/")
 
 
-def _is_text(head: bytes) -> bool:
+def is_text(head: bytes) -> bool:
     """Whether this may begin a text in any usual encoding."""
     return not head.translate(None, _TEXT) or head.startswith(_BYTE_ORDER_MARKS)
 
@@ -294,8 +357,20 @@ def _is_tar(head: bytes) -> bool:
     return False
 
 
+def _is_zlib(head: bytes) -> bool:
+    """Texts may have its two bytes too, so the rest must decompress, and be no text."""
+    if not head.startswith(_ZLIB):
+        return False
+    stream = zlib.decompressobj()
+    try:
+        stream.decompress(head)
+    except zlib.error:
+        return False
+    return stream.eof or (len(head) >= HEAD_BYTES and not is_text(head))
+
+
 def _is_brotli(head: bytes, name: str) -> bool:
-    return name.endswith(".br") and not _is_text(head)
+    return name.endswith(".br") and not is_text(head)
 
 
 class _Method(NamedTuple):
@@ -326,7 +401,10 @@ def _unsupported(what: str, command: str) -> Callable[[BinaryIO], _Blocks]:
     return partial(_refuse, f"it is {what}, which is not supported; unpack it first (`{command}`)")
 
 
-_TAR = "it is a tar archive; `peerdisco ddfs push -x` stores the files that are in it"
+_TAR = (
+    "it is a tar archive; `peerdisco ddfs push -x` stores the files that are in it, and "
+    "`tar -xOf` prints their text"
+)
 
 _METHODS = (
     _Method(_magic(_GZIP), lambda _: partial(_streams, _Gunzip)),
@@ -344,5 +422,9 @@ _METHODS = (
     _Method(_magic(b"\x89LZO\x00\r\n\x1a\n"), _unsupported("compressed by `lzop`", "lzop -d")),
     _Method(_magic(b"\xff\x06\x00\x00sNaPpY"), _unsupported("compressed by Snappy", "snzip -d")),
     _Method(_magic(b"\x02\x21\x4c\x18"), _unsupported("in an old format of LZ4", "lz4 -d")),
+    _Method(
+        lambda head, _: _is_zlib(head),
+        _unsupported("compressed by zlib, like Hadoop's .deflate", "pigz -dz"),
+    ),
     _Method(_is_brotli, _unsupported("compressed by Brotli", "brotli -d")),
 )

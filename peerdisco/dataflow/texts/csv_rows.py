@@ -15,7 +15,7 @@ from itertools import chain, islice
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRow
-from peerdisco.dataflow.formats import TEXT_CHUNK, ReadOptions, identify
+from peerdisco.dataflow.formats import ReadOptions, unpacked
 from peerdisco.dataflow.reader_kinds import ReaderKind, has_quoting, reads
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.decoding import lines, origin_of
@@ -73,10 +73,9 @@ def csv_reader(
     Raises BadRow, UnreadableKind and CorruptRecords.
     """
     name = url or str(getattr(fd, "name", "a table"))
-    form, fd = identify(fd, name)
-    stored = form is TEXT_CHUNK or isinstance(getattr(fd, "raw", None), LinesFile)
-    if form.is_compressed:
-        fd = form.text(fd, ReadOptions(name=name))
+    form, fd = unpacked(fd, name)
+    stored = form.is_chunk or isinstance(getattr(fd, "raw", None), LinesFile)
+    fd = form.text(fd, ReadOptions(name=name))
     text = lines(fd, encoding, name=name, warn=_warn, stored=stored, exact_ends=True)
     first = list(islice(text, 1))  # a stream knows its beginning after the first read
     table = top = Table(name, chain(first, text), quoting)

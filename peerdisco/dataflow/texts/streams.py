@@ -79,6 +79,11 @@ def prefixed(head: bytes, file: BinaryIO) -> BinaryIO:
     return buffered(_Prefixed(head, file))
 
 
+def measured(file: BinaryIO) -> int:
+    """The size of a stream, found by reading it to its end."""
+    return sum(map(len, iter(lambda: file.read(READ_BYTES), b"")))
+
+
 class _Prefixed(io.RawIOBase):
     def __init__(self, head: bytes, file: BinaryIO) -> None:
         self._head = head

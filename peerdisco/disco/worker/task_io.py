@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import io
-import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import CorruptRecords
-from peerdisco.dataflow.formats import PLAIN, ReadOptions, detect
-from peerdisco.dataflow.texts.streams import HEAD_BYTES, peek, rewound
+from peerdisco.dataflow.formats import NETSTRINGS, RECORD_STREAM, ReadOptions, unpacked
+from peerdisco.dataflow.netstrings import read_netstrings
+from peerdisco.dataflow.texts.streams import peek, rewound
 from peerdisco.disco.opening import open_input
 from peerdisco.errors import CommError, DataError
 from peerdisco.functions import (
@@ -24,9 +24,6 @@ from peerdisco.functions import (
 )
 from peerdisco.functions.streams import PlainStream
 from peerdisco.worker.streams import chained
-
-LENGTH_DIGITS_MAX = 10
-_LENGTH = re.compile(rb"(0|[1-9][0-9]{0,9}) ")
 
 
 def chain_reader(
@@ -58,28 +55,13 @@ def entries(stream: BinaryIO, url: str = "", *, trusted: bool) -> Iterator[Any]:
     """What `chain_reader` yields; `trusted` as for `peerdisco.result_iterator`."""
     if isinstance(stream, io.TextIOBase):  # that of a `raw://` URL
         return iter(stream)
-    head, file = peek(stream)
-    if _starts_with_netstrings(head):
+    form, file = unpacked(stream, url)
+    head, file = peek(file)
+    if NETSTRINGS.matches(head):
         return old_netstr_reader(file, None, url)
-    form = detect(head)
-    options = ReadOptions(trusted=trusted, raw=True)
-    return (form if form.is_chunk else PLAIN).records(file, options)
-
-
-def _starts_with_netstrings(head: bytes) -> bool:
-    """Whether a file starts with a record of `plain_output_stream`, as far as its head shows.
-
-    This is no row of `dataflow.formats`: the format has no magic, and to native jobs it is text.
-    """
-    key = _LENGTH.match(head)
-    if key is None:
-        return False
-    end = key.end() + int(key[1])
-    value = _LENGTH.match(head, end + 1)
-    if head[end : end + 1] != b" " or value is None:
-        return False
-    end = value.end() + int(value[1])
-    return head[end : end + 1] == b"\n" or end >= len(head) == HEAD_BYTES
+    # As in Disco, strings that were stored as records stay strings.
+    options = ReadOptions(name=url, trusted=trusted, raw=form is not RECORD_STREAM)
+    return form.records(file, options)
 
 
 def gzip_line_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Iterator[bytes]:
@@ -107,19 +89,10 @@ def old_netstr_reader(
     """
     del size
     file = rewound(head, stream) if head else stream
-    while first := file.read(1):
-        yield _text(file, url, first), _text(file, url)
-
-
-def _text(file: BinaryIO, url: str, digits: bytes = b"") -> str:
-    """A length-prefixed string, followed by one separator byte."""
-    while (byte := file.read(1)).isdigit() and len(digits) < LENGTH_DIGITS_MAX:
-        digits += byte
-    if byte == b" " and digits.isdigit():
-        data = file.read(int(digits) + 1)
-        if len(data) > int(digits):
-            return data[:-1].decode(errors="surrogateescape")
-    raise DataError("the file is damaged or truncated", url)
+    try:
+        yield from read_netstrings(file)
+    except CorruptRecords as error:
+        raise DataError(str(error), url) from error
 
 
 class InputStream:

@@ -23,9 +23,11 @@ from pathlib import Path
 
 import msgspec
 
+from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.formats import DISCO_STREAM, ReadOptions, identify
 from peerdisco.dataflow.segments import Segment
+from peerdisco.dataflow.texts.compression import Zip
 from peerdisco.disk_space import check_space
 from peerdisco.foreign.packs import parse_disco
 from peerdisco.foreign.protocol import (
@@ -54,6 +56,8 @@ HOME_BYTES_MAX = 8 << 30
 UNREADABLE = (
     zipfile.BadZipFile,
     zlib.error,
+    CorruptRecords,
+    UnreadableKind,
     EOFError,
     NotImplementedError,
     RuntimeError,
@@ -241,7 +245,7 @@ def unpack(data: bytes, home: Path, worker: str) -> str:
     """Unpack a job's files; the command that starts its worker there. Raises BadFunctions."""
     home.mkdir(parents=True)
     try:
-        with zipfile.ZipFile(BytesIO(data)) as files:
+        with Zip(BytesIO(data)) as files:
             size = sum(one.file_size for one in files.infolist())
             if size > HOME_BYTES_MAX:
                 raise BadFunctions(f"the job's files take more than {HOME_BYTES_MAX >> 30} GiB")

@@ -12,7 +12,7 @@ import zlib
 
 import pytest
 
-from peerdisco.dataflow.formats import text_in
+from peerdisco.dataflow.formats import text_of
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.http.wire import PIECE_BYTES, decompressed
 
@@ -49,7 +49,7 @@ async def test_compressed_text_is_chunked_by_its_decompressed_lines(web, coding,
         assert response.status == 201, await response.text()
         [blob] = (await response.json())["blobs"]
     async with web.get(f"/api/v1/blobs/{blob['id']}") as response:
-        assert text_in(io.BytesIO(await response.read())).read() == TEXT
+        assert text_of(io.BytesIO(await response.read())).read() == TEXT
 
 
 async def test_a_json_body_may_be_compressed(web):

@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 
 from peerdisco import __version__
-from peerdisco.dataflow.formats import text_in
+from peerdisco.dataflow.formats import text_of
 from peerdisco_dht import Unavailable
 
 
@@ -137,7 +137,7 @@ async def test_a_text_is_chunked_into_a_tag(web):
     stored = b""
     for blob in answer["blobs"]:
         async with web.get(f"/api/v1/blobs/{blob['id']}") as response:
-            stored += text_in(io.BytesIO(await response.read())).read()
+            stored += text_of(io.BytesIO(await response.read())).read()
     assert stored == text
     async with web.get("/api/v1/tags/text") as response:
         urls = (await response.json())["urls"]

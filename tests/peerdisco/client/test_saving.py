@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import json
 import os
 import stat
 
@@ -42,6 +43,12 @@ def test_lines_of_commands_are_saved_as_lines_and_split_for_tables(tmp_path):
 def test_json_cannot_have_two_columns_of_one_name(tmp_path):
     with pytest.raises(BadInput, match="the columns n, n need unique names"):
         records((1, 2)).save(tmp_path / "a.jsonl", columns=["n", "n"])
+
+
+def test_json_is_utf8_also_with_undecodable_bytes(tmp_path):
+    name = b"\xc3\xa9\xff".decode(errors="surrogateescape")
+    records((name, 1)).save(tmp_path / "a.jsonl")
+    assert name == json.loads((tmp_path / "a.jsonl").read_bytes().decode())["key"]
 
 
 def test_a_private_file_stays_private(tmp_path):

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from peerdisco.dataflow import CorruptRecords, UnsafeRecord, read_records
 from peerdisco.dataflow.disco_stream import DiscoWriter, is_disco_stream, read_disco
-from peerdisco.dataflow.formats import TEXT_CHUNK, detect, text_in
+from peerdisco.dataflow.formats import TEXT_CHUNK, detect, text_of
 from peerdisco.dataflow.texts.lines import (
     Frames,
     LinesFile,
@@ -76,8 +76,8 @@ def test_every_zstd_tool_decompresses_a_compressed_text():
 def test_only_our_own_chunks_are_decoded():
     stored = zstandard.compress(b"somebody's own archive")
     for data in (stored, b"", b"text\n"):
-        assert text_in(io.BytesIO(data)).read() == data
-    assert text_in(io.BytesIO(compressed(b"a\n", b"bc\n"))).read() == b"a\nbc\n"
+        assert detect(data) is not TEXT_CHUNK
+    assert text_of(io.BytesIO(compressed(b"a\n", b"bc\n"))).read() == b"a\nbc\n"
 
 
 @pytest.mark.parametrize("place", [20, 40, 60, -1, -6, -12])

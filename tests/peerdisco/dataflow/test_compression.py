@@ -8,6 +8,7 @@ import random
 import tarfile
 import tracemalloc
 import zipfile
+import zlib
 from collections.abc import Callable
 
 import pytest
@@ -245,3 +246,27 @@ def test_brotli_is_known_by_its_name_where_the_content_is_no_text():
 def test_texts_are_no_compressed_files(text):
     assert not is_compressed(text[:HEAD_BYTES])
     assert text == text_of(text)
+
+
+@pytest.mark.parametrize("method", [zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA])
+def test_a_member_of_a_zip_is_read_in_blocks_and_checked(method):
+    text, file = b"\n" * (30 << 20), io.BytesIO()
+    with zipfile.ZipFile(file, "w", method, compresslevel=1) as archive:
+        archive.writestr("text", text)
+    data = file.getvalue()
+    tracemalloc.start()
+    try:
+        assert b"\n" == opened(data[:HEAD_BYTES], io.BytesIO(data)).read(1)
+        assert tracemalloc.get_traced_memory()[1] < 20 << 20
+    finally:
+        tracemalloc.stop()
+    assert text == text_of(data)
+    with pytest.raises(CorruptRecords, match="checksum"):
+        text_of(data.replace(zlib.crc32(text).to_bytes(4, "little"), b"oops"))
+
+
+def test_hadoops_deflate_is_refused_but_no_text_that_begins_like_it():
+    with pytest.raises(UnreadableKind, match=r"Hadoop's \.deflate"):
+        text_of(zlib.compress(b"".join(b"%d\n" % number for number in range(9000))))
+    for text in (b"x^2 + y^2\n", b"x^2 + y^2\n" * 99, b"x\x01y\n"):
+        assert text == text_of(text)

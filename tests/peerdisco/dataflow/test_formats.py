@@ -5,6 +5,7 @@ import io
 import tarfile
 import warnings
 import zipfile
+import zlib
 from types import SimpleNamespace
 
 import pytest
@@ -15,7 +16,7 @@ from peerdisco.client.storage.chunking import store
 from peerdisco.client.storage.sources import Source
 from peerdisco.dataflow import Batch, RecordWriter, chain_reader, read_records
 from peerdisco.dataflow.disco_stream import DiscoWriter
-from peerdisco.dataflow.formats import text_in
+from peerdisco.dataflow.formats import text_of
 from peerdisco.dataflow.runs import bare
 from peerdisco.dataflow.texts.csv_rows import csv_reader
 from peerdisco.dataflow.texts.lines import LinesWriter
@@ -31,24 +32,26 @@ LINES = ["a\t1\n", "b\t2\n"]
 PAIRS = [("a", "1"), ("b", "2")]
 
 EXPECTED = """
-entrance     plain   gzip    zip     tar     chunk   disco   lines   pairs   table   gzip+lines
-read_records Corrupt Corrupt Corrupt Corrupt lines   lines   lines   pairs   pairs   Corrupt
-text_in      text    stored  stored  stored  text    text    text    NoText  NoText  stored
-map          lines   lines   lines   Unread  lines   lines   lines   pairs   pairs   garbage
-map_bytes    bytes   bytes   bytes   Unread  bytes   bytes   lines   pairs   pairs   garbage
-reader       text    text    text    stored  text    stored  stored  stored  stored  garbage
-chain_reader Corrupt Corrupt Corrupt Corrupt lines   lines   lines   pairs   pairs   Corrupt
-input_stream lines   garbage garbage garbage garbage lines   lines   pairs   pairs   garbage
-xcat         lines   lines   lines   BadInp  lines   lines   lines   pairs   pairs   garbage
-disco_reader bytes   garbage garbage garbage bytes   bytes   lines   pairs   pairs   garbage
-command      pairs   garbage garbage garbage garbage pairs   pairs   pairs   pairs   garbage
-chunk        text    text    text    BadInp  text    text    text    BadInp  BadInp  text
-chunk_reader text    text    text    stored  text    stored  stored  stored  stored  garbage
-csv_reader   rows    rows    rows    Unread  rows    garbage garbage garbage garbage garbage
-"""
-"""`stored` is the file's own bytes, `garbage` any other misreading; a capital begins an error.
+entrance     plain gzip  zip   tar    chunk disco  lines  pairs  table  gzip+lines parquet zlib   net
+read_records Corr  Corr  Corr  Corr   lines lines  lines  pairs  pairs  Corr       Corr    Corr   pairs
+text_of      text  text  text  Unread text  text   text   NoText NoText text       Unread  Unread stored
+map          lines lines lines Unread lines lines  lines  pairs  pairs  lines      Unread  Unread -
+map_bytes    bytes bytes bytes Unread bytes bytes  bytes  pairs  pairs  bytes      Unread  Unread -
+reader       text  text  text  stored text  stored stored stored stored content    stored  stored stored
+reader_latin text  text  text  stored text  stored stored stored stored content    stored  stored stored
+chain_reader Corr  Corr  Corr  Corr   lines lines  lines  pairs  pairs  Corr       Corr    Corr   pairs
+input_stream lines lines lines Unread lines lines  lines  pairs  pairs  lines      Unread  Unread -
+stream_bytes bytes bytes bytes Unread bytes bytes  bytes  pairs  pairs  bytes      Unread  Unread -
+xcat         lines lines lines BadInp lines lines  lines  pairs  pairs  lines      BadInp  BadInp -
+disco_reader bytes bytes bytes Unread bytes bytes  lines  pairs  pairs  lines      Unread  Unread pairs
+command      pairs pairs pairs Unread pairs pairs  pairs  pairs  pairs  pairs      Unread  Unread -
+chunk        text  text  text  BadInp text  text   text   BadInp BadInp text       BadInp  BadInp stored
+chunk_reader text  text  text  stored text  stored stored stored stored content    stored  stored stored
+csv_reader   rows  rows  rows  Unread rows  rows   rows   NoText NoText rows       Unread  Unread -
+"""  # noqa: E501 - a table
+"""`stored` is the file's own bytes, `content` what gzip makes of them; a capital begins an error.
 
-In a job, `input_stream` and `command` come after `reader`, which has decompressed for them.
+Netstrings (`net`) are a text like any other, except to readers of records.
 """
 
 MEANINGS = {
@@ -94,6 +97,12 @@ def table():
     return written(lambda file: RecordWriter(file, TABLES_MAGIC), encoded(columns))
 
 
+def parquet():
+    pa, file = pytest.importorskip("pyarrow"), io.BytesIO()
+    pytest.importorskip("pyarrow.parquet").write_table(pa.table({"key": ["a", "b"]}), file)
+    return file.getvalue()
+
+
 FILES = {
     "plain": lambda: TEXT,
     "gzip": lambda: gzip.compress(TEXT, mtime=0),
@@ -105,6 +114,9 @@ FILES = {
     "pairs": lambda: written(RecordWriter, Batch(["a", "b"], ["1", "2"], None)),
     "table": table,
     "gzip+lines": lambda: gzip.compress(FILES["lines"](), mtime=0),
+    "parquet": parquet,
+    "zlib": lambda: zlib.compress(TEXT),
+    "net": lambda: b"1 a 1 1\n1 b 1 2\n",
 }
 
 
@@ -132,32 +144,26 @@ def chunked(file, form, reader=None):
     return b"".join(blobs)
 
 
-def rows(file):
-    """Whether binary data parses as CSV is chance, so an error counts as a misreading too."""
-    try:
-        return list(csv_reader(file, header=False))
-    except ValueError as error:
-        if type(error).__name__ != "BadRow":
-            raise
-        return None
+def streamed(file, encoding=None):
+    return list(reader_of([lambda file, size, url: file], None, encoding)(file, 0, "input", None))
 
 
 ENTRANCES = {
     "read_records": lambda file: list(read_records(file)),
-    "text_in": lambda file: text_in(file).read(),
+    "text_of": lambda file: text_of(file).read(),
     "map": mapped,
     "map_bytes": lambda file: mapped(file, encoding="bytes"),
     "reader": lambda file: mapped(file, whole)[0],
     "chain_reader": lambda file: mapped(file, chain_reader),
-    "input_stream": lambda file: list(
-        reader_of([lambda file, size, url: file], None)(file, 0, "input", None)
-    ),
+    "reader_latin": lambda file: mapped(file, whole, "latin-1")[0],
+    "input_stream": streamed,
+    "stream_bytes": lambda file: streamed(file, "bytes"),
     "xcat": lambda file: list(records_or_lines(file, 0, "input")),
     "disco_reader": lambda file: list(task_io.entries(file, trusted=True)),
     "command": lambda file: list(text_reader(file, 0, "input")),
     "chunk": lambda file: chunked(file, "plain"),
     "chunk_reader": lambda file: next(read_records(io.BytesIO(chunked(file, "zstd", whole)))),
-    "csv_reader": rows,
+    "csv_reader": lambda file: list(csv_reader(file, header=False)),
 }
 
 
@@ -176,6 +182,8 @@ def outcome(entrance, data, file_type):
             result = ENTRANCES[entrance](file_type(data))
     except Exception as error:
         return type(error).__name__
+    if data.startswith(b"\x1f\x8b") and result == gzip.decompress(data) != TEXT:
+        return "content"
     meanings = (name for name, value in MEANINGS.items() if value == result)
     return next(meanings, "stored" if result == data else "garbage")
 
@@ -185,6 +193,7 @@ CELLS = [
     pytest.param(entrance, name, cell, id=f"{entrance}-{name}")
     for entrance, *cells in ROWS
     for name, cell in zip(HEADER[1:], cells, strict=True)
+    if cell != "-"
 ]
 
 
@@ -192,6 +201,4 @@ CELLS = [
 def test_an_entrance_reads_a_format_alike_from_a_file_and_from_a_pipe(entrance, name, expected):
     data = FILES[name]()
     assert outcome(entrance, data, io.BytesIO).startswith(expected)
-    if (entrance, name) == ("csv_reader", "zip"):
-        expected = "Unread"  # only the client spools an archive that cannot seek
     assert outcome(entrance, data, Pipe).startswith(expected)

@@ -201,3 +201,35 @@ def test_ready_made_readers_follow_a_byte_order_mark(bench, encoding):
     assert ['"é"\n', '"Ċ"\n'] == seen(bench, text, map_reader=ready.gzip_line_reader)
     quoted = partial(ready.re_reader, r'"(.)"\s+')
     assert ["é", "Ċ"] == [group for (group,) in seen(bench, text, map_reader=quoted)]
+
+
+def test_an_array_of_several_lines_is_said_to_be_no_json_lines(bench):
+    functions = {"map": entries, "map_reader": ready.json_reader}
+    error = bench.fail("map", functions, bench.text(b"[\n  1,\n  2\n]\n")).error
+    assert "json_reader reads JSON lines" in error.message
+
+
+@pytest.mark.parametrize("store", [gzip.compress, zipped, chunk, disco])
+def test_json_lines_are_read_however_they_are_stored(store):
+    assert [1, [2]] == list(ready.json_reader(io.BytesIO(store(b"1\n[2]\n"))))
+
+
+@pytest.mark.parametrize("encoding", [None, "latin-1"])
+@pytest.mark.parametrize("store", [bytes, gzip.compress, zipped, chunk])
+def test_a_map_reader_is_told_the_size_of_what_it_gets(bench, store, encoding):
+    def reader(fd, size, url):
+        yield size, fd.read(size)
+
+    text = "Köln\r\n".encode(encoding or "utf-8")
+    options = {"encoding": encoding} if encoding else {}
+    assert [(7, "Köln\r\n".encode())] == seen(bench, store(text), map_reader=reader, **options)
+
+
+@pytest.mark.parametrize("lines", [1000, 300_000])
+def test_the_size_of_a_truncated_file_does_not_hide_the_damage(bench, lines):
+    def reader(fd, size, url):
+        yield len(fd.read(size))
+
+    data = gzip.compress(b"line\n" * lines)[:-4]
+    error = bench.fail("map", {"map": entries, "map_reader": reader}, bench.text(data)).error
+    assert "truncated" in error.message
