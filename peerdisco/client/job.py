@@ -71,9 +71,9 @@ class Job(Future):
         peer: `host:port` of any node, or a client string; see `connect`.
     """
 
-    _inline: InlineJob | None = None
+    _inline_job: InlineJob | None = None
     """Set if the job ran in this process."""
-    _arguments: dict[str, Any] | None = None
+    _run_arguments: dict[str, Any] | None = None
     """The arguments of `run`, if this object has submitted the job."""
 
     def __init__(self, name: str | None = None, peer: Peer = None) -> None:
@@ -83,18 +83,18 @@ class Job(Future):
     @property
     def cluster(self) -> Cluster:
         """The cluster that the job belongs to."""
-        if self._inline is not None:
-            return self._inline.cluster
+        if self._inline_job is not None:
+            return self._inline_job.cluster
         self._peer = connect(self._peer)
         return self._peer
 
     @property
     def _job_host(self) -> JobHost:
-        return self._inline or self.cluster
+        return self._inline_job or self.cluster
 
     @property
     def _is_submitted_here(self) -> bool:
-        return self._arguments is not None
+        return self._run_arguments is not None
 
     @takes_job_options
     def run(  # noqa: PLR0913, RUF100 - the parameters of a Disco job
@@ -148,7 +148,7 @@ class Job(Future):
             BadInput, BadJob, TypeError: Nothing was submitted.
             NoCluster, Unavailable, Refused: Submitting failed.
         """
-        return self._submit({name: value for name, value in locals().items() if name != "self"})
+        return self._submit_job({name: value for name, value in locals().items() if name != "self"})
 
     def run_worker(
         self,
@@ -173,16 +173,16 @@ class Job(Future):
         Raises what `run` raises.
         """
         pack = worker_pack(program, stages, files, environment)
-        return self._submit({"input": input, "save_results": save_results, DISCO_PACK: pack})
+        return self._submit_job({"input": input, "save_results": save_results, DISCO_PACK: pack})
 
-    def _submit(self, arguments: dict[str, Any]) -> Self:
+    def _submit_job(self, arguments: dict[str, Any]) -> Self:
         """Submit a job with all the arguments of `run`."""
         name = unique_job_name(self.name.partition("@")[0])
-        self._inline = None
+        self._inline_job = None
         if arguments.get("runner") == "inline":
             from peerdisco.client.jobs.inline import InlineJob  # it loads the worker's code
 
-            self._inline, self.name = InlineJob(self._peer, name, arguments), name
+            self._inline_job, self.name = InlineJob(self._peer, name, arguments), name
             return self
         plan = planned(arguments)
         pack, pushed = packed(self.cluster, name, plan)
@@ -199,7 +199,7 @@ class Job(Future):
                 with suppress(PeerdiscoError):
                     self.cluster.delete_tag(input_tag(name), now=True)
             raise
-        self.name, self._arguments = name, arguments
+        self.name, self._run_arguments = name, arguments
         return self
 
     def wait(
@@ -341,7 +341,7 @@ class Job(Future):
         if not task:
             with suppress(JobError):
                 self.wait()
-        urls = run_again(self.cluster, self.status(), task, self._arguments, trusted=trusted)
+        urls = run_again(self.cluster, self.status(), task, self._run_arguments, trusted=trusted)
         return Records.at(urls, self.cluster)
 
     def kill(self) -> None:
@@ -357,7 +357,7 @@ class Job(Future):
 
     def __getstate__(self) -> dict[str, Any]:
         """A job is pickled if its methods are its functions. Its connections are left out."""
-        here = ("_peer", "_inline", "_arguments", "_completion")
+        here = ("_peer", "_inline_job", "_run_arguments", "_completion")
         return {**self.__dict__, **dict.fromkeys(here)}
 
     @contextmanager

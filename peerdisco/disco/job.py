@@ -36,7 +36,7 @@ PARAMETERS = frozenset(OPTIONS)
 """The arguments of `run` that have an effect."""
 FROM_JOBDICT = ("input", "owner", "scheduler", "save_results")
 """The arguments of `run` that are taken from the worker's `jobdict`."""
-NATIVE_STATE = ("_peer", "_inline", "_arguments")
+NATIVE_STATE = ("_peer", "_inline_job", "_run_arguments")
 """The attributes by which `peerdisco.Job` knows its job, besides the name."""
 UNKNOWN = "unknown job"
 INVALID_IN_NAME = re.compile(r"[^A-Za-z0-9_\-]")
@@ -139,7 +139,7 @@ class Job(client.Job):
         self._extra = {name: value for name, value in given.items() if name not in PARAMETERS}
         return super().run(**{name: one for name, one in given.items() if name in PARAMETERS})
 
-    def _submit(self, arguments: dict[str, Any]) -> Self:
+    def _submit_job(self, arguments: dict[str, Any]) -> Self:
         def extra(name: str) -> Any:
             return self._extra.get(name, getattr(self, name, None))
 
@@ -248,18 +248,18 @@ class Job(client.Job):
         """
         job = self._native.status()
         names = [one.name for one in job.stages]
-        if job.state is not JobState.READY or stage not in names or self._arguments is None:
+        if job.state is not JobState.READY or stage not in names or self._run_arguments is None:
             return self._native.stageresults(stage)
         if stage == names[-1]:
             return self._urls(job)
         first = Job(
             f"{self.name.partition('@')[0]}_{INVALID_IN_NAME.sub('_', stage)}", self._native.cluster
         )
-        return first.submit(up_to_stage(self._arguments, names.index(stage))).wait()
+        return first.submit(up_to_stage(self._run_arguments, names.index(stage))).wait()
 
     def submit(self, arguments: dict[str, Any]) -> Self:
         """Submit a job with arguments that have been adapted already."""
-        submitted = self._native._submit(arguments)  # noqa: SLF001 - of the base class
+        submitted = self._native._submit_job(arguments)  # noqa: SLF001 - of the base class
         vars(self).update(vars(submitted))
         return self
 
@@ -305,11 +305,11 @@ class Job(client.Job):
 
     def clean(self) -> None:
         """Stop the job and hide it from Disco's clients; its results stay until it is purged."""
-        if self._inline is None:
+        if self._inline_job is None:
             post_control(self._native.cluster, "clean_job", self.name)
 
     def _is_cleaned(self) -> bool:
-        return self._inline is None and _exists(self._native.cluster, CLEANED_TAG + self.name)
+        return self._inline_job is None and _exists(self._native.cluster, CLEANED_TAG + self.name)
 
     def purge(self) -> None:
         """Stop and forget the job and delete its results, if there is one; a saved tag stays."""

@@ -68,3 +68,16 @@ def test_attributes_may_be_named_like_the_state_of_a_future():
     assert job.__getstate__()["_end"] == 2027
     job._state, job._condition, job._waiters = "Ohio", "new", 3
     assert [("db", 2027)] == results(job)
+
+
+def test_a_subclass_may_have_helpers_with_everyday_names():
+    class Own(Lengths):
+        def _arguments(self):
+            return {"runner": "inline"}
+
+        def _submit(self):
+            return self.run(**self._arguments())
+
+    job = Own()
+    for _ in range(2):
+        assert [("four", 4)] == list(result_iterator(job._submit().wait()))

@@ -159,7 +159,7 @@ def test_a_job_that_was_submitted_here_has_not_ended_while_no_node_responds(wait
             return self.cluster.job(*arguments, **options)
 
     job, called = waiting("job"), SimpleQueue()
-    job._inline = Away(job.cluster)
+    job._inline_job = Away(job.cluster)
     job.add_done_callback(lambda _: called.put((tmp_path / "job").exists()))
     assert called.get(timeout=60)
 
