@@ -17,6 +17,7 @@ from peerdisco.dataflow.segments import Segment
 from peerdisco.functions import task as current
 from peerdisco.functions.task import TaskFacts
 from peerdisco.messages import SideResults
+from peerdisco.worker.job_files import creating
 from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.tasks import Task
@@ -110,7 +111,8 @@ class TaskContext:
     def _write_required_files(self) -> None:
         """Put the files that the job requires into the working directory."""
         for path, content in self._required_files.items():
-            with self._files.open_write(f"{self._request.work_directory}/{path}") as file:
+            target = f"{self._request.work_directory}/{path}"
+            with creating(path), self._files.open_write(target) as file:
                 file.write(content)
         if self._required_files:
             importlib.invalidate_caches()  # some of them may be modules

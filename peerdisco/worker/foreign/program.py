@@ -8,6 +8,7 @@ from __future__ import annotations
 import fcntl
 import os
 import select
+import shlex
 import signal
 import subprocess
 import sys
@@ -18,7 +19,12 @@ from contextlib import suppress
 from peerdisco.foreign.frames import BadFrame, FrameReader
 from peerdisco.foreign.protocol import Conversation, WorkerError
 from peerdisco.worker.foreign.user import WorkerUser
-from peerdisco.worker.process.subprocesses import OUTPUT_TAIL_BYTES, READ_BYTES, start_shell
+from peerdisco.worker.process.subprocesses import (
+    OUTPUT_TAIL_BYTES,
+    READ_BYTES,
+    interpreter_problem,
+    start_shell,
+)
 
 START_S = 30.0
 """Timeout for a worker to introduce itself."""
@@ -57,6 +63,7 @@ class ForeignWorker:
         self._process = start_shell(
             line, environment, stderr=output, user=user, own_group=own_group
         )
+        self._command = command
         self._own_group = own_group
         self._frames = FrameReader()
         assert self._process.stdin
@@ -104,7 +111,8 @@ class ForeignWorker:
                 self.send(response)
         except BadFrame as error:
             text = self._output_tail()
-            raise WorkerError(f"{error}. Last words: {text}" if text else str(error)) from None
+            message = f"{error}. Last words: {text}" if text else str(error)
+            raise WorkerError(self._start_problem() or message) from None
 
     def send(self, response: bytes) -> None:
         """Send a response in one write if the pipe has space; third-party workers rely on that."""
@@ -141,7 +149,16 @@ class ForeignWorker:
             crash = f"Worker crashed! (exit code: {self._process.wait(EXIT_S)})"
         except subprocess.TimeoutExpired:
             crash = "Worker closed its output before it was done"
-        return f"{crash} Last words: {words}" if words else crash
+        return self._start_problem() or (f"{crash} Last words: {words}" if words else crash)
+
+    def _start_problem(self) -> str:
+        """Why the shell could not start the program, if that is known."""
+        if self._frames.count:
+            return ""
+        words = shlex.shlex(self._command, posix=True)
+        words.whitespace_split, words.commenters = True, ""
+        problem = interpreter_problem(next(words, ""))
+        return problem and f"Worker cannot start: {problem}"
 
     def _output_tail(self) -> str:
         """Its output from the start of the invalid frame on."""

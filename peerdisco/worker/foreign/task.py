@@ -44,6 +44,7 @@ from peerdisco.worker.foreign.input_server import InputServer, file_url, serving
 from peerdisco.worker.foreign.outputs import OutputLocations
 from peerdisco.worker.foreign.program import ForeignWorker
 from peerdisco.worker.foreign.user import chosen_user
+from peerdisco.worker.job_files import creating
 from peerdisco.worker.loading import BadFunctions, Functions, WorkerFailed
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask
 from peerdisco.worker.process.children import withhold_privileges
@@ -61,10 +62,6 @@ UNREADABLE = (
     EOFError,
     NotImplementedError,
     RuntimeError,
-    # A file has the name of a directory.
-    FileExistsError,
-    IsADirectoryError,
-    NotADirectoryError,
 )
 """The errors of a zip that cannot be unpacked on any node."""
 UNREAD = (
@@ -243,7 +240,8 @@ def common_task_fields(data: Path, home: Path, master: str) -> dict[str, object]
 
 def unpack(data: bytes, home: Path, worker: str) -> str:
     """Unpack a job's files; the command that starts its worker there. Raises BadFunctions."""
-    home.mkdir(parents=True)
+    with creating(home.name):  # it is named after the job
+        home.mkdir(parents=True)
     try:
         with Zip(BytesIO(data)) as files:
             size = sum(one.file_size for one in files.infolist())
@@ -252,7 +250,8 @@ def unpack(data: bytes, home: Path, worker: str) -> str:
             with (home / "jobfile").open("wb") as file:  # any file there will do
                 check_space(file.fileno(), size)
             for one in files.infolist():
-                place = Path(files.extract(one, home))
+                with creating(one.filename):
+                    place = Path(files.extract(one, home))
                 if place.is_file() and (one.external_attr >> 16) & 0o111:
                     place.chmod(0o755)
     except UNREADABLE as error:

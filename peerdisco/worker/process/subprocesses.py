@@ -10,6 +10,7 @@ import errno
 import os
 import re
 import selectors
+import shutil
 import signal
 import stat
 import subprocess
@@ -26,6 +27,8 @@ OUTPUT_TAIL_BYTES = 400
 """How much of a failed program's error output is included in the message."""
 INPUT_CHARACTERS_MAX = 4096
 """Limits an input's URL, which may contain its whole text; the system limits each variable."""
+FIRST_LINE_BYTES_MAX = 256
+"""Linux reads no more of a `#!` line."""
 INHERITED = ("PATH", "TZ", "LD_LIBRARY_PATH", OWNER_VARIABLE)
 """The only variables that programs get from the node. The last one lets it find and end them."""
 
@@ -97,7 +100,9 @@ def pipe(
 
     Raises ProgramFailed.
     """
-    _make_executable(line)
+    programs = _own_programs(line)
+    for program in map(Path, programs):  # file modes are not sent
+        program.chmod(program.stat().st_mode | stat.S_IXUSR)
     process = start_shell(line, environment(variables), stderr=subprocess.PIPE)
     assert process.stdin
     assert process.stdout
@@ -136,15 +141,43 @@ def pipe(
         process.wait()
         for each in (process.stdin, process.stdout, process.stderr):
             each.close()
+    if stderr_tail:
+        for problem in filter(None, map(interpreter_problem, programs)):
+            stderr_tail += (said := os.fsencode(f"{problem}\n"))
+            os.write(2, said)
     if status not in ok_exit:
         raise ProgramFailed(_failure_message(line, status, stderr_tail))
 
 
-def _make_executable(line: str) -> None:
-    """Make the files executable that a command names as `./NAME`; file modes are not sent."""
-    for name in _HERE.findall(line):
-        if os.path.isfile(name) and ".." not in Path(name).parts:
-            Path(name).chmod(Path(name).stat().st_mode | stat.S_IXUSR)
+def _own_programs(line: str) -> list[str]:
+    """The files that a command names as `./NAME`."""
+    names = dict.fromkeys(_HERE.findall(line))
+    return [name for name in names if os.path.isfile(name) and ".." not in Path(name).parts]
+
+
+def interpreter_problem(program: str) -> str:
+    """What is wrong with the `#!` line of a script, if anything.
+
+    The shell would say that the script itself is not found.
+    """
+    try:
+        with open(program, "rb") as file:
+            line = os.fsdecode(file.readline(FIRST_LINE_BYTES_MAX)).removesuffix("\n")
+    except OSError:
+        return ""
+    if not line.startswith("#!") or not (words := line[2:].split()):
+        return ""
+    if line.endswith("\r"):
+        return f"{program} has Windows line ends, which break its #! line: save it with Unix ones"
+    name, is_found = words[0], os.path.exists(words[0])
+    if is_found and os.path.basename(name) == "env" and len(words) == 2:
+        name, is_found = words[1], shutil.which(words[1]) is not None
+    if is_found:
+        return ""
+    return (
+        f"the interpreter {name} in the #! line of {program} is not installed: install it on "
+        "every node, or change that line"
+    )
 
 
 def _failure_message(name: str, status: int, stderr_tail: bytes) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 
+import msgspec
 import pytest
 
 from peerdisco import BadJob, Command
@@ -207,3 +208,28 @@ def test_grep_keeps_lines_of_any_encoding_in_a_job_of_bytes(bench, stage):
     given = functions(**{stage: Command("grep ERROR | wc -l")}, encoding="bytes")
     found = getattr(bench, stage)(given, bench.text(b"ERROR caf\xe9\nERROR\n"), final=True)
     assert ["2"] == [line.strip() for line in bench.records(found)]
+
+
+def test_a_script_without_its_interpreter_is_told_so(bench, tmp_path):
+    (tmp_path / "a.rb").write_text("#!/opt/absent/ruby\n")
+    error = bench.fail("map", functions(map=Command("./a.rb")), bench.text(TEXT)).error
+    assert "the interpreter /opt/absent/ruby in the #! line of ./a.rb is not" in error.message
+
+
+@pytest.mark.parametrize(
+    ("names", "reason"),
+    [
+        (["n" * 300], "its name is too long"),
+        (["d/" * 3000 + "n"], "its name is too long"),
+        (["a", "a/b"], "a file and a folder of the same name"),
+        (["a", "a/b/c"], "a file and a folder of the same name"),
+        (["a/b", "a"], "a file and a folder of the same name"),
+        (["a\0"], "a character that the file system does not allow"),
+    ],
+)
+def test_a_file_that_cannot_be_created_is_the_jobs_fault(bench, names, reason):
+    given = functions(map=Command("cat"), required_files=dict.fromkeys(names, b""))
+    request = bench.request(bench.pack(given), "map", [bench.text(TEXT)])
+    error = bench.run(msgspec.structs.replace(request, work_directory="work")).error
+    assert (ErrorKind.USER, False) == (error.kind, error.is_transient)
+    assert reason in error.message

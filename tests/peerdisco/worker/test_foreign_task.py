@@ -326,18 +326,43 @@ def test_copies_for_a_worker_leave_the_nodes_part_of_the_disk_free(
     assert (error.kind, "No space left" in error.message) == (ErrorKind.NODE, True)
 
 
-@pytest.mark.parametrize("damage", ["a file within a file", "changed bytes"])
-def test_files_of_a_job_that_cannot_be_unpacked_are_the_jobs_fault(tmp_path, damage):
+@pytest.mark.parametrize(
+    ("damage", "message"),
+    [
+        ("a file within a file", "'job/b': the job has a file and a folder of the same name"),
+        ("a long name", "its name is too long"),
+        ("changed bytes", "is not a readable zip"),
+    ],
+)
+def test_files_of_a_job_that_cannot_be_unpacked_are_the_jobs_fault(tmp_path, damage, message):
     data = BytesIO()
     with ZipFile(data, "w", ZIP_DEFLATED) as archive:
         archive.writestr("job", "text " * 100)
         if damage == "a file within a file":
             archive.writestr("job/b", "")
+        if damage == "a long name":
+            archive.writestr("n" * 300, "")
     packed = bytearray(data.getvalue())
     if damage == "changed bytes":
         packed[33:40] = b"\xff" * 7
-    with pytest.raises(BadFunctions, match="is not a readable zip"):
+    with pytest.raises(BadFunctions, match=message):
         foreign_task.unpack(bytes(packed), tmp_path / "home", "job")
+
+
+@pytest.mark.parametrize(
+    ("first_line", "cause"),
+    [
+        (
+            "#!/opt/absent/ruby -w",
+            "the interpreter /opt/absent/ruby in the #! line of ./other is not",
+        ),
+        ("#!/usr/bin/env absent-ruby", "the interpreter absent-ruby in"),
+        ("#!/bin/sh\r", "./other has Windows line ends"),
+    ],
+)
+def test_a_worker_without_its_interpreter_is_told_so(workers, monkeypatch, first_line, cause):
+    monkeypatch.setitem(JOBDICT, "worker", "other")
+    assert cause in workers.run("", other=f"{first_line}\n").error.message
 
 
 def test_a_pack_without_its_worker_is_refused(workers, monkeypatch):

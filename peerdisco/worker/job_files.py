@@ -1,0 +1,35 @@
+"""Files that come with a job, and why one cannot be created.
+
+A fault of their names is the job's: every node would fail alike.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from peerdisco.worker.loading import BadFunctions
+
+_CLASH = "the job has a file and a folder of the same name"
+_REASONS = {
+    errno.ENAMETOOLONG: "its name is too long",
+    errno.EEXIST: _CLASH,
+    errno.EISDIR: _CLASH,
+    errno.ENOTDIR: _CLASH,
+    errno.EILSEQ: "its name has a character that the file system does not allow",
+}
+
+
+@contextmanager
+def creating(name: str) -> Iterator[None]:
+    """Raises BadFunctions if the block fails over a file's name; a full disk stays an OSError."""
+    try:
+        yield
+    except (OSError, ValueError) as error:  # the latter for a null byte or half a character
+        code = error.errno if isinstance(error, OSError) else errno.EILSEQ
+        if code not in _REASONS:
+            raise
+        raise BadFunctions(
+            f"cannot create the job's file {name!r:.100}: {_REASONS[code]}; rename it"
+        ) from None
