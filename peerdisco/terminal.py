@@ -1,11 +1,14 @@
 """Untrusted text on its way to a terminal or a log.
 
 Output of jobs and names of owners, nodes and tags may contain anything. Characters that would
-control a terminal, or look like a new line, are replaced by their escape sequences.
+control a terminal, or look like a new line, are replaced by their escape sequences. Data that
+goes into a pipe or a file stays exact.
 """
 
 from __future__ import annotations
 
+import codecs
+import io
 import re
 import sys
 from collections.abc import Iterator
@@ -15,6 +18,7 @@ from typing import Any, TextIO
 _CONTROL = r"\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069"
 _ANYWHERE = re.compile(f"[{_CONTROL}]")
 _IN_TEXT = re.compile(f"[{_CONTROL}]|\r(?!\n)")
+_SEPARATORS = re.compile("[\t\r\n]")
 _IN_A_LINE = re.compile(f"[{_CONTROL}\t\r\n]")
 
 
@@ -26,6 +30,16 @@ def escape_text(text: str) -> str:
 def escape_line(text: str) -> str:
     """Escape control characters, line breaks and tabs."""
     return _IN_A_LINE.sub(_escape_sequence, text)
+
+
+def escape_separators(text: str) -> str:
+    """Escape line breaks and tabs only, for a field of tab-separated lines."""
+    return _SEPARATORS.sub(_escape_sequence, text)
+
+
+def for_stream(text: str, stream: TextIO) -> str:
+    """Text as it is to be written: escaped for a terminal, exact for anything else."""
+    return escape_text(text) if stream.isatty() else text
 
 
 def _escape_sequence(found: re.Match[str]) -> str:
@@ -41,6 +55,7 @@ class EscapingStream:
 
     def __init__(self, terminal: TextIO) -> None:
         self.rich_proxied_file = terminal
+        self.buffer = _EscapingBuffer(terminal)
 
     def write(self, text: str) -> int:
         """Write text; a carriage return is kept, since progress displays use it."""
@@ -53,6 +68,41 @@ class EscapingStream:
     def __getattr__(self, name: str) -> Any:
         """Delegate everything else to the terminal."""
         return getattr(self.rich_proxied_file, name)
+
+
+class _EscapingBuffer(io.BufferedIOBase):
+    """Shows bytes on a terminal as escaped text."""
+
+    def __init__(self, terminal: TextIO) -> None:
+        self._terminal = terminal
+        self._decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
+        self._held = ""
+        """A carriage return, which may be the start of a line end."""
+
+    def writable(self) -> bool:
+        return True
+
+    def isatty(self) -> bool:
+        return True
+
+    def write(self, data: Any, /) -> int:
+        text = self._held + self._decoder.decode(bytes(data))
+        self._held = "\r" if text.endswith("\r") else ""
+        self._show(text.removesuffix(self._held))
+        return len(data)
+
+    def flush(self) -> None:
+        text, self._held = self._held + self._decoder.decode(b"", final=True), ""
+        self._show(text)
+        self._terminal.flush()
+
+    def close(self) -> None:
+        """The terminal stays open."""
+
+    def _show(self, text: str) -> None:
+        encoding = self._terminal.encoding or "utf-8"
+        shown = escape_text(text).encode(encoding, "backslashreplace")
+        self._terminal.write(shown.decode(encoding))
 
 
 def guard_terminal() -> None:

@@ -250,11 +250,10 @@ def rerun(name: str, cluster: Cluster, output: Output) -> None:
 @client_command
 def events(name: str, offset: int, cluster: Cluster, output: Output) -> None:
     """Show the events of a job and what its functions printed."""
-    from peerdisco.terminal import escape_text
     from peerdisco_webui.present import moment
 
     history = cluster.events(resolve_job(cluster, name), after=offset)
-    lines = (f"{moment(event.at)}\t{event.node}\t{escape_text(event.text)}" for event in history)
+    lines = (f"{moment(event.at)}\t{event.node}\t{event.text}" for event in history)
     output.value(history, "\n".join(lines))
 
 
@@ -281,14 +280,12 @@ def results(name: str, records: bool, cluster: Cluster, output: Output) -> None:
     types that JSON lacks become text.
     """
     from peerdisco.client.job import Job
-    from peerdisco.client.results import records_or_lines, result_iterator
 
     urls = Job(resolve_job(cluster, name), cluster).wait(show=False, timeout=0)
-    if not records:
+    if records:
+        output.records(urls)
+    else:
         _print_urls(urls, output)
-        return
-    for record in result_iterator(urls, reader=records_or_lines):
-        output.record(record)
 
 
 @job.command()
@@ -377,11 +374,11 @@ def deref(
 def jobdict(name: str, cluster: Cluster, output: Output) -> None:
     """Print what a job was submitted with: its pipeline, inputs and settings."""
     from peerdisco.disco.core import Disco
-    from peerdisco.terminal import escape_line
+    from peerdisco.terminal import escape_separators
 
     name = resolve_job(cluster, name)
     described = Disco(cluster).jobpack(name).jobdict
-    lines = (f"\t{key}\t{escape_line(str(value))}" for key, value in described.items())
+    lines = (f"\t{key}\t{escape_separators(str(value))}" for key, value in described.items())
     output.value(described, "\n".join([name, *lines]))
 
 

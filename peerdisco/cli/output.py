@@ -1,6 +1,7 @@
 """The output of commands: a table on a terminal, plain lines in a pipe, JSON when asked.
 
 No colour and no drawing characters unless standard output is a terminal and NO_COLOR is not set.
+Data goes into a pipe exactly; `terminal.py` escapes it for a terminal.
 """
 
 from __future__ import annotations
@@ -17,10 +18,12 @@ import click
 import msgspec
 
 from peerdisco.cli.signals import exit_on_signals
-from peerdisco.terminal import escape_line
+from peerdisco.terminal import escape_line, escape_separators, for_stream
 
 if TYPE_CHECKING:
     from peerdisco.client.job import Job
+    from peerdisco.client.opening import Reader
+    from peerdisco.client.resolve import Peer
 
 ID_CELLS_MIN = 8
 
@@ -37,31 +40,39 @@ class Output:
         if self.json:
             click.echo(msgspec.json.encode(value))
         elif text is not None:
-            click.echo(text)
+            click.echo(for_stream(text, sys.stdout))
 
-    def record(self, record: object) -> None:
-        """A record with values of any kind, on a line."""
+    def records(
+        self, urls: Iterable[Sequence[str]], reader: Reader | None = None, peer: Peer = None
+    ) -> None:
+        """The records in results or blobs, each on a line; the lines of a text as they are."""
         from peerdisco.cli.values import as_json, as_line
+        from peerdisco.client.results import (
+            ExactLine,
+            exact_records_or_lines,
+            records_or_lines,
+            result_iterator,
+        )
 
-        if self.json:
-            click.echo(as_json(record))
-            return
-        line = as_line(record)
+        reader = reader or (records_or_lines if self.json else exact_records_or_lines)
+        sys.stdout.flush()
+        target = sys.stdout.buffer
         try:
-            click.echo(line)
-        except UnicodeEncodeError:  # Undecodable bytes are written unchanged.
-            seen = line.encode(errors="backslashreplace").decode()
-            click.echo(seen if sys.stdout.isatty() else _bytes(line))
+            for record in result_iterator(urls, reader=reader, peer=peer):
+                if isinstance(record, ExactLine):
+                    line = record.removesuffix(b"\n")
+                else:
+                    line = as_json(record) if self.json else _bytes(as_line(record))
+                target.write(line + b"\n")
+        finally:
+            target.flush()
 
     def results(self, job: Job, *, detach: bool) -> None:
         """The records or lines of a job's results when it is ready; or only its name."""
-        from peerdisco.client.results import records_or_lines, result_iterator
-
         if detach:
             self.value({"name": job.name}, job.name)
-            return
-        for record in result_iterator(job.wait(show=not self.json), reader=records_or_lines):
-            self.record(record)
+        else:
+            self.records(job.wait(show=not self.json))
 
     def table(
         self, headers: Sequence[str], rows: Iterable[Sequence[object]], value: object
@@ -73,7 +84,7 @@ class Output:
             _draw(headers, rows)
         else:
             for row in rows:
-                click.echo("\t".join(escape_line(str(cell)) for cell in row))
+                click.echo("\t".join(escape_separators(str(cell)) for cell in row))
 
 
 @contextmanager

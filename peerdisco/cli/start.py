@@ -78,7 +78,8 @@ REPLACED = {
     replaced=REPLACED,
     with_plugins=True,
     invoke_without_command=True,
-    context_settings={"help_option_names": ["-h", "--help"]},
+    # Without `color`, click drops the colour codes from data that goes into a pipe.
+    context_settings={"help_option_names": ["-h", "--help"], "color": True},
 )
 @click.version_option(__version__, message="peerdisco %(version)s")
 @click.option(

@@ -296,12 +296,9 @@ def xcat(
 ) -> None:
     """Print the records in tags or URLs, one per line. Tabs separate key and value."""
     from peerdisco.cli.program import load_function
-    from peerdisco.client.results import records_or_lines, result_iterator
 
     urls = _entries(files, names, jobs, ignore_missing, prefix)
-    function = load_function(reader) if reader else records_or_lines
-    for record in result_iterator(urls, reader=function, peer=files.cluster):
-        output.record(record)
+    output.records(urls, load_function(reader) if reader else None, files.cluster)
 
 
 def _entries(

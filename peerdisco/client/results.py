@@ -7,6 +7,7 @@ so reading never runs code from a result. `trusted=True` unpickles everything.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import nullcontext
 from typing import IO, TYPE_CHECKING, Any, BinaryIO, Protocol, cast, runtime_checkable
 
 from peerdisco.client.cluster import Cluster
@@ -103,6 +104,28 @@ def records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
     with decompressed(whole, url) as text:
         form, content = identify(text)
         yield from form.records(content, options)
+
+
+class ExactLine(bytes):
+    """A line of a text, as opposed to a record that is bytes."""
+
+    __slots__ = ()
+
+
+def exact_records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
+    """Like `records_or_lines`, but lines keep their bytes, unless they are UTF-16 or UTF-32."""
+    from peerdisco.client.decompression import decompressed
+    from peerdisco.dataflow.formats import identify, text_in
+    from peerdisco.dataflow.texts.decoding import encoding_of, utf8
+    from peerdisco.dataflow.texts.streams import peek
+
+    form, whole = identify(cast("BinaryIO", file))
+    if form.has_records:
+        yield from records_or_lines(whole, size, url)
+        return
+    with nullcontext(text_in(whole)) if form.is_chunk else decompressed(whole, url) as opened:
+        head, text = peek(opened)
+        yield from map(ExactLine, text if encoding_of(head) == "utf-8" else utf8(text))
 
 
 def _record_reader(*, trusted: bool) -> Reader:

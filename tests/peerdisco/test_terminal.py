@@ -74,6 +74,15 @@ def test_programs_may_use_colours(monkeypatch):
     assert terminal.getvalue() == "\\x1b[1mtheirs\n\x1b[1mours\n\\x1b[1mtheirs\n"
 
 
+def test_bytes_are_spelled_out_on_a_terminal_wherever_they_are_cut():
+    terminal = io.StringIO()
+    buffer = EscapingStream(terminal).buffer
+    for byte in f"é{TITLE}\r\n\x9b\rover".encode() + b"\xe9":
+        buffer.write(bytes([byte]))
+    buffer.flush()
+    assert "é\\x1b]0;TITLE\\x07\r\n\\x9b\\rover\\xe9" == terminal.getvalue()
+
+
 def test_commands_print_no_control_characters():
     """The argument is part of the error message."""
     ours, theirs = pty.openpty()

@@ -374,3 +374,18 @@ def test_files_of_one_name_in_different_directories_can_be_told_apart(run, tmp_p
     again = run("ddfs", "push", "-ru", "--keep-paths", "u", "in")
     assert again.stderr == "skipped, already in u: in/a/x\n"
     assert run("ddfs", "cat", "u").stdout == "ba"
+
+
+@pytest.mark.parametrize("reading", ["cat", "xcat"])
+def test_a_text_goes_into_a_pipe_exactly(run, tmp_path, reading):
+    text = b"\x1b[31mred\x1b[0m\r\ncaf\xe9\r\r\n\n"
+    (tmp_path / "log").write_bytes(text)
+    run("ddfs", "push", "exact", str(tmp_path / "log"))
+    assert text == run("ddfs", reading, "exact").stdout_bytes
+
+
+def test_an_attribute_goes_into_a_pipe_with_its_colours(run):
+    run("ddfs", "touch", "coloured")
+    run("ddfs", "setattr", "coloured", "note", "\x1b[1ma\tb")
+    assert "\x1b[1ma\tb\n" == run("ddfs", "getattr", "coloured", "note").stdout
+    assert "note\t\x1b[1ma\\tb\n" == run("ddfs", "attrs", "coloured").stdout
