@@ -29,7 +29,7 @@ from peerdisco.client.jobs.future import VERSION_NEVER, Future, JobHost
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.packing import packed, worker_pack
 from peerdisco.client.jobs.planning import planned, takes_job_options
-from peerdisco.client.jobs.progress import Show, display
+from peerdisco.client.jobs.progress import Show, display, show_printed
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.names import input_tag, unique_job_name
 from peerdisco.client.resolve import Peer, connect
@@ -75,6 +75,7 @@ class Job(Future):
     """Set if the job ran in this process."""
     _run_arguments: dict[str, Any] | None = None
     """The arguments of `run`, if this object has submitted the job."""
+    _has_shown_command_errors = False
 
     def __init__(self, name: str | None = None, peer: Peer = None) -> None:
         self.name = name or type(self).__name__
@@ -200,6 +201,7 @@ class Job(Future):
                     self.cluster.delete_tag(input_tag(name), now=True)
             raise
         self.name, self._run_arguments = name, arguments
+        self._has_shown_command_errors = False
         return self
 
     def wait(
@@ -376,7 +378,19 @@ class Job(Future):
         if job.state is JobState.DEAD:
             message = job.error.message if job.error else "it was killed"
             raise JobError(job.name, message, job.error)
+        self._show_errors_of_commands()
         return ResultUrls(job.results, self.cluster)
+
+    def _show_errors_of_commands(self) -> None:
+        """Pass their standard error on: a pipeline succeeds even if a program of it is missing."""
+        if self._run_arguments is None or self._has_shown_command_errors:
+            return
+        from peerdisco.functions.commands import Command  # `run` has loaded it
+
+        self._has_shown_command_errors = True
+        if any(isinstance(self._run_arguments.get(stage), Command) for stage in ("map", "reduce")):
+            with suppress(PeerdiscoError):  # the job is ready all the same
+                show_printed(self._job_host.events(self.name))
 
 
 def _request_timeout_s(deadline: float) -> float:

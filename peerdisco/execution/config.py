@@ -29,7 +29,7 @@ class ExecutionConfig:
             reserve for metadata is kept free in any case.
         log_lines_max: How many of the last lines that an attempt printed are kept.
         log_lines_told: Maximum number of printed lines of an attempt that become events of the job
-            each second.
+            each second. A long line counts as several, one for every 40 characters.
         log_line_characters_told: Printed lines are cut to this length in events.
     """
 
@@ -48,5 +48,5 @@ class ExecutionConfig:
     fetch_pause_s: float = 0.1
     spool_bytes_max: int = 1 << 50
     log_lines_max: int = 500
-    log_lines_told: int = 20
+    log_lines_told: int = 100
     log_line_characters_told: int = 200

@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import accumulate, islice
 
 import msgspec
 
@@ -62,13 +63,16 @@ logger = logging.getLogger(__name__)
 TRACEBACK_CHARACTERS_MAX = 16_000
 """How much of a lost process's last output is reported as its traceback."""
 
+LINE_CHARACTERS = 40
+"""A printed line counts once for every so many characters, since a job's log has to store them."""
+
 
 class PrintBuffer:
     """Collects the output of a task.
 
     Arguments:
         lines_max: How many of the last lines are kept.
-        taken_max: How many of them `take` returns at most.
+        taken_max: How many of them `take` returns at most; see `LINE_CHARACTERS`.
         characters_max: The maximum length of a line; longer ones are cut.
     """
 
@@ -97,7 +101,9 @@ class PrintBuffer:
         new, self._new = self._new, 0
         if not new:
             return ()
-        lines = list(self._last)[-min(new, self._taken_max) :]
+        latest = list(islice(reversed(self._last), new))
+        totals = accumulate(max(1, len(line) // LINE_CHARACTERS) for line in latest)
+        lines = latest[: max(1, sum(total <= self._taken_max for total in totals))][::-1]
         left_out = new - len(lines)
         return (
             (f"({left_out} more lines of output omitted here)", *lines)

@@ -7,23 +7,26 @@ writes to standard output, one job status per line.
 from __future__ import annotations
 
 import os
+import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
-from peerdisco.terminal import escape_line
+from peerdisco.terminal import escape_line, for_stream
 
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
 
-    from peerdisco_webui.rest.jobs import JobView, StageView
+    from peerdisco_webui.rest.jobs import EventView, JobView, StageView
 
 Show = bool | str | None
 """False: nothing. True: text. "nocolor": lines. "json": JSON. None: as PEERDISCO_SHOW says,
 or else Disco's DISCO_EVENTS."""
+
+_PRINTED = re.compile(r"MSG: \[[^]]*\] (.*)", re.DOTALL)
 
 
 class Display(Protocol):
@@ -49,6 +52,13 @@ def display(show: Show) -> Iterator[Display | None]:
     else:
         with _bars() as bars:
             yield bars
+
+
+def show_printed(events: Iterable[EventView]) -> None:
+    """Write what tasks have printed; a line that several have printed only once."""
+    found = (_PRINTED.fullmatch(event.text) for event in events)
+    for line in dict.fromkeys(one[1] for one in found if one):
+        sys.stderr.write(for_stream(line, sys.stderr) + "\n")
 
 
 class JsonLines:

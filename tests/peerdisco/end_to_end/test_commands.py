@@ -2,6 +2,8 @@
 
 import pytest
 
+from peerdisco import Command, Job
+
 pytestmark = pytest.mark.slow
 
 
@@ -28,3 +30,13 @@ def test_a_failing_program_fails_the_command_with_its_last_words(three, peerdisc
         code=3,
     )
     assert "exited with status 4: disk full" in done.stderr
+
+
+def test_standard_error_of_a_pipeline_that_succeeds_is_shown_once(cluster, capsys):
+    line = "absent-tool | sort; seq 90 >&2"
+    job = Job("lacks", cluster).run(input=["raw://a", "raw://b"], map=Command(line))
+    job.wait(timeout=60)
+    job.wait()
+    complaint, *numbers = capsys.readouterr().err.splitlines()
+    assert "absent-tool" in complaint
+    assert list(map(str, range(1, 91))) == numbers
