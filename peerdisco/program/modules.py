@@ -172,35 +172,39 @@ def _is_installed(path: str, libraries: tuple[str, ...]) -> bool:
 
 
 def _library_directories() -> tuple[str, ...]:
-    """The paths of standard and installed modules, each with a separator at its end."""
+    """The paths of standard and installed modules, each with a separator at its end.
+
+    What an installer has put into another folder, as `pip install --target` does, is sent like the
+    program's own code, unless some of it is compiled. The folders on PYTHONPATH count together:
+    Spack and Nix have one for each library, and a compiled one imports the others on the nodes.
+    """
     paths = list(_standard_directories())
     with suppress(OSError):  # the working directory has been removed
-        here = os.getcwd()
         named = list(map(os.path.abspath, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
-        for folder in map(os.path.abspath, map(str, sys.path)):
-            is_shared = folder in named and not Path(folder).is_relative_to(here)
-            paths += _libraries_in(folder, is_shared)
+        folders = [os.path.abspath(str(folder)) for folder in sys.path]
+        shared = [
+            one for one in folders if one in named and not Path(one).is_relative_to(Path.cwd())
+        ]
+        for group in (shared, *([folder] for folder in folders)):
+            installed = list(map(_installed_in, group))
+            if any(is_compiled for _, is_compiled in installed):
+                paths += (path for tops, _ in installed for path in tops)
     return tuple(paths)
 
 
 @functools.lru_cache(FOLDERS_REMEMBERED_MAX)
-def _libraries_in(folder: str, is_shared: bool) -> tuple[str, ...]:
-    """What an installer has put into a folder, as `pip install --target` does.
-
-    A folder is shared if it is on PYTHONPATH and outside the working directory. Libraries in any
-    other belong to the project, and are sent like its own code unless some of them are compiled.
-    """
+def _installed_in(folder: str) -> tuple[tuple[str, ...], bool]:
+    """The paths of what an installer has put into a folder, and whether any of it is compiled."""
     if _is_installed(folder, _standard_directories()):
-        return ()
+        return (), False
     files: list[str] = []
     with suppress(OSError):
         for record in sorted(Path(folder).glob("*.dist-info/RECORD")):
             lines = record.read_text(errors="replace").splitlines()
             files += (line.partition(",")[0] for line in lines)
-    if not is_shared and not any(file.endswith(tuple(EXTENSION_SUFFIXES)) for file in files):
-        return ()
     tops = dict.fromkeys(file.partition("/")[0] for file in files if file[:1] not in "./")
-    return tuple(os.path.join(folder, top, "") for top in tops)
+    is_compiled = any(file.endswith(tuple(EXTENSION_SUFFIXES)) for file in files)
+    return tuple(os.path.join(folder, top, "") for top in tops), is_compiled
 
 
 @functools.cache

@@ -259,13 +259,21 @@ def test_a_subclass_that_cannot_be_sent_is_named_in_a_warning(program):
 
 
 @pytest.mark.parametrize(
-    ("is_on_pythonpath", "extension", "is_sent"),
-    [(True, ".py", False), (False, EXTENSION_SUFFIXES[0], False), (False, ".py", True)],
+    ("beside", "extension", "is_sent"),
+    [
+        (".py", ".py", True),
+        (EXTENSION_SUFFIXES[0], ".py", False),
+        (".py", EXTENSION_SUFFIXES[0], False),
+    ],
 )
-def test_what_an_installer_has_put_into_a_folder_is_a_library(
-    program, monkeypatch, is_on_pythonpath, extension, is_sent
+def test_what_an_installer_has_put_into_a_folder_is_sent_unless_some_of_it_is_compiled(
+    program, monkeypatch, tmp_path_factory, beside, extension, is_sent
 ):
-    monkeypatch.setenv("PYTHONPATH", str(program.folder) if is_on_pythonpath else "")
+    other = tmp_path_factory.mktemp("other")
+    (other / "other-1.0.dist-info").mkdir()
+    (other / "other-1.0.dist-info/RECORD").write_text(f"other/core{beside},,\n")
+    monkeypatch.syspath_prepend(other)
+    monkeypatch.setenv("PYTHONPATH", f"{other}:{program.folder}")
     record = f"own_library/__init__.py,,\nown_library/fast{extension},,\n../../bin/tool,,\n"
     files = {
         "own_job.py": "from own_library import total\ndef map(): return total, 'own text'",
