@@ -314,6 +314,8 @@ def _environment() -> dict[str, str]:
     paths = [packages, *(path for path in known.split(os.pathsep) if path and path != packages)]
     return {
         **dict.fromkeys(MATHS_THREADS, "1"),
+        # Arrow's allocator would reserve 1 GB at once, which counts against a job's `memory`.
+        "MIMALLOC_ARENA_RESERVE": "32M",
         **os.environ,
         "PYTHONPATH": os.pathsep.join(paths),
         # A partition function may call `hash`, which must agree for a string in every worker.

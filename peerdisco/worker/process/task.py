@@ -117,8 +117,8 @@ def _reseed_random_states() -> None:
 
 
 def _limit_memory(allowed: int) -> None:
-    """Let allocations beyond a job's limit fail, where the system counts them (Linux)."""
-    if allowed:
+    """Let allocations beyond a job's limit fail, on Linux; macOS would refuse the limit."""
+    if allowed and sys.platform == "linux":
         _, most = resource.getrlimit(resource.RLIMIT_DATA)
         limit = allowed if most == resource.RLIM_INFINITY else min(allowed, most)
         resource.setrlimit(resource.RLIMIT_DATA, (limit, most))

@@ -64,6 +64,18 @@ def test_a_task_gets_no_more_memory_than_its_job_allows(cluster):
         run(cluster, "10", "1000", map=greedy, memory="256M").wait(timeout=WAIT_S)
 
 
+def small_table(line, params):
+    import pyarrow as pa
+
+    yield line, pa.array(range(1000)).sum().as_py()
+
+
+def test_addresses_that_arrow_has_only_reserved_do_not_exceed_the_limit(cluster):
+    pytest.importorskip("pyarrow")
+    job = run(cluster, "a", map=small_table, memory="400M", retries=0)
+    assert [("a", sum(range(1000)))] == list(job.result(timeout=WAIT_S))
+
+
 def numbers(line, params):
     yield int(line), 1
 
