@@ -31,9 +31,10 @@ from peerdisco.client.jobs.packing import packed, worker_pack
 from peerdisco.client.jobs.planning import planned, takes_job_options
 from peerdisco.client.jobs.progress import Show, display, show_printed
 from peerdisco.client.jobs.records import Records
+from peerdisco.client.jobs.side_results import SideResults
 from peerdisco.client.names import input_tag, unique_job_name
 from peerdisco.client.resolve import Peer, connect
-from peerdisco.client.results import Replicas, ResultUrls, result_iterator
+from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.stages import Pipeline
 from peerdisco.foreign import DISCO_PACK
 from peerdisco_webui.rest.jobs import JobState, JobView
@@ -76,6 +77,7 @@ class Job(Future):
     _run_arguments: dict[str, Any] | None = None
     """The arguments of `run`, if this object has submitted the job."""
     _has_shown_command_errors = False
+    _known_side_results: SideResults | None = None
 
     def __init__(self, name: str | None = None, peer: Peer = None) -> None:
         self.name = name or type(self).__name__
@@ -303,15 +305,20 @@ class Job(Future):
 
     def oob_list(self) -> list[str]:
         """The keys under which tasks have `put` side results."""
-        return list(dict(self.status().side_results))
+        return list(self._current_side_results().urls)
 
     def oob_get(self, key: str) -> bytes:
         """The side result under a key. Raises NotFound."""
-        blob = dict(self.status().side_results).get(key)
-        if blob is None:
+        side_results = self._current_side_results()
+        if key not in side_results.urls:
             raise NotFound(NOT_FOUND, f"job {self.name} has no side result {key!r}")
-        kept: dict[str, bytes] = dict(result_iterator(Replicas([blob], self.cluster)))
-        return kept[key]
+        return side_results.read(key, self.cluster)
+
+    def _current_side_results(self) -> SideResults:
+        known = self._known_side_results
+        if known is None or not known.is_final or known.job != self.name:
+            known = self._known_side_results = SideResults(self.status())
+        return known
 
     def profile_stats(self, mode: str = "") -> pstats.Stats:
         """What a job with `profile=True` spent its time on, in all tasks or those of one stage.
@@ -352,6 +359,7 @@ class Job(Future):
 
     def purge(self) -> None:
         """Stop and forget the job, its pushed inputs and its results; a saved tag stays."""
+        self._known_side_results = None
         self._job_host.purge(self.name)
 
     def __repr__(self) -> str:
@@ -359,7 +367,7 @@ class Job(Future):
 
     def __getstate__(self) -> dict[str, Any]:
         """A job is pickled if its methods are its functions. Its connections are left out."""
-        here = ("_peer", "_inline_job", "_run_arguments", "_completion")
+        here = ("_peer", "_inline_job", "_run_arguments", "_completion", "_known_side_results")
         return {**self.__dict__, **dict.fromkeys(here)}
 
     @contextmanager

@@ -5,6 +5,7 @@ from __future__ import annotations
 from io import BytesIO
 
 from peerdisco.client import DDFS, Job
+from peerdisco.client.errors import NotFound
 from peerdisco.client.resolve import Peer
 from peerdisco.client.storage.entries import name_in
 
@@ -26,4 +27,9 @@ def load(job: Job, key: str) -> bytes | None:
     if files.blobs(tag):
         for file in files.pull(tag, lambda blob: blob == name):
             return bytes(file.read())
-    return job.oob_get(key) if key in job.oob_list() else None
+    try:
+        return job.oob_get(key)
+    except NotFound:
+        if key in job.oob_list():  # which raises if there is no such job
+            raise
+        return None

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from peerdisco import BadInput, BadJob, Job, Stage, csv_reader, result_iterator
-from peerdisco.client.jobs import inline
+from peerdisco.client.jobs import inline, side_results
 from peerdisco.client.results import Replicas
 from peerdisco.functions import (
     Params,
@@ -398,3 +398,24 @@ def test_functions_that_take_more_than_they_say_are_not_refused():
     for function in (wrapper, signed, lambda *both: [(both[0], 1)], lambda e, p, n=1: [(e, n)]):
         job = Job().run(runner="inline", input=["raw://a"], map=function)
         assert [("a", 1)] == list(job.result())
+
+
+def keep_numbers(line, params):
+    for number in range(20):
+        put(f"{line}-{number}", b"%d" % number)
+    return ()
+
+
+def test_reading_all_side_results_takes_one_status_and_each_file_once(monkeypatch):
+    job = Job().run(runner="inline", input=["raw://a"], map=keep_numbers)
+    calls = []
+
+    def counted(function):
+        return lambda argument: calls.append(argument) or function(argument)
+
+    monkeypatch.setattr(Job, "status", counted(Job.status))
+    monkeypatch.setattr(side_results, "result_iterator", counted(result_iterator))
+    assert list(range(20)) == [int(job.oob_get(key)) for key in job.oob_list()]
+    assert len(calls) == 2
+    job.run(runner="inline", input=["raw://b"], map=keep_numbers)
+    assert job.oob_list()[0] == "b-0"
