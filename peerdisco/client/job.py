@@ -8,11 +8,13 @@ submission is harmless. Its options are described in `peerdisco/job_options.py`.
 from __future__ import annotations
 
 import math
+import os
 import re
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import cache
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self
 
 from peerdisco.client.cluster import Cluster
@@ -37,6 +39,7 @@ from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.stages import Pipeline
 from peerdisco.foreign import DISCO_PACK
+from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco_webui.rest.jobs import JobState, JobView
 
 if TYPE_CHECKING:
@@ -204,6 +207,7 @@ class Job(Future):
             raise
         self.name, self._run_arguments = name, arguments
         self._has_shown_command_errors = False
+        _warn_within_task()
         return self
 
     def wait(
@@ -251,6 +255,7 @@ class Job(Future):
                 if left <= 0:
                     waited = f" after {timeout} s" if timeout else ""
                     raise StillRunning(f"job {self.name} is still running{waited}")
+                _warn_within_task()
                 if shown is not None:
                     time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
                 wait_s = max(min(left, poll_interval, POLL_MAX_S), PAUSE_S)
@@ -399,6 +404,17 @@ class Job(Future):
         if any(isinstance(self._run_arguments.get(stage), Command) for stage in ("map", "reduce")):
             with suppress(PeerdiscoError):  # the job is ready all the same
                 show_printed(self._job_host.events(self.name))
+
+
+@cache
+def _warn_within_task() -> None:
+    """In a task, say once why a job may never start. What tasks print becomes an event."""
+    if PACK_VARIABLE in os.environ:
+        sys.stderr.write(
+            "WARNING: this task keeps its slot while it waits for another job, which cannot run if "
+            "such tasks have all slots. Submit that job from your program, run it with "
+            "runner='inline', or limit this job with max_cores\n"
+        )
 
 
 def _request_timeout_s(deadline: float) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -63,6 +64,16 @@ class RunningTask:
     def enter(self, facts: TaskFacts) -> None:
         """From now on, this task runs."""
         self._facts = facts
+
+    @contextmanager
+    def lent(self, ask: Callable[[str], bytes | None], pipe: Pipe) -> Iterator[None]:
+        """For a task of an inline job, which may run within another task that then continues."""
+        before = self._facts, self.ask, self.pipe
+        self.ask, self.pipe = ask, pipe
+        try:
+            yield
+        finally:
+            self._facts, self.ask, self.pipe = before
 
     def __getattr__(self, name: str) -> Any:
         if self._facts is None:

@@ -131,9 +131,8 @@ class LocalRunner:
         known = vars(builtins)
         added = {name: getattr(ready, name) for name in ready.__all__ if name not in known}
         known.update(added)
-        ready.Task.ask, ready.Task.pipe = self.side_results.get, pipe
         try:
-            with chdir(work):
+            with chdir(work), ready.Task.lent(self.side_results.get, pipe):
                 yield
         finally:
             for name in added:

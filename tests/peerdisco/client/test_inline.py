@@ -419,3 +419,12 @@ def test_reading_all_side_results_takes_one_status_and_each_file_once(monkeypatc
     assert len(calls) == 2
     job.run(runner="inline", input=["raw://b"], map=keep_numbers)
     assert job.oob_list()[0] == "b-0"
+
+
+def test_a_task_keeps_its_side_results_after_it_has_run_a_job():
+    def outer(line, params):
+        Job().run(runner="inline", input=["raw://inner"], map=keep_numbers).result()
+        put("outer", b"")
+        return ()
+
+    assert ["outer"] == Job().run(runner="inline", input=["raw://a"], map=outer).oob_list()
