@@ -12,6 +12,8 @@ from itertools import chain, groupby
 from operator import itemgetter
 from typing import IO, Any, TypeVar
 
+from peerdisco.nan_keys import check_together
+
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
 V = TypeVar("V")
@@ -38,8 +40,6 @@ def kvgroup(pairs: Iterable[tuple[K, V]]) -> Iterator[tuple[K, Iterator[V]]]:
             except Exception:  # keys need not have an order
                 ascends = False
             if not ascends:
-                from peerdisco.dataflow.nan import check_together  # its package loads zstandard
-
                 check_together(list(map(_first, pairs)))
             yield key, map(_second, group)
             if not ascends:

@@ -16,9 +16,9 @@ from peerdisco.dataflow.batches import read_batches
 from peerdisco.dataflow.collect import entry_bytes
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.nan import has_nan, nan_last
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.runs import REPETITIONS_MIN, expand, new_counts, sorted_columns, sorted_runs
+from peerdisco.nan_keys import has_nan, nan_last
 
 Row = tuple[Any, Any, int]
 SortKey = Callable[[Row], Any]

@@ -42,8 +42,27 @@ _COPY_HOOKS = (
     "__setstate__",
 )
 
-_immutable: set[type] = set(PLAIN)
-_copiers: dict[type, Copier] = {}
+
+class _Classes:
+    """A cache of how the objects of each class are copied. No result depends on what it holds."""
+
+    def __init__(self) -> None:
+        self.immutable = set(PLAIN)
+        self._copiers: dict[type, Copier] = {}
+
+    def copier(self, kind: type) -> Copier:
+        if (copier := self._copiers.get(kind)) is None:
+            if len(self._copiers) >= CLASSES_MAX:
+                self._copiers.clear()
+                self.immutable.intersection_update(PLAIN)
+            copier = self._copiers[kind] = _copier_of(kind)
+            if copier is _same:
+                self.immutable.add(kind)
+        return copier
+
+
+_classes = _Classes()
+_immutable = _classes.immutable
 
 
 class PairColumns(Sequence[tuple[Any, Any]]):
@@ -109,18 +128,7 @@ def _copied(part: Any, memo: Memo) -> Any:
         return part
     if id(part) in memo:
         return memo[id(part)]
-    return (_copiers.get(kind) or _learn(kind))(part, memo)
-
-
-def _learn(kind: type) -> Copier:
-    """Choose and cache the copier of a class."""
-    if len(_copiers) >= CLASSES_MAX:
-        _copiers.clear()
-        _immutable.intersection_update(PLAIN)
-    copier = _copiers[kind] = _copier_of(kind)
-    if copier is _same:
-        _immutable.add(kind)
-    return copier
+    return _classes.copier(kind)(part, memo)
 
 
 def _copier_of(kind: type) -> Copier:

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any
 from peerdisco.dataflow.batches import table_of
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.nan import NAN_WARNING, has_nan
 from peerdisco.dataflow.ordering import gathered_records
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.segments import SegmentWriter
+from peerdisco.nan_keys import NAN_WARNING, has_nan
 from peerdisco.worker.entries import Entries
 from peerdisco.worker.messages import InputKind, LocalInput
 

@@ -260,3 +260,16 @@ def test_a_header_below_an_empty_line_applies_to_all_chunks(ddfs, write):
     assert len(urls) == 3
     cities = [row["city"] for file in ddfs.pull("t") for row in csv_reader(file)]
     assert sorted(cities) == ["Oslo", "Rome"]
+
+
+def test_a_reader_may_change_a_record_that_it_has_yielded(ddfs, write):
+    def reader(file, size, url):
+        row = {"fields": []}
+        for line in file:
+            row["fields"][:] = line.split()
+            yield row
+
+    _, urls = ddfs.chunk("t", write("rows", b"a\nb\n"), reader=reader)
+    assert [{"fields": [b"a"]}, {"fields": [b"b"]}] == list(
+        result_iterator(urls, peer=ddfs.cluster)
+    )

@@ -1,6 +1,7 @@
 """NaN among keys. It is neither less nor greater than anything, so sorting separates equal keys.
 
-NaN here is a number or a time that differs from itself, also within a key. Next: `ordering.py`.
+NaN here is a number or a time that differs from itself, also within a key.
+Next: `dataflow/ordering.py`.
 """
 
 from __future__ import annotations
@@ -25,7 +26,9 @@ _TIMES = ("NaTType", "datetime64", "timedelta64")
 def has_nan(keys: Sequence[Any]) -> bool:
     """Whether a key is NaN, or has one in its tuples, lists and ordered data classes."""
     kinds = set(map(type, keys))
-    for kind in kinds - _NEVER:
+    if kinds <= _NEVER:
+        return False
+    for kind in sorted(kinds - _NEVER, key=repr):
         some: Sequence[Any]
         some = keys if len(kinds) == 1 else [key for key in keys if type(key) is kind]
         if issubclass(kind, tuple | list):
