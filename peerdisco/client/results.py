@@ -115,7 +115,7 @@ class ExactLine(bytes):
 def exact_records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
     """Like `records_or_lines`, but lines keep their bytes, unless they are UTF-16 or UTF-32."""
     from peerdisco.client.decompression import decompressed
-    from peerdisco.dataflow.formats import identify, text_in
+    from peerdisco.dataflow.formats import ReadOptions, identify
     from peerdisco.dataflow.texts.decoding import encoding_of, utf8
     from peerdisco.dataflow.texts.streams import peek
 
@@ -123,7 +123,8 @@ def exact_records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any
     if form.has_records:
         yield from records_or_lines(whole, size, url)
         return
-    with nullcontext(text_in(whole)) if form.is_chunk else decompressed(whole, url) as opened:
+    stored = form.text(whole, ReadOptions()) if form.is_chunk else None
+    with decompressed(whole, url) if stored is None else nullcontext(stored) as opened:
         head, text = peek(opened)
         yield from map(ExactLine, text if encoding_of(head) == "utf-8" else utf8(text))
 
