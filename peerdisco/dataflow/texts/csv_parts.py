@@ -109,7 +109,9 @@ class Layout:
         if not self._quoting or b'"' not in block:
             return len(block)
         delimiter = self._table.delimiter.encode()
-        fields = block if delimiter == b"," else block.replace(b",", b"_").replace(delimiter, b",")
+        fields = block
+        if delimiter != b",":  # no UTF-8 has the byte that stands for other commas
+            fields = block.replace(b",", b"\xff").replace(delimiter, b",")
         if 2 * _ON_ONE_LINE.subn(b"", b"\n" + fields)[1] == fields.count(b'"'):
             return len(block)  # all quotes are around fields that end where they began
         lines = block.splitlines(keepends=True)
