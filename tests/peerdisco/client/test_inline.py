@@ -21,6 +21,7 @@ from peerdisco.client.jobs import inline, side_results
 from peerdisco.client.results import Replicas
 from peerdisco.functions import (
     Params,
+    Task,
     arrow_reader,
     file_reader,
     json_reader,
@@ -351,7 +352,7 @@ def test_a_table_is_cut_between_its_rows(tmp_path):
     tasks = []
 
     def read(row, params):
-        tasks.append(this_inputs())
+        tasks.append(Task.taskid)
         yield row["name"], int(row["n"])
 
     job = Job().run(runner="inline", input=[tmp_path / "a.csv"], map_reader=csv_reader, map=read)
