@@ -120,12 +120,12 @@ def exact_records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any
     from peerdisco.dataflow.texts.streams import peek
 
     form, whole = identify(cast("BinaryIO", file))
-    if form.has_records:
-        yield from records_or_lines(whole, size, url)
-        return
-    stored = form.text(whole, ReadOptions()) if form.is_chunk else None
-    with decompressed(whole, url) if stored is None else nullcontext(stored) as opened:
-        head, text = peek(opened)
+    with nullcontext(whole) if form.is_chunk else decompressed(whole, url) as opened:
+        form, content = identify(opened)
+        if form.has_records:
+            yield from records_or_lines(content, size, url)
+            return
+        head, text = peek(form.text(content, ReadOptions(name=url)))
         yield from map(ExactLine, text if encoding_of(head) == "utf-8" else utf8(text))
 
 
