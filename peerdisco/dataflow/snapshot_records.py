@@ -122,6 +122,14 @@ def copied(value: Any) -> Any:
     return native.loops.snapshot(value, _copied, _immutable)
 
 
+def class_without_equality(key: Any) -> type | None:
+    """The class in a key, if any, because of which the key differs from its own snapshots."""
+    if isinstance(key, tuple):
+        return next(filter(None, map(class_without_equality, key)), None)
+    kind: Any = type(key)
+    return kind if kind.__eq__ is object.__eq__ and _classes.copier(kind) is not _same else None
+
+
 def _copied(part: Any, memo: Memo) -> Any:
     kind = type(part)
     if kind in _immutable:

@@ -26,7 +26,7 @@ from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.ordering import sorted_records
 from peerdisco.dataflow.segments import Segment, SegmentWriter
-from peerdisco.dataflow.snapshot_records import snapshot, take_chunk
+from peerdisco.dataflow.snapshot_records import class_without_equality, snapshot, take_chunk
 from peerdisco.functions.commands import ReduceCommand, line_keys, sortable_lines
 from peerdisco.functions.ready import sum_combiner
 from peerdisco.util import takes_out
@@ -176,9 +176,22 @@ class Task:
     def collect(self, pairs: Sequence[Any], collector: Collector) -> None:
         """Write a chunk of records."""
         fitting = CHUNK_BYTES // collector.add(pairs)
+        if not self.records_out and isinstance(pairs[0], tuple):
+            self._check_key(pairs[0][0])
         self.records_out += record_count(pairs)
         # Chunks grow step by step, since the first records may be smaller than those that follow.
         self.chunk_records = max(1, min(2 * self.chunk_records, fitting, CHUNK_RECORDS))
+
+    def _check_key(self, key: Any) -> None:
+        """Warn if a map's first key, as a sample of all, cannot be grouped."""
+        options = self._options
+        is_grouped = self._assignment.stage_name == MAP and (options.reduce or options.combiner)
+        if is_grouped and (kind := class_without_equality(key)) is not None:
+            warning = (
+                f"keys of the class {kind.__qualname__} have no __eq__, so no two records have "
+                "equal keys: make it a dataclass(frozen=True), or use a tuple"
+            )
+            self.entries.warnings[warning] = None
 
     def _map_collector(self) -> Collector:
         options, params = self._options, self._params

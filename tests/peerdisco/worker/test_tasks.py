@@ -334,3 +334,16 @@ def test_a_reduce_is_warned_of_nan_among_its_keys(bench, key, text, warnings):
 def test_a_range_partition_puts_nan_last():
     partition = make_range_partition(0, 9)
     assert [0, 1, 2, 2] == [partition(float(key), 3, None) for key in ("-inf", 4, "inf", "nan")]
+
+
+class Anonymous:
+    """Equals only itself."""
+
+
+@pytest.mark.parametrize(
+    ("key", "warnings"), [(Anonymous(), 1), (("a", Anonymous()), 1), (("a", None, int), 0)]
+)
+def test_a_map_is_warned_of_keys_that_equal_nothing(bench, key, warnings):
+    functions = {"map": lambda line, params: [(key, 1)], "reduce": lambda pairs, _: pairs}
+    mapped = bench.map(functions, bench.text("a\nb\n"))
+    assert warnings == sum("Anonymous have no __eq__" in warning for warning in mapped.warnings)
