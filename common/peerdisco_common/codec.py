@@ -6,7 +6,7 @@ and out, and the only error is `BadMessage`.
 
 from __future__ import annotations
 
-from typing import IO, TypeVar
+from typing import IO, NoReturn, TypeVar
 
 import cbor2
 import msgspec
@@ -35,9 +35,19 @@ def decode(data: bytes | IO[bytes], kind: type[T]) -> T:
 def load(data: bytes | IO[bytes]) -> object:
     """The plain value in CBOR bytes; raises BadMessage when there is none."""
     try:
-        return cbor2.loads(data) if isinstance(data, bytes) else cbor2.load(data)
+        if isinstance(data, bytes):
+            return cbor2.loads(data, semantic_decoders=_REFERENCES)
+        return cbor2.load(data, semantic_decoders=_REFERENCES)
     except (cbor2.CBORDecodeError, ValueError, RecursionError) as error:
         raise BadMessage(f"invalid CBOR: {error}") from None
+
+
+def _refuse_reference(*_: object) -> NoReturn:
+    raise ValueError("references to other values are not supported")
+
+
+_REFERENCES = dict.fromkeys((25, 29), _refuse_reference)
+"""The tags that repeat an earlier string or value, by which a megabyte can mean many gigabytes."""
 
 
 def convert(value: object, kind: type[T]) -> T:
