@@ -7,6 +7,9 @@ import struct
 from random import Random
 from zlib import crc32
 
+from cbor2 import CBORTag
+
+CBOR_TAGS = (0, 1, 2, 3, 4, 5, 25, 28, 29, 30, 35, 36, 37, 52, 54, 100, 256, 258, 260, 1004, 43000)
 NUMBERS = (0, 1, -1, 255, 4095, 4096, 2**31, 2**61 - 1, 2**62, 2**63 - 1, 2**63, -(2**63), 10**40)
 FLOATS = (0.0, -0.0, 1.0, 0.5, 2.0**63, float("inf"), float("-inf"), float("nan"))
 TEXTS = ("", "a", "a\0", "\u00e9", "\U0001f600", "http://host/a", "http://host/b", "x" * 257)
@@ -64,6 +67,11 @@ class Choices:
             return self.scalar()
         parts = self.some(lambda: self.value(depth - 1), 3)
         return {self.text(): part for part in parts} if kind is dict else kind(parts)
+
+    def tagged(self):
+        """A value that may have a tag of CBOR, for which decoders run code of their own."""
+        tag = self.among((None,) * len(CBOR_TAGS) + CBOR_TAGS)
+        return self.value() if tag is None else CBORTag(tag, self.value())
 
     def replace_part(self, tree, new):
         """Change or drop one part of nested lists and dictionaries, in place."""

@@ -58,7 +58,7 @@ def any_header(choices):
 def changed_header(choices):
     header = cbor2.loads(header_of(PACK))
     for _ in range(1 + choices.below(3)):
-        choices.replace_part(header, choices.value())
+        choices.replace_part(header, choices.tagged())
     check_ours(with_header(cbor2.dumps(header)))
 
 
@@ -88,6 +88,8 @@ def seeds():
     assert SPEC == check_ours(PACK)
     assert check_discos(discos)
     yield from (seed(whole_pack, PACK), seed(whole_pack, discos), seed(any_header, header_of(PACK)))
+    for option in ("value_sharing", "string_referencing"):
+        yield seed(any_header, cbor2.dumps(cbor2.loads(header_of(PACK)), **{option: True}))
     for number, job in enumerate(JOB_DICTS.values()):
         parts = json.dumps(job).encode(), b'{"NAME":"value"}', packs.parse_disco(discos).home
         yield seed(any_job_dict, bytes([number]) + b"\n".join(parts))

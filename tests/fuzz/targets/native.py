@@ -8,6 +8,8 @@ from __future__ import annotations
 import gc
 import os
 import sys
+from collections import deque
+from copy import deepcopy
 from importlib.util import module_from_spec, spec_from_file_location
 from typing import Any, NamedTuple
 
@@ -98,6 +100,61 @@ def taking(source):
     return take_all
 
 
+def copying(source):
+    """A record that only its function refers to, whose parts may repeat or hold themselves."""
+    made = [[]]
+    for _ in range(source.below(8)):
+        parts = source.some(lambda: source.among(made) if source.below(2) else source.scalar(), 3)
+        kind = source.among((list, tuple, dict, Pair, deque))
+        if kind is dict:
+            made.append({source.among((source.scalar(), (1,), Pair(1, 2))): one for one in parts})
+        else:
+            made.append(Pair(parts, None) if kind is Pair else kind(parts))
+        if source.below(4) == 3 and type(holder := source.among(made)) is list:
+            holder.append(made[-1])
+    record = source.among(made), made[-1]
+
+    def function():
+        yield deepcopy(record)  # the C module needs no memo for a part with one reference
+        own = deepcopy(record)
+        yield own
+        for part in containers(own):
+            part.clear()
+
+    def copy_all():
+        taken = snapshot_records.take_chunk(function(), 3)
+        for copy in (*taken, snapshot_records.copied(deepcopy(record))):
+            assert shape(record) == shape(copy)
+
+    return copy_all
+
+
+def containers(part, seen=None):
+    """The mutable containers in a record, in order, each as often as it is referred to."""
+    seen = {} if seen is None else seen
+    found = [part] if isinstance(part, list | dict | deque) else []
+    if isinstance(part, tuple) or (found and id(part) not in seen):
+        seen[id(part)] = part
+        for inner in part.values() if isinstance(part, dict) else part:
+            found += containers(inner, seen)
+    return found
+
+
+def shape(record):
+    """The contents of its mutable containers, and which of these are the same."""
+    numbers, found = {}, containers(record)
+    for part in found:
+        numbers.setdefault(id(part), len(numbers))
+
+    def shown(part):
+        if isinstance(part, tuple):
+            return type(part), [*map(shown, part)]
+        return numbers.get(id(part)) if isinstance(part, list | dict | deque) else repr(part)
+
+    contents = [[*map(shown, one.items() if isinstance(one, dict) else one)] for one in found]
+    return shown(record), [*map(type, found)], contents
+
+
 def counting(source):
     chunks = []
     for size in source.some(source.size, 4):
@@ -158,7 +215,7 @@ def combining(source):
     return combine_all
 
 
-LOOPS_TESTED = (taking, counting, sorting, labelling, splitting, measuring, combining)
+LOOPS_TESTED = (taking, copying, counting, sorting, labelling, splitting, measuring, combining)
 
 
 def seeds():

@@ -67,8 +67,7 @@ def response(choices):
 
 def changed_response(choices):
     fields = cbor2.loads(messages.encode(choices.among(RESPONSES)))
-    value = choices.value()
-    choices.replace_part(fields, value)
+    choices.replace_part(fields, choices.tagged())
     check_response(cbor2.dumps(fields))
 
 
