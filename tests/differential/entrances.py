@@ -7,6 +7,7 @@ which reads the whole file.
     outcome = site.run("chunked", [("a.txt", b"one\\ntwo\\n")], split_bytes=1, map=itself)
 """
 
+import re
 import shutil
 import threading
 import warnings
@@ -33,7 +34,8 @@ HOST = "127.0.0.1"
 TIMEOUT_S = 60
 UNSPLIT = 1 << 20
 """A `split_bytes` above the size of all inputs."""
-WARNING = "WARNING: "
+WARNING = re.compile(r"(?:^WARNING|UserWarning): (.*)")
+"""A warning among the events: that of a node, or one that a task has printed."""
 REFUSALS = (PeerdiscoError, BadRecord, BadRow, CorruptRecords, NoText, UnreadableKind)
 """Inline jobs raise the errors of their readers as they are."""
 
@@ -92,7 +94,7 @@ class Site:
                 outcome.refusal = str(error)
             events = [text for job in trial.jobs for _, (_, _, text) in job.events()]
             outcome.warnings = [str(one.message) for one in caught] + [
-                text.removeprefix(WARNING) for text in events if text.startswith(WARNING)
+                found[1] for text in events if (found := WARNING.search(text))
             ]
         return outcome
 
