@@ -35,6 +35,7 @@ class ReadOptions:
         trusted: Whether unpickling a record may run code.
         placeholders: Whether an untrusted object becomes a placeholder instead of an error.
         raw: Whether lines are bytes, exactly as stored.
+        terminated: Whether the last line of a text gets an end if it has none, unless `raw`.
         encoding: None for UTF-8, or whatever a byte order mark says.
         warn: Receives a warning about the first byte that does not decode.
         archives: Whether an unsupported archive is returned unchanged instead of refused.
@@ -47,6 +48,7 @@ class ReadOptions:
     trusted: bool = False
     placeholders: bool = False
     raw: bool = False
+    terminated: bool = False
     encoding: str | None = None
     warn: decoding.Warn | None = None
     archives: bool = False
@@ -184,7 +186,7 @@ def _lines(text: BinaryIO, options: ReadOptions, *, stored: bool = False) -> Ite
     if options.raw:
         return iter(text)
     return decoding.lines(
-        text, options.encoding, name=options.name, warn=options.warn, stored=stored
+        text, options.encoding, name=options.name, warn=options.warn, stored=stored, terminated=options.terminated
     )
 
 

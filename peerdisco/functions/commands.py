@@ -168,7 +168,7 @@ def _with_plain_ends(blocks: Iterable[bytes]) -> Iterator[bytes]:
         if text := text.removesuffix(held):
             yield text.replace(b"\r\n", b"\n")
     if not is_ended:
-        yield held + b"\n"
+        yield b"\n"
 
 
 def records(blocks: Iterable[bytes]) -> Iterator[Record]:

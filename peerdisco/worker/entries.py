@@ -224,6 +224,7 @@ class Entries:
             name=_name(local),
             trusted=True,
             raw=self._is_raw,
+            terminated=True,
             encoding=self._encoding,
             warn=self._warn,
             random_access=True,

@@ -156,10 +156,8 @@ def lines(
     """The lines of a text in UTF-8, which begins at a place in the input."""
     limit, size = chunking.record_bytes_max, chunking.block_bytes
     blocks = line_blocks(text, source.name, limit, start, size)
-    if not chunking.former:
-        blocks = _terminated(
-            blocks if chunking.is_raw else warnings.without_zeros(blocks, source.name)
-        )
+    if not (chunking.former or chunking.is_raw):
+        blocks = _terminated(warnings.without_zeros(blocks, source.name))
     if not chunking.for_job:
         blocks = warnings.checked(blocks, source.name, start, source.path)
     if start <= MARK_BYTES:

@@ -81,6 +81,7 @@ def lines(
     warn: Warn | None = None,
     stored: bool = False,
     exact_ends: bool = False,
+    terminated: bool = False,
 ) -> io.TextIOWrapper:
     """The lines of a text, with their ends, from where the file stands.
 
@@ -92,10 +93,11 @@ def lines(
         stored: Whether the text comes out of a chunk, so is UTF-8. `encoding` is then for such
             lines in it as are not.
         exact_ends: Whether a carriage return ends a line too, and all ends stay as they are.
+        terminated: Whether a last line without an end gets one, as it does in a chunk.
     """
     text = utf8(file, None if stored else encoding, name=name, warn=warn)
     warning = _DecodeWarning(name, "utf-8", warn)
-    blocks = _checked(text, warning, encoding if stored else None)
+    blocks = _checked(text, warning, encoding if stored else None, terminated=terminated)
     if not exact_ends:
         blocks = (block.replace(b"\r\n", b"\n") if b"\r" in block else block for block in blocks)
     newline = "" if exact_ends else "\n"
@@ -191,17 +193,19 @@ def _transcoded(file: BinaryIO, encoding: str, warning: _DecodeWarning) -> Itera
             yield text.encode("utf-8", "backslashreplace")
 
 
-def _checked(file: BinaryIO, warning: _DecodeWarning, encoding: str | None) -> Iterator[bytes]:
+def _checked(file: BinaryIO, warning: _DecodeWarning, encoding: str | None, *, terminated: bool = False) -> Iterator[bytes]:
     """The same text in valid UTF-8; no block ends within a line end."""
     ends = 0
-    held = b""
+    held, is_ended = b"", True
     while data := file.read(BLOCK_BYTES):
-        block = held + data
+        block, is_ended = held + data, data.endswith(b"\n")
         end = block.rfind(b"\n") + 1 or _end_of_characters(block)
         block, held = block[:end], block[end:]
         if block:
             yield _clean(block, warning, ends, encoding)
             ends += block.count(b"\n") if native.loops is None else native.loops.line_ends(block)
+    if terminated and not is_ended:
+        held += b"\n"
     if held:
         yield _clean(held, warning, ends, encoding)
 
