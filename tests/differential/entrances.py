@@ -89,7 +89,7 @@ class Site:
                 outcome.records = collect(job.result())
                 outcome.tasks = trial.jobs[0].status().stages[0].done
             except TimeoutError:
-                raise
+                raise  # also a PeerdiscoError, but no refusal
             except REFUSALS as error:
                 outcome.refusal = str(error)
             events = [text for job in trial.jobs for _, (_, _, text) in job.events()]
@@ -140,7 +140,7 @@ def inline(trial, arguments):
 
 
 def on_the_node(trial, arguments):
-    return trial.submit([f"file://{path}" for path in trial.paths], arguments)
+    return trial.submit([path.as_uri() for path in trial.paths], arguments)
 
 
 def over_http(trial, arguments):
