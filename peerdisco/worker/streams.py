@@ -64,7 +64,7 @@ def chained(streams: Iterable[Reader | None], file: Any, size: int, url: str, pa
 def _entries(file: BinaryIO, url: str, *, raw: bool) -> Iterator[Any]:
     """The entries of a file that no stream has converted: records, or the lines of a text."""
     form, file = identify(file)
-    return form.records(file, ReadOptions(name=url, trusted=True, raw=raw))
+    return form.records(file, ReadOptions(name=url, trusted=True, raw=raw, terminated=True))
 
 
 def has_own_format(options: WorkerOptions) -> bool:

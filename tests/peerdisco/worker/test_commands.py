@@ -140,7 +140,7 @@ def test_commands_get_a_text_as_a_function_does(bench, encoding):
 def test_a_line_end_between_two_blocks_is_one(bench):
     text = bench.text(b"x" * (BLOCK_BYTES - 1) + b"\r\n\r")
     given = functions(map=Command("tr -d x | tr '\\r' R"))
-    assert ["\n", "R\n"] == bench.records(bench.map(given, text, final=True))
+    assert ["\n", "\n"] == bench.records(bench.map(given, text, final=True))
 
 
 def test_bytes_reach_a_command_unchanged_if_the_job_says_so(bench):

@@ -51,10 +51,10 @@ def test_the_seed_program_counts_words_exactly(bench):
     assert sum(outcome.records_out for outcome in mapped) == 15000
 
 
-def test_a_map_gets_lines_with_their_newlines_as_from_an_open_file(bench):
+def test_a_map_gets_lines_that_all_end_with_a_newline(bench):
     lines = bench.text("one\ntwo\r\n\nlast")
     outcome = bench.map({"map": entries}, lines, final=True)
-    assert ["one\n", "two\n", "\n", "last"] == [entry for entry, _ in bench.records(outcome)]
+    assert ["one\n", "two\n", "\n", "last\n"] == [entry for entry, _ in bench.records(outcome)]
 
 
 @pytest.mark.parametrize(
