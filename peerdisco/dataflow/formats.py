@@ -186,7 +186,12 @@ def _lines(text: BinaryIO, options: ReadOptions, *, stored: bool = False) -> Ite
     if options.raw:
         return iter(text)
     return decoding.lines(
-        text, options.encoding, name=options.name, warn=options.warn, stored=stored, terminated=options.terminated
+        text,
+        options.encoding,
+        name=options.name,
+        warn=options.warn,
+        stored=stored,
+        terminated=options.terminated,
     )
 
 

@@ -144,7 +144,7 @@ def _text(file: BinaryIO, name: str, *, raw: bool) -> Iterator[bytes]:
     if form.has_records:
         found = form.records(file, ReadOptions(trusted=True))
         return _blocks(_line(one if _is_pair(one) else (one, None)) for one in found)
-    blocks = iter(partial((file if raw else utf8(file)).read, BLOCK_BYTES), b"")
+    blocks = iter(partial((file if raw else utf8(file, name=name)).read, BLOCK_BYTES), b"")
     return blocks if raw else _with_plain_ends(blocks)
 
 

@@ -59,7 +59,8 @@ def utf8(
     What is UTF-8 already stays as it is, to the byte; of another encoding, what does not decode
     becomes `\xNN`, and `warn` gets a warning about the first. `stored` is as in `lines`.
     """
-    head = file.read(MARK_BYTES)
+    # What looks like a mark at the start of a later part stood within the text.
+    head = b"" if origin_of(name)[1] else file.read(MARK_BYTES)
     found = encoding_of(head, None if stored else encoding)
     if found != "utf-8":
         blocks = _transcoded(rewound(head, file), found, _DecodeWarning(name, found, warn))
@@ -193,7 +194,9 @@ def _transcoded(file: BinaryIO, encoding: str, warning: _DecodeWarning) -> Itera
             yield text.encode("utf-8", "backslashreplace")
 
 
-def _checked(file: BinaryIO, warning: _DecodeWarning, encoding: str | None, *, terminated: bool = False) -> Iterator[bytes]:
+def _checked(
+    file: BinaryIO, warning: _DecodeWarning, encoding: str | None, *, terminated: bool = False
+) -> Iterator[bytes]:
     """The same text in valid UTF-8; no block ends within a line end."""
     ends = 0
     held, is_ended = b"", True
