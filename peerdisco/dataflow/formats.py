@@ -21,7 +21,7 @@ from peerdisco.dataflow.batches import read_batches
 from peerdisco.dataflow.columns import ColumnOrder
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.record_text import ReadBatches, RecordTextIndex, record_text
-from peerdisco.dataflow.runs import bare, expand, is_bare
+from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.texts import compression, decoding, disco_hunks, lines
 from peerdisco.dataflow.texts.streams import READ_BYTES, buffered, joined, peek
 
@@ -145,15 +145,7 @@ def _stream_records(file: BinaryIO, options: ReadOptions) -> Iterator[Any]:
     batches = read_batches(
         file, trusted=options.trusted, placeholders=options.placeholders, order=options.order
     )
-    return chain.from_iterable(map(expand, map(_as_bytes, batches) if options.raw else batches))
-
-
-def _as_bytes(batch: record_stream.Batch) -> record_stream.Batch:
-    """The same batch with bytes for lines: records that are strings and no pairs."""
-    if not is_bare(batch):
-        return batch
-    encode = partial(str.encode, errors="surrogateescape")
-    return bare([encode(one) if isinstance(one, str) else one for one in batch.keys])
+    return chain.from_iterable(map(expand, batches))
 
 
 def _stream_batches(file: BinaryIO) -> Iterator[Iterator[Any]]:

@@ -135,12 +135,16 @@ def _text(file: BinaryIO, name: str, *, raw: bool) -> Iterator[bytes]:
     """The lines of an input in blocks: of a text as UTF-8 unless `raw`, or one for each record."""
     if isinstance(file, io.StringIO):  # a `raw://` input of a job that reads bytes
         file = io.BytesIO(file.getvalue().encode())
+    given = file
     try:
         form, file = identify(file) if raw else unpacked(file, name)
         if not (raw or form.has_records):
             file = form.text(file, ReadOptions(name=name))
-    except UnreadableKind as error:
-        raise UnreadableKind(f"{error}. With encoding='bytes' a command gets it as it is") from None
+    except UnreadableKind:  # an archive or a Parquet file, for a command such as `tar -xO`
+        if not given.seekable():
+            raise
+        given.seek(0)
+        return _text(given, name, raw=True)
     if form.has_records:
         found = form.records(file, ReadOptions(trusted=True))
         return _blocks(_line(one if _is_pair(one) else (one, None)) for one in found)

@@ -21,7 +21,7 @@ from peerdisco.dataflow.runs import bare
 from peerdisco.dataflow.texts.csv_rows import csv_reader
 from peerdisco.dataflow.texts.lines import LinesWriter
 from peerdisco.disco.worker import task_io
-from peerdisco.functions.commands import text_reader
+from peerdisco.functions.commands import Command, MapCommand, text_reader
 from peerdisco.worker.entries import Entries
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.streams import reader_of
@@ -36,22 +36,23 @@ entrance     plain gzip  zip   tar    chunk disco  lines  pairs  table  gzip+lin
 read_records Corr  Corr  Corr  Corr   lines lines  lines  pairs  pairs  Corr       Corr    Corr   pairs
 text_of      text  text  text  Unread text  text   text   NoText NoText text       Unread  Unread stored
 map          lines lines lines Unread lines lines  lines  pairs  pairs  lines      Unread  Unread -
-map_bytes    bytes bytes bytes Unread bytes bytes  bytes  pairs  pairs  bytes      Unread  Unread -
+map_bytes    bytes bytes bytes Unread bytes bytes  lines  pairs  pairs  lines      Unread  Unread -
 reader       text  text  text  stored text  stored stored stored stored content    stored  stored stored
 reader_latin text  text  text  stored text  stored stored stored stored content    stored  stored stored
 chain_reader Corr  Corr  Corr  Corr   lines lines  lines  pairs  pairs  Corr       Corr    Corr   pairs
 input_stream lines lines lines Unread lines lines  lines  pairs  pairs  lines      Unread  Unread -
-stream_bytes bytes bytes bytes Unread bytes bytes  bytes  pairs  pairs  bytes      Unread  Unread -
+stream_bytes bytes bytes bytes Unread bytes bytes  lines  pairs  pairs  lines      Unread  Unread -
 xcat         lines lines lines BadInp lines lines  lines  pairs  pairs  lines      BadInp  BadInp -
 disco_reader bytes bytes bytes Unread bytes bytes  lines  pairs  pairs  lines      Unread  Unread pairs
-command      pairs pairs pairs Unread pairs pairs  pairs  pairs  pairs  pairs      Unread  Unread -
+command      pairs pairs pairs -      pairs pairs  pairs  pairs  pairs  pairs      -       -      -
 chunk        text  text  text  BadInp text  text   text   BadInp BadInp text       BadInp  BadInp stored
 chunk_reader text  text  text  stored text  stored stored stored stored content    stored  stored stored
 csv_reader   rows  rows  rows  Unread rows  rows   rows   NoText NoText rows       Unread  Unread -
 """  # noqa: E501 - a table
 """`stored` is the file's own bytes, `content` what gzip makes of them; a capital begins an error.
 
-Netstrings (`net`) are a text like any other, except to readers of records.
+Netstrings (`net`) are a text like any other, except to readers of records. Stored records keep
+their types whatever the encoding. A command gets what is no text as it is.
 """
 
 MEANINGS = {
@@ -202,3 +203,13 @@ def test_an_entrance_reads_a_format_alike_from_a_file_and_from_a_pipe(entrance, 
     data = FILES[name]()
     assert outcome(entrance, data, io.BytesIO).startswith(expected)
     assert outcome(entrance, data, Pipe).startswith(expected)
+
+
+@pytest.mark.parametrize("pack", [bytes, gzip.compress])
+def test_a_command_gets_an_archive_as_it_is(pack):
+    class Measuring(Command):
+        def output(self, blocks, *, raw=False):
+            yield b"".join(blocks)
+
+    given = io.BytesIO(pack(tarred()))
+    assert [tarred()] == mapped(given, MapCommand(Measuring("tar -xO")))
