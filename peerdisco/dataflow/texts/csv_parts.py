@@ -71,7 +71,7 @@ class Layout:
                 continue  # a row of many lines is not scanned again for each of them
             notes = max(0, self._notes_end - offset)
             end = notes + self._end_of_rows(held[notes:])
-            if offset + end < self.header_end:
+            if end == notes or offset + end < self.header_end:
                 end = 0
             if end:
                 yield held[:end]

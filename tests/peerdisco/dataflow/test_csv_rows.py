@@ -131,6 +131,11 @@ def test_rows_of_old_macs_are_not_cut_within_quotes():
     assert [{"id": "1", "text": "a\nb"}, {"id": "2", "text": "c\nd"}] == rows(text)
 
 
+def test_skipped_lines_are_not_cut_off_from_a_header_that_never_ends():
+    text = b'a note\rid,"text\n1,a\n'
+    assert [text] == list(Layout(text, Dialect(",", 1)).blocks(io.BytesIO(text), 1 << 20, 1))
+
+
 def test_a_quote_that_opens_no_field_is_text():
     text = b'id,size\n1,5" pipe\n' + b"2,x\n" * 100
     blocks = list(blocks_of_rows(io.BytesIO(text), 1 << 20, 20))
