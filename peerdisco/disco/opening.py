@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import IO
 
-from peerdisco import functions
 from peerdisco.client.opening import open_url
 from peerdisco.client.resolve import connect
 from peerdisco.dataflow.texts.decoding import origin_of
@@ -43,9 +42,3 @@ def input_url(name: str) -> str:
     if len(set(found)) > 1:
         raise ValueError(f"{len(found)} inputs of this task are named {name}: open `Task.urls`")
     return found[0] if found else name
-
-
-def this_inputs() -> list[str]:
-    """A name for each input, by which it can be opened; several chunks of a file have one each."""
-    names = functions.this_inputs()
-    return names if len(names) == len(Task.inputs) else list(Task.inputs)

@@ -19,7 +19,9 @@ from itertools import chain
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 
-OURS = {f"peerdisco{part}" for part in ("", "_dht", "_election", "_gossip", "_sim", "_webui")}
+OURS = {
+    f"peerdisco{part}" for part in ("", "_common", "_dht", "_election", "_gossip", "_sim", "_webui")
+}
 """Packages that every node has."""
 
 LOAD_OPCODES = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT")

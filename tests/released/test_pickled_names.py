@@ -3,8 +3,14 @@
 from __future__ import annotations
 
 import importlib
+import json
+import os
+import subprocess
+import sys
 
 import pytest
+
+from tests.released.nodes import ROOT, NoHistory, environment, take_out
 
 PLACES = {
     "peerdisco.client.async_ddfs": ["AsyncDDFS"],
@@ -48,3 +54,48 @@ def test_names_are_pickled_with_the_modules_of_earlier_releases(module):
     """Nodes of these must load new packs, too, so an alias at the old place is not enough."""
     loaded = importlib.import_module(module)
     assert {module} == {getattr(loaded, name).__module__ for name in PLACES[module]}
+
+
+PUBLIC = """
+import importlib, inspect, json, pkgutil, peerdisco.disco
+found = pkgutil.walk_packages(peerdisco.disco.__path__, "peerdisco.disco.")
+modules = ["peerdisco", "peerdisco.functions", "peerdisco.util", *(one.name for one in found)]
+pickled = {}
+for module in (importlib.import_module(name) for name in modules if "__main__" not in name):
+    for name in getattr(module, "__all__", ()):
+        value = getattr(module, name)
+        if (inspect.isclass(value) or inspect.isfunction(value)) and "<" not in value.__qualname__:
+            pickled[f"{module.__name__}.{name}"] = f"{value.__module__}:{value.__qualname__}"
+print(json.dumps(pickled))
+"""
+MISSING = """
+import json, pkgutil, sys
+missing = []
+for name in json.load(sys.stdin):
+    try:
+        pkgutil.resolve_name(name)
+    except (ImportError, AttributeError):
+        missing.append(name)
+print(json.dumps(missing))
+"""
+
+
+@pytest.mark.slow
+def test_the_last_release_and_this_code_load_each_others_pickles_of_public_names(tmp_path):
+    try:
+        release = take_out("e6549858", tmp_path)
+    except NoHistory as reason:
+        pytest.skip(str(reason))
+
+    def run(source, program, given=None):
+        variables = {**os.environ, **environment(source)}
+        command = [sys.executable, "-c", program]
+        return json.loads(
+            subprocess.check_output(command, input=json.dumps(given), env=variables, text=True)
+        )
+
+    old, new = run(release, PUBLIC), run(ROOT, PUBLIC)
+    shared = sorted(old.keys() & new.keys())
+    assert len(shared) > 100
+    assert [] == run(release, MISSING, [new[name] for name in shared])
+    assert [] == run(ROOT, MISSING, [old[name] for name in shared])

@@ -6,8 +6,9 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+from peerdisco import functions
 from peerdisco.disco import worker
-from peerdisco.disco.opening import open_input, this_inputs
+from peerdisco.disco.opening import open_input
 from peerdisco.disco.task import Task, put, this_master
 from peerdisco.disco.util import data_err, err, msg
 from peerdisco.disco.worker import Params
@@ -86,6 +87,12 @@ class Worker(worker.Worker):
                 yield from chained(streams, file, getattr(file, "size", 0), url, params)
 
         return open_entries
+
+
+def this_inputs() -> list[str]:
+    """A name for each input, by which it can be opened; several chunks of a file have one each."""
+    names = functions.this_inputs()
+    return names if len(names) == len(Task.inputs) else list(Task.inputs)
 
 
 __all__ = [
