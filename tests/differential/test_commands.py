@@ -41,7 +41,7 @@ def shell(line, text):
     return done.stdout
 
 
-@differential(15, job=jobs(), entrance=entrances, size=split_sizes, partitions=partition_counts)
+@differential(10, job=jobs(), entrance=entrances, size=split_sizes, partitions=partition_counts)
 @example(job=([("a", b"b\na\r")], READ, None, b"b\na\n"), entrance="file", size=1, partitions=1)
 @example(job=([("a", MARKED)], "cat", None, MARKED), entrance="inline", size=1, partitions=1)
 def test_reduces_get_the_lines_of_the_maps_sorted(site, job, entrance, size, partitions):

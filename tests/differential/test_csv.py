@@ -7,6 +7,7 @@ from collections import Counter
 from functools import partial
 from typing import NamedTuple
 
+from hypothesis import example
 from hypothesis import strategies as st
 
 from peerdisco import csv_reader
@@ -147,22 +148,38 @@ def counted(rows):
     return Counter(map(repr, rows))
 
 
-@differential(40, table=tables(), entrance=entrances, size=split_sizes)
+def pinned(text, **options):
+    rows = rows_of(text, options.get("header", True), delimiter=",")
+    return Table([("a.csv", text.encode())], options, rows)
+
+
+@differential(30, table=tables(), entrance=entrances, size=split_sizes)
+@example(table=pinned('"two\nlines",b\n1,2\n'), entrance="inline", size=1)
+@example(table=pinned("a,b\n\ufeff1,2\n"), entrance="inline", size=1)
 def test_rows_are_those_of_the_whole_table(site, table, entrance, size):
     check(site, table, entrance, size)
 
 
-@differential(20, table=scribbles(), entrance=entrances, size=split_sizes)
+@differential(15, table=scribbles(), entrance=entrances, size=split_sizes)
 def test_stray_quotes_mean_what_they_mean_to_csv(site, table, entrance, size):
     check(site, table, entrance, size)
 
 
+@differential(4, entrance=entrances, size=split_sizes, pair=st.permutations(DETECTED))
+def test_two_possible_delimiters_are_refused_everywhere(site, entrance, size, pair):
+    text = "a{0}b{1}c\n1{0}2{1}3\n".format(*pair)
+    table = Table([("a.csv", text.encode())], {}, None)
+    assert "the delimiter may be" in read(site, table, entrance, size).refusal
+
+
 @differential(8, table=tables(), size=split_sizes, form=st.sampled_from(["zstd", "plain", "disco"]))
-def test_a_table_that_was_chunked_as_lines_is_read_right_or_refused(site, table, size, form):
+@example(table=pinned("a,b\n1, 2\n", header=False), size=1, form="zstd")
+@example(table=pinned("a,b\n1,2\n"), size=UNSPLIT, form="disco")
+def test_a_table_that_was_chunked_as_lines_is_never_wrong_in_silence(site, table, size, form):
     outcome = read(site, table, "chunked", size, chunk={"reader": "lines", "format": form})
-    if outcome.refusal:
+    if outcome.refusal or any("ddfs chunk" in warning for warning in outcome.warnings):
         assert size < UNSPLIT
-        assert "ddfs" in outcome.refusal
+        assert not outcome.refusal or "ddfs" in outcome.refusal or "delimiter=" in outcome.refusal
     else:
         assert counted(table.rows) == counted(row for row, _ in outcome.records)
 

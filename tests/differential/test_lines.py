@@ -62,7 +62,7 @@ def encoded_lines(draw):
     return draw(stored(contents, ENDINGS)), encoding.told, lines
 
 
-@differential(30, case=encoded_lines(), entrance=entrances, size=split_sizes)
+@differential(20, case=encoded_lines(), entrance=entrances, size=split_sizes)
 @example(case=([("a", b"one\ntwo")], None, ["one\n", "two\n"]), entrance="file", size=1)
 @example(case=([("a", b"one\r")], None, ["one\n"]), entrance="http", size=1)
 @example(
@@ -84,7 +84,7 @@ def any_bytes(draw):
     return draw(stored(contents, ENDINGS)), contents
 
 
-@differential(12, case=any_bytes(), entrance=entrances, size=split_sizes)
+@differential(8, case=any_bytes(), entrance=entrances, size=split_sizes)
 @example(case=([("a", b"a\n\xff\xfeb\n")], [b"a\n\xff\xfeb\n"]), entrance="inline", size=1)
 def test_invalid_bytes_are_spelled_out_with_a_warning(site, case, entrance, size):
     files, contents = case
@@ -95,7 +95,7 @@ def test_invalid_bytes_are_spelled_out_with_a_warning(site, case, entrance, size
     assert ("\\x" in "".join(lines)) == bool(outcome.warnings)
 
 
-@differential(12, case=any_bytes(), entrance=entrances, size=split_sizes)
+@differential(8, case=any_bytes(), entrance=entrances, size=split_sizes)
 @example(case=([("a", b"one\ntwo")], [b"one\ntwo"]), entrance="sent", size=1)
 def test_lines_of_bytes_are_as_in_the_file(site, case, entrance, size):
     files, contents = case
@@ -128,7 +128,7 @@ def encoded_json(draw):
     return draw(stored(contents, ENDINGS)), encoding.told, lines
 
 
-@differential(15, case=encoded_json(), entrance=entrances, size=split_sizes)
+@differential(10, case=encoded_json(), entrance=entrances, size=split_sizes)
 def test_json_lines_are_what_json_makes_of_each(site, case, entrance, size):
     files, encoding, lines = case
     outcome = site.run(

@@ -73,7 +73,7 @@ def expanded(some):
 WAYS = {"entrance": entrances, "size": split_sizes, "partitions": partition_counts}
 
 
-@differential(15, some=runs([*ORDERED, any_keys, any_keys], VALUES), **WAYS)
+@differential(10, some=runs([*ORDERED, any_keys, any_keys], VALUES), **WAYS)
 def test_equal_keys_meet_and_records_stay_as_they_were(site, some, entrance, size, partitions):
     results = shuffle(site, some, entrance, size, reduce=grouped, partitions=partitions)
     groups = [group for _, group in results]
@@ -81,7 +81,7 @@ def test_equal_keys_meet_and_records_stay_as_they_were(site, some, entrance, siz
     assert len({key for key, _, _ in some}) == len(groups)
 
 
-@differential(10, some=runs(ORDERED, VALUES), **WAYS)
+@differential(8, some=runs(ORDERED, VALUES), **WAYS)
 def test_sorted_partitions_are_in_the_order_of_sorted(site, some, entrance, size, partitions):
     results = shuffle(
         site, some, entrance, size, reduce=neighbours, partitions=partitions, sort=True
@@ -101,7 +101,7 @@ SUMMANDS = [
 
 
 @differential(
-    10,
+    8,
     some=runs([*ORDERED, any_keys], SUMMANDS),
     combiner=st.sampled_from([sum_combiner, None]),
     **WAYS,

@@ -29,6 +29,8 @@ LINES_AHEAD = 20
 SEPARATOR = re.compile(r"sep=(.)(\r\n|\s)", re.IGNORECASE)
 """The first line with which spreadsheets declare their delimiter."""
 _QUOTED = re.compile(r'"[^"]*("|$)')
+_FIELD = re.compile(r'("[^"]*")+')
+_LINE_END = re.compile(r"\r\n?|\n")
 
 _NO_QUOTING = "if quotes are ordinary characters in this table, pass quoting=False"
 _MEANINGS = {
@@ -90,6 +92,12 @@ def csv_reader(
             raise BadRow(_without_header(name, is_table=bool(beginning)))
         else:
             table.begin(0, delimiter)
+            if table.spaced:
+                _warn(
+                    f"{file} was split as plain lines, so each part has to guess whether spaces "
+                    "after delimiters belong to the fields. Store it with `peerdisco ddfs chunk "
+                    "--reader csv` (reader='csv') in the format zstd"
+                )
     else:
         table.begin(skip, delimiter)
     columns = top.columns() if header is True else header
@@ -120,6 +128,13 @@ def unquoted(line: str) -> str:
     return _QUOTED.sub("", line)
 
 
+def _outside_quotes(lines: Sequence[str]) -> list[str]:
+    """The lines without their quoted parts; a first field of several lines makes these one."""
+    field = _FIELD.match("".join(lines))
+    joined = 1 + (len(_LINE_END.findall(field[0])) if field else 0)
+    return [unquoted(line) for line in ("".join(lines[:joined]), *lines[joined:])]
+
+
 class Table:
     """A parser for the lines of a table; `passed` counts the lines read."""
 
@@ -148,9 +163,7 @@ class Table:
             self.passed += 1
         self._begin = self.passed
         self._text = chain(ahead, self._text)
-        first, *later = (list(map(unquoted, ahead)) if has_quoting(self._quoting) else ahead) or [
-            ""
-        ]
+        first, *later = (_outside_quotes(ahead) if has_quoting(self._quoting) else ahead) or [""]
         found = [each for each in DELIMITERS if each in first]
         if delimiter is None and len(found) > 1:
             raise self._bad(
