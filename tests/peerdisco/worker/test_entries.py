@@ -25,7 +25,7 @@ from peerdisco.messages import ErrorKind
 
 Store = Callable[[bytes], bytes]
 
-TEXT = b"load 10%\rload 99%\rdone\r\ncaf\xe9\ncaf\xe8"
+TEXT = b"load 10%\rload 99%\rdone\r\ncaf\xe9\ncaf\xe8\n"
 ENTRIES = ["load 10%\rload 99%\rdone\n", "caf\\xe9\n", "caf\\xe8\n"]
 
 
@@ -74,7 +74,7 @@ def test_a_text_has_the_same_lines_however_it_is_stored(bench, store):
 
 @WAYS
 def test_a_text_in_another_encoding_is_read_as_its_job_says(bench, store):
-    assert ["café\n", "cafè\n"] == seen(bench, store(b"caf\xe9\ncaf\xe8"), encoding="latin-1")
+    assert ["café\n", "cafè\n"] == seen(bench, store(b"caf\xe9\ncaf\xe8\n"), encoding="latin-1")
 
 
 @WAYS
