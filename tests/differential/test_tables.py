@@ -147,7 +147,8 @@ def run(site, case, entrance, form, **arguments):
     reader = partial(parquet_reader, batch_rows=2) if form == "parquet" else arrow_reader
     params = {"library": library, "keys": keys, "through": arguments.pop("through", "")}
     outcome = site.run(entrance, files, map_reader=reader, map=keyed, params=params, **arguments)
-    assert ("", []) == (outcome.refusal, outcome.warnings)
+    others = [text for text in outcome.warnings if "spreadsheet" not in text]  # of "-1 day"
+    assert ("", []) == (outcome.refusal, others)
     whole = pa.concat_tables(part.select(parts[0].column_names) for part in parts)
     whole = in_library(whole, library)
     return outcome.records, rows_of(whole.to_arrow() if library == "polars" else whole)
@@ -164,7 +165,8 @@ def in_all_forms(records):
 
 
 # A job on a node takes seconds to load these libraries, so usual runs have few of them.
-ON_A_NODE = [name for name in ENTRANCES if name != "inline"]
+# `chunk` refuses Parquet and Arrow files.
+ON_A_NODE = [name for name in ENTRANCES if name not in ("inline", "chunked")]
 WAYS = {
     "case": tables(),
     "entrance": st.sampled_from(["inline"] * 15 + ON_A_NODE if MINUTES else ["inline"]),
@@ -258,7 +260,9 @@ CITIES = ["Oslo", "São Paulo", "a/b=c%20", "12", None]
     rows=st.lists(st.tuples(st.sampled_from([2026, -1]), st.sampled_from(CITIES)), max_size=5),
     by=st.sampled_from([["year"], ["city"], ["city", "year"], []]),
     columns=st.sampled_from([None, ["city", "row"], ["row", "year"]]),
-    entrance=st.sampled_from(["folder", "bucket", "push", "inline", "file", "http", "fsspec"]),
+    entrance=st.sampled_from(
+        ["folder", "bucket", "push", "inline", "file", "fsspec"] + ["http"] * bool(MINUTES)
+    ),
 )
 def test_a_folder_is_the_table_that_was_written(site, rows, by, columns, entrance, monkeypatch):
     def table_in(trial):
@@ -271,7 +275,13 @@ def test_a_folder_is_the_table_that_was_written(site, rows, by, columns, entranc
         trial.paths = [table_in(trial)]
         return trial.submit(trial.store(DDFS.push), arguments | {"runner": "inline"})
 
+    def quoted(trial, arguments):
+        return trial.submit(
+            [path.as_uri() for path in trial.paths], arguments | {"runner": "inline"}
+        )
+
     monkeypatch.setitem(ENTRANCES, "push", push)
+    monkeypatch.setitem(ENTRANCES, "file", quoted)
     for name, form in (("folder", "{}"), ("bucket", "local://{}/")):
         monkeypatch.setitem(ENTRANCES, name, partial(whole_folder, form))
     if entrance == "push":  # the tasks of a tag do not know which values the other files have

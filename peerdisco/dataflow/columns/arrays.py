@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Iterator, Sequence
+from decimal import Decimal
 from importlib import import_module
 from itertools import chain
 from typing import Any
@@ -20,7 +21,8 @@ np: Any = import_module("numpy")
 PANDAS_TYPES = ("pandas.period", "pandas.interval")
 """The names of the types that pandas adds to Arrow."""
 
-_SIMPLE = frozenset([int, float, bool, type(None)])
+_CHECKED_BY_ARROW = ({int, float, bool, Decimal}, {str, float}, {bytes}, {dt.date})
+"""Values of such types need no look at each one."""
 _LISTS = (list, tuple, set, np.ndarray)
 _KINDS = (
     (str, "text"),
@@ -52,8 +54,8 @@ def array_of(values: Sequence[Any]) -> Any:
 
 def check_values(values: Sequence[Any], *, nanoseconds: bool = True) -> None:
     """Raises ValueError for values that Arrow would change to fit them into one array."""
-    types = set(map(type, values))
-    if types <= _SIMPLE or types <= {str, type(None)}:
+    types = set(map(type, values)) - {type(None)}
+    if any(types <= some for some in _CHECKED_BY_ARROW):
         return
     present = [value for value in values if not _is_missing(value)]
     kinds = sorted(set(map(_kind, present)))
