@@ -127,7 +127,9 @@ def class_without_equality(key: Any) -> type | None:
     if isinstance(key, tuple):
         return next(filter(None, map(class_without_equality, key)), None)
     kind: Any = type(key)
-    return kind if kind.__eq__ is object.__eq__ and _classes.copier(kind) is not _same else None
+    if kind in _immutable or kind.__eq__ is not object.__eq__:
+        return None
+    return None if _classes.copier(kind) is _same else kind
 
 
 def _copied(part: Any, memo: Memo) -> Any:

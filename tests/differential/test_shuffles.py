@@ -6,6 +6,7 @@ from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from fractions import Fraction
 
+from hypothesis import example
 from hypothesis import strategies as st
 
 from peerdisco.functions import sum_combiner, sum_reduce
@@ -74,6 +75,7 @@ WAYS = {"entrance": entrances, "size": split_sizes, "partitions": partition_coun
 
 
 @differential(10, some=runs([*ORDERED, any_keys, any_keys], VALUES), **WAYS)
+@example(some=[(None, 1, 2), (("a", None), 1, 2)], entrance="inline", size=1, partitions=2)
 def test_equal_keys_meet_and_records_stay_as_they_were(site, some, entrance, size, partitions):
     results = shuffle(site, some, entrance, size, reduce=grouped, partitions=partitions)
     groups = [group for _, group in results]
