@@ -75,6 +75,8 @@ def stored(draw, contents, endings):
     files = []
     for name, content in draw(named(contents, endings)):
         ending, compress = draw(st.just(("", bytes)) | st.sampled_from(COMPRESSIONS))
+        if compress is zipped and min(content.translate(None, b"\t\n\r"), default=32) < 32:
+            ending, compress = ".gz", gzipped  # only what is clearly a text is taken out of a zip
         files.append((name + ending, compress(content)))
     return files
 
