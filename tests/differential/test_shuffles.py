@@ -18,16 +18,15 @@ from tests.differential.texts import words
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
 # Few enough to meet, and many that are equal but not the same.
-numbers = st.sampled_from(
-    [0, 0.0, -0.0, False, 1, 1.0, True, -1, -2, 0.5, 2**53, 2.0**53, 2**53 + 1, 2**63, -(2**64)]
-)
-exact_numbers = st.sampled_from([Decimal(1), Decimal("1.0"), Decimal("0.5"), Fraction(1, 2)])
+NUMBERS = [0, 0.0, -0.0, False, 1, 1.0, True, -1, -2, 0.5, 2**53, 2.0**53, 2**53 + 1, -(2**64)]
+EXACT_NUMBERS = [Decimal(1), Decimal("1.0"), Decimal("0.5"), Fraction(1, 2)]
+MOMENTS = [NOON, NOON.astimezone(timezone(timedelta(hours=2)))]
+OTHERS = [*EXACT_NUMBERS, *MOMENTS, None, date(2026, 1, 1)]
+
+numbers = st.sampled_from([*NUMBERS, 2**63])
 strings = words(["a", "b", "é", "e\u0301", "😀", "\uffff", "\0", "\n", "\udce9"], 2)
 binaries = st.sampled_from([b"", b"a", b"a\0", b"\xe9"])
-moments = st.sampled_from([NOON, NOON.astimezone(timezone(timedelta(hours=2)))])
-atoms = st.one_of(
-    numbers, exact_numbers, strings, binaries, moments, st.sampled_from([None, date(2026, 1, 1)])
-)
+atoms = st.one_of(numbers, strings, binaries, st.sampled_from(OTHERS))
 ORDERED = [strings, numbers, st.integers(), binaries, st.tuples(strings, numbers)]
 any_keys = st.recursive(
     atoms, lambda inner: st.tuples(inner, inner) | st.frozensets(inner, max_size=2), max_leaves=3
@@ -76,6 +75,7 @@ WAYS = {"entrance": entrances, "size": split_sizes, "partitions": partition_coun
 
 @differential(10, some=runs([*ORDERED, any_keys, any_keys], VALUES), **WAYS)
 @example(some=[(None, 1, 2), (("a", None), 1, 2)], entrance="inline", size=1, partitions=2)
+@example(some=[(key, key, 2) for key in NUMBERS + OTHERS], entrance="sent", size=300, partitions=7)
 def test_equal_keys_meet_and_records_stay_as_they_were(site, some, entrance, size, partitions):
     results = shuffle(site, some, entrance, size, reduce=grouped, partitions=partitions)
     groups = [group for _, group in results]
