@@ -122,12 +122,11 @@ def test_each_route_is_recorded(node):
         for line in path.read_text().splitlines()
         if line.startswith(">")
     ]
-    api = node.node.api
-    parts = (api.disco_jobs, api.disco_nodes, api.disco_tags, api.disco_blobs)
+    routes = [one for one in node.node.api.routes() if one.path.startswith(("/disco/", "/ddfs/"))]
+    assert len(routes) > 30
     missing = [
         f"{route.method} {route.path}"
-        for part in parts
-        for route in part.routes()
+        for route in routes
         if not any(
             method == route.method
             and re.fullmatch(re.sub(r"\{[a-z]+\}", "[^/]+", route.path), path.partition("?")[0])
