@@ -50,8 +50,9 @@ class File:
     def __init__(self):
         self.data = b""
 
-    async def write(self, data):
-        self.data += data
+    async def write_all(self, pieces):
+        async for piece in pieces:
+            self.data += piece
 
 
 async def of_a_job(url):
