@@ -1,7 +1,7 @@
 """Takes records from the user's functions, as snapshots.
 
 A function may change a list or an object after yielding it. So whatever can change is copied, at
-any depth, before the function resumes. Next: `collect.py`.
+any depth, before the function resumes. Next: `record_copier.py`, then `collect.py`.
 """
 
 from __future__ import annotations
@@ -23,6 +23,9 @@ from peerdisco import native
 Memo = dict[int, Any]
 """The copies within one record by the ids of their originals, as `deepcopy` keeps them."""
 Copier = Callable[[Any, Memo], Any]
+
+EARLIER = 0
+"""In a memo, in place of an id: the copies of an earlier record, which `record_copier.py` keeps."""
 
 CLASSES_MAX = 256
 """The maximum number of classes whose copier is cached: each task brings classes of its own."""
@@ -82,57 +85,8 @@ class PairColumns(Sequence[tuple[Any, Any]]):
         return PairColumns(*found) if isinstance(index, slice) else found
 
 
-def take_chunk(records: Iterator[Any], count: int) -> Sequence[Any]:
-    """Snapshots of up to `count` records. Raises what the iterator raises."""
-    if native.loops is None:
-        return _take(records, count)
-    keys, values, odd = native.loops.take(records, count, _copied, _immutable)
-    if not odd:
-        return PairColumns(keys, values)
-    taken = [*zip(keys, values, strict=True), snapshot(odd[0])]
-    return taken + _take(records, count - len(taken))
-
-
-def _take(records: Iterator[Any], count: int) -> list[Any]:
-    return [
-        record
-        if type(record) is tuple
-        and len(record) == 2
-        and type(record[0]) in _immutable
-        and type(record[1]) in _immutable
-        else snapshot(record)
-        for record in islice(records, count)
-    ]
-
-
-def snapshot(record: Any) -> Any:
-    """A record that its function cannot change any more."""
-    if type(record) is not tuple:
-        if isinstance(record, tuple | list):
-            record = tuple(record)
-        elif not hasattr(record, "__getitem__"):
-            return record  # It is no pair: a table, or something to be refused.
-    return copied(record)
-
-
-def copied(value: Any) -> Any:
-    """A deep copy that shares what is immutable."""
-    if native.loops is None:
-        return _copied(value, {})
-    return native.loops.snapshot(value, _copied, _immutable)
-
-
-def class_without_equality(key: Any) -> type | None:
-    """The class in a key, if any, because of which the key differs from its own snapshots."""
-    if isinstance(key, tuple):
-        return next(filter(None, map(class_without_equality, key)), None)
-    kind: Any = type(key)
-    if kind in _immutable or kind.__eq__ is not object.__eq__:
-        return None
-    return None if _classes.copier(kind) is _same else kind
-
-
-def _copied(part: Any, memo: Memo) -> Any:
+def copy_part(part: Any, memo: Memo) -> Any:
+    """A deep copy of a key, a value or something in them."""
     kind = type(part)
     if kind in _immutable:
         return part
@@ -141,20 +95,85 @@ def _copied(part: Any, memo: Memo) -> Any:
     return _classes.copier(kind)(part, memo)
 
 
+def take_chunk(
+    records: Iterator[Any], count: int, copy: Copier = copy_part, copy_key: Copier | None = None
+) -> Sequence[Any]:
+    """Snapshots of up to `count` records. Raises what the iterator raises."""
+    if native.loops is None:
+        return _take(records, count, copy, copy_key)
+    keys, values, odd = native.loops.take(records, count, copy, _immutable, copy_key or copy)
+    if not odd:
+        return PairColumns(keys, values)
+    taken = [*zip(keys, values, strict=True), snapshot(odd[0], copy, copy_key)]
+    return taken + _take(records, count - len(taken), copy, copy_key)
+
+
+def _take(records: Iterator[Any], count: int, copy: Copier, copy_key: Copier | None) -> list[Any]:
+    return [
+        record
+        if type(record) is tuple
+        and len(record) == 2
+        and type(record[0]) in _immutable
+        and type(record[1]) in _immutable
+        else snapshot(record, copy, copy_key)
+        for record in islice(records, count)
+    ]
+
+
+def snapshot(record: Any, copy: Copier = copy_part, copy_key: Copier | None = None) -> Any:
+    """A record that its function cannot change any more."""
+    if type(record) is not tuple:
+        if isinstance(record, tuple | list):
+            record = tuple(record)
+        elif not hasattr(record, "__getitem__"):
+            return record  # It is no pair: a table, or something to be refused.
+    if copy_key is not None and type(record) is tuple and len(record) == 2:
+        return copy_key(record[0], {}), copied(record[1], copy)
+    return copied(record, copy)
+
+
+def copied(value: Any, copy: Copier = copy_part) -> Any:
+    """A deep copy that shares what is immutable."""
+    if native.loops is None:
+        return copy(value, {})
+    return native.loops.snapshot(value, copy, _immutable)
+
+
+def class_without_equality(key: Any) -> type | None:
+    """The class in a key, if any, because of which the key equals no copy of itself."""
+    if isinstance(key, tuple):
+        return next(filter(None, map(class_without_equality, key)), None)
+    kind: Any = type(key)
+    if kind in _immutable or kind.__eq__ is not object.__eq__:
+        return None
+    return None if _classes.copier(kind) is _same else kind
+
+
+def is_immutable(kind: type) -> bool:
+    """Whether snapshots share all objects of a class."""
+    return kind in _immutable or _classes.copier(kind) is _same
+
+
+def is_ordinary(kind: type) -> bool:
+    """Whether the objects of a class are no more than their `__dict__`."""
+    return _classes.copier(kind) is _copy_attributes
+
+
 def _copier_of(kind: type) -> Copier:
     if kind in _CONTAINERS:
         return _CONTAINERS[kind]
-    if _is_immutable(kind):
+    if _never_changes(kind):
         return _same
     if issubclass(kind, tuple) and hasattr(kind, "_make") and not kind.__dictoffset__:
         return _copy_tuple  # a named one
     has_hooks = any(name in vars(base) for base in kind.__mro__[:-1] for name in _COPY_HOOKS)
-    is_ordinary = kind.__dictoffset__ and not has_hooks and kind not in copyreg.dispatch_table
-    return _copy_attributes if is_ordinary else _copy_object
+    is_simple = kind.__dictoffset__ and not has_hooks and kind not in copyreg.dispatch_table
+    return _copy_attributes if is_simple else copy_object
 
 
-def _is_immutable(kind: type) -> bool:
-    if kind in (object, FunctionType) or issubclass(kind, Enum | type):
+def _never_changes(kind: type) -> bool:
+    has_no_state = kind.__basicsize__ == object.__basicsize__ and not kind.__dictoffset__
+    if has_no_state or kind is FunctionType or issubclass(kind, Enum | type):
         return True
     package = str(kind.__module__).partition(".")[0]
     if package in ("builtins", "itertools") and issubclass(kind, Iterator):
@@ -171,7 +190,7 @@ def _same(part: Any, _: Memo) -> Any:
 def _copy_tuple(part: tuple[Any, ...], memo: Memo) -> Any:
     if _immutable.issuperset(map(type, part)):
         return part
-    fields = [_copied(field, memo) for field in part]
+    fields = [copy_part(field, memo) for field in part]
     return part if all(map(is_, fields, part)) else tuple.__new__(type(part), fields)
 
 
@@ -179,7 +198,7 @@ def _copy_list(part: list[Any], memo: Memo) -> Any:
     copy = memo[id(part)] = part.copy()
     if not _immutable.issuperset(map(type, copy)):
         for index, item in enumerate(copy):
-            copy[index] = _copied(item, memo)
+            copy[index] = copy_part(item, memo)
     return copy
 
 
@@ -189,13 +208,13 @@ def _copy_dict(part: dict[Any, Any], memo: Memo) -> Any:
         items = list(copy.items())
         copy.clear()
         for key, value in items:
-            copy[_copied(key, memo)] = _copied(value, memo)
+            copy[copy_part(key, memo)] = copy_part(value, memo)
     return copy
 
 
 def _copy_set(part: set[Any] | frozenset[Any], memo: Memo) -> Any:
     is_flat = _immutable.issuperset(map(type, part))
-    members = () if is_flat else [_copied(member, memo) for member in part]
+    members = () if is_flat else [copy_part(member, memo) for member in part]
     copy = part.copy() if all(map(is_, members, part)) else type(part)(members)
     return memo.setdefault(id(part), copy)
 
@@ -211,16 +230,21 @@ _CONTAINERS: dict[type, Copier] = {
 
 def _copy_attributes(part: Any, memo: Memo) -> Any:
     """What `deepcopy` makes of an object of an ordinary class, several times faster."""
+    if not part.__dict__:
+        return part  # a sentinel: it has nothing but its identity
+    if id(part) in memo.get(EARLIER, ()) and memo.pop(EARLIER).reuse(memo):
+        return memo[id(part)]
     copy = memo[id(part)] = object.__new__(type(part))
     attributes = copy.__dict__
     attributes.update(part.__dict__)
     for name, value in attributes.items():
         if type(value) not in _immutable:
-            attributes[name] = _copied(value, memo)
+            attributes[name] = copy_part(value, memo)
     return copy
 
 
-def _copy_object(part: Any, memo: Memo) -> Any:
+def copy_object(part: Any, memo: Memo) -> Any:
+    """A deep copy by the means of its class, or the object itself if there are none."""
     known = len(memo)
     with suppress(Exception):  # the code of its class may raise anything
         return deepcopy(part, memo)

@@ -34,7 +34,13 @@ class Loops(Protocol):
     Counts: type[Counts]
 
     def take(
-        self, records: Iterable[Any], count: int, copy: Copy, immutable: set[type]
+        self,
+        records: Iterable[Any],
+        count: int,
+        copy: Copy,
+        immutable: set[type],
+        copy_key: Copy = ...,
+        /,
     ) -> tuple[list[Any], list[Any], tuple[Any, ...]]:
         """Snapshots of the next keys and values, and the first record that is no tuple of two."""
 

@@ -180,7 +180,7 @@ snapshot(PyObject *Py_UNUSED(module), PyObject *const *arguments, Py_ssize_t cou
 
 /* Store key and value of the next record; what is no plain pair of its own is left in `rest`. */
 static int
-take_pair(PyObject *records, Copying *with, PyObject **pair, PyObject **rest)
+take_pair(PyObject *records, PyObject **copiers, Copying *with, PyObject **pair, PyObject **rest)
 {
     PyObject *record = PyIter_Next(records);
     if (record == NULL)
@@ -191,6 +191,7 @@ take_pair(PyObject *records, Copying *with, PyObject **pair, PyObject **rest)
     }
     for (int index = 0; index < 2; index++) {
         PyObject *part = PyTuple_GetItem(record, index);
+        with->copy = copiers[index];
         pair[index] = is_plain(part)
                           ? Py_NewRef(part)
                           : settled(part, Py_REFCNT(record) > 1 || Py_REFCNT(part) > 1, with);
@@ -218,11 +219,14 @@ PyObject *
 take(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
     PyObject *source, *rest = NULL, *keys = NULL, *values = NULL;
+    PyObject *copiers[2] = {NULL, NULL}; /* for keys and for values */
     Py_ssize_t room, count = 0;
     Copying with = {NULL, NULL, NULL};
-    if (!PyArg_ParseTuple(arguments, "OnOO!:take", &source, &room, &with.copy, &PySet_Type,
-                          &with.immutable))
+    if (!PyArg_ParseTuple(arguments, "OnOO!|O:take", &source, &room, &copiers[1], &PySet_Type,
+                          &with.immutable, &copiers[0]))
         return NULL;
+    if (copiers[0] == NULL)
+        copiers[0] = copiers[1];
     PyObject *records = PyObject_GetIter(source);
     if (records == NULL)
         return NULL;
@@ -232,7 +236,7 @@ take(PyObject *Py_UNUSED(module), PyObject *arguments)
     if (parts == NULL)
         PyErr_NoMemory();
     while (outcome == DONE && count < room) {
-        outcome = take_pair(records, &with, parts + 2 * count, &rest);
+        outcome = take_pair(records, copiers, &with, parts + 2 * count, &rest);
         count += outcome == DONE;
     }
     Py_DECREF(records);

@@ -127,7 +127,7 @@ class StageTask(Task):
             self._written.encode(label)
             return
         else:
-            self._added[label].append(snapshot((key, value)))
+            self._added[label].append(snapshot((key, value), self.copier.value))
         self._added_count += 1
         if self._added_count >= self.chunk_records:
             self._flush()

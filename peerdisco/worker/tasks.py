@@ -25,6 +25,7 @@ from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.ordering import sorted_records
+from peerdisco.dataflow.record_copier import RecordCopier
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import class_without_equality, snapshot, take_chunk
 from peerdisco.functions.commands import ReduceCommand, line_keys, sortable_lines
@@ -51,6 +52,7 @@ class Task:
         is_waiting: Whether it pauses until they do.
         entries: Its input, with the current position.
         chunk_records: Number of records in the next chunk.
+        copier: Copies the parts of its records.
     """
 
     def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
@@ -71,6 +73,10 @@ class Task:
         self.records_out = 0
         self.chunk_records = 1
         self._sorts = 0
+        is_map = self._assignment.stage_name == MAP
+        observers = (self._options.combiner, self._options.partition) if is_map else ()
+        self.copier = RecordCopier(self._warn, observers)
+        self._groups_keys = is_map and any((*observers, self._options.reduce))
 
     @property
     def records_in(self) -> int:
@@ -169,7 +175,8 @@ class Task:
         return entries.counted(sorted_records(batches, self._files, directory, memory))
 
     def _collect(self, records: Iterator[Any], collector: Collector) -> Generator[None, None, None]:
-        while pairs := take_chunk(records, self.chunk_records):
+        copy_key = self.copier.key if self._groups_keys else None
+        while pairs := take_chunk(records, self.chunk_records, self.copier.value, copy_key):
             self.collect(pairs, collector)
             yield
 
@@ -184,14 +191,15 @@ class Task:
 
     def _check_key(self, key: Any) -> None:
         """Warn if a map's first key, as a sample of all, cannot be grouped."""
-        options = self._options
-        is_grouped = self._assignment.stage_name == MAP and (options.reduce or options.combiner)
-        if is_grouped and (kind := class_without_equality(key)) is not None:
-            warning = (
-                f"keys of the class {kind.__qualname__} have no __eq__, so no two records have "
-                "equal keys: make it a dataclass(frozen=True), or use a tuple"
+        is_shuffled = self._assignment.stage_name == MAP and self._options.reduce
+        if is_shuffled and (kind := class_without_equality(key)) is not None:
+            self._warn(
+                f"keys of the class {kind.__qualname__} have no __eq__, so a reduce cannot tell "
+                "which are equal: make it a dataclass(frozen=True), or use a tuple"
             )
-            self.entries.warnings[warning] = None
+
+    def _warn(self, warning: str) -> None:
+        self.entries.warnings[warning] = None
 
     def _map_collector(self) -> Collector:
         options, params = self._options, self._params
@@ -269,13 +277,13 @@ class Out:
         if not is_pair and not isinstance(self.collector, BareCollector):
             self.flush()
             self.collector = self._bare()
-        self._pairs.append(snapshot((record, None))[0])
+        self._pairs.append(snapshot((record, None), self._task.copier.value)[0])
         if len(self._pairs) >= self._task.chunk_records:
             self.flush()
 
     def add(self, key: Any, value: Any) -> None:
         """Write one record."""
-        self._pairs.append(snapshot((key, value)))
+        self._pairs.append(snapshot((key, value), self._task.copier.value))
         if len(self._pairs) >= self._task.chunk_records:
             self.flush()
 

@@ -1,0 +1,182 @@
+"""What a task's snapshots share: objects whose identity matters, and copies of linked objects.
+
+A node of a tree with parent links reaches the whole tree. Checking that the tree is unchanged is
+far cheaper than copying and storing it again for each record. See `snapshot_records.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import chain
+from operator import is_
+from types import CodeType, FunctionType, MethodType, ModuleType
+from typing import Any
+
+from peerdisco.dataflow.snapshot_records import (
+    EARLIER,
+    Memo,
+    copy_object,
+    copy_part,
+    is_immutable,
+    is_ordinary,
+)
+
+REUSED_OBJECTS_MIN = 50
+"""A copy of this many objects is worth keeping for the next record."""
+
+LINKED_OBJECTS_MAX = 1000
+HEAVY_RECORDS_MAX = 100
+"""A task warns when this many records have each had more than LINKED_OBJECTS_MAX objects."""
+
+
+class RecordCopier:
+    """Copies the parts of one task's records.
+
+    The objects that the functions `observers` name, such as sentinels, are never copied.
+    """
+
+    def __init__(self, warn: Callable[[str], None], observers: Iterable[Any] = ()) -> None:
+        self._warn = warn
+        self._constants = {id(one): one for one in _named_objects(observers)}
+        self._earlier: _Graph | None = None
+        self._misses = self._heavy_records = 0
+
+    def key(self, part: Any, memo: Memo) -> Any:
+        """Like `value`, but a key that would not equal its copy stays itself, to be grouped."""
+        kind: Any = type(part)
+        if kind is tuple:
+            return tuple(self.key(field, memo) for field in part)
+        if kind.__hash__ is object.__hash__:
+            return part
+        copy = self.value(part, memo)
+        with suppress(Exception):  # it may have no hash
+            return copy if hash(copy) == hash(part) and copy == part else part
+        return copy
+
+    def value(self, part: Any, memo: Memo) -> Any:
+        """A deep copy, which may share unchanged objects with that of an earlier record."""
+        if self._constants:
+            memo.update(self._constants)
+        if self._earlier is not None:
+            memo[EARLIER] = self._earlier
+        known = len(memo)
+        try:
+            copy = copy_part(part, memo)
+        except RecursionError:  # a long chain, which pickle or a combiner may still handle
+            memo.clear()
+            return copy_object(part, memo)
+        if (count := len(memo) - known) >= REUSED_OBJECTS_MIN:
+            self._keep(part, memo)
+            if count > LINKED_OBJECTS_MAX:
+                self._count_heavy(memo)
+        return copy
+
+    def _keep(self, part: Any, memo: Memo) -> None:
+        if self._earlier is not None and self._earlier.was_reused:
+            self._earlier.was_reused, self._misses = False, 0
+            return
+        self._misses += 1
+        # Ever more rarely, since the attempt is wasted on records that share nothing.
+        self._earlier = _graph_of(part, memo) if self._misses.bit_count() == 1 else None
+
+    def _count_heavy(self, memo: Memo) -> None:
+        self._heavy_records += 1
+        if self._heavy_records != HEAVY_RECORDS_MAX:
+            return
+        kinds = (type(one) for key, one in memo.items() if key and key not in self._constants)
+        if kind := next((kind for kind in kinds if kind.__module__ != "builtins"), None):
+            self._warn(
+                f"records with a {kind.__qualname__} each reach more than {LINKED_OBJECTS_MAX} "
+                "objects, which makes copying them slow: yield only the fields that you need, "
+                "and put what all records share into params"
+            )
+
+
+class _Graph(dict[int, Any]):
+    """The copies of linked objects by the ids of their originals, and what those held then."""
+
+    def __init__(self, originals: list[Any], memo: Memo) -> None:
+        super().__init__((id(one), memo[id(one)]) for one in originals if id(one) in memo)
+        self.was_reused = False
+        self._objects = [one for one in originals if is_ordinary(type(one))]
+        self._containers = [one for one in originals if type(one) in (list, set, dict)]
+        self._containers += map(vars, self._objects)
+        self._dicts = [one for one in self._containers if type(one) is dict]
+        self._originals = originals  # or other objects could get their ids
+        self._lengths = list(map(len, self._containers))
+        self._contents = list(self._current_contents())
+
+    def reuse(self, memo: Memo) -> bool:
+        """Add the copies to a memo, unless an original has changed."""
+        lengths = list(map(len, self._containers))
+        if lengths != self._lengths or not all(map(is_, self._current_contents(), self._contents)):
+            return False
+        memo.update(self)
+        self.was_reused = True
+        return True
+
+    def _current_contents(self) -> Iterator[Any]:
+        return chain(
+            map(type, self._objects),
+            map(vars, self._objects),
+            chain.from_iterable(self._containers),
+            chain.from_iterable(map(dict.values, self._dicts)),
+        )
+
+
+def _graph_of(root: Any, memo: Memo) -> _Graph | None:
+    """All that a part reaches; None if something in it could change unnoticed, as an array can."""
+    found, pending = {}, [root]
+    while pending:
+        part = pending.pop()
+        kind = type(part)
+        if id(part) in found or is_immutable(kind):
+            continue
+        found[id(part)] = part
+        if kind in (list, tuple, set, frozenset):
+            pending += part
+        elif kind is dict:
+            pending += chain(part, part.values())
+        elif is_ordinary(kind):
+            pending += vars(part).values()
+        else:
+            return None
+    return _Graph(list(found.values()), memo)
+
+
+def _named_objects(functions: Iterable[Any]) -> Iterator[Any]:
+    """The objects without `__eq__` that functions name, or the functions that these name."""
+    seen, pending = set(), list(functions)
+    while pending:
+        one = pending.pop()
+        if id(one) in seen:
+            continue
+        seen.add(id(one))
+        kind: Any = type(one)
+        if kind is FunctionType:
+            pending += _named_by(one)
+        elif kind in (MethodType, partial):
+            pending.append(one.func if kind is partial else one.__func__)
+        elif kind.__eq__ is object.__eq__ and not is_immutable(kind):
+            yield one
+
+
+def _named_by(function: FunctionType) -> Iterator[Any]:
+    names = list(_names(function.__code__))
+    named = [function.__globals__.get(name) for name in names]
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # it is empty
+            named.append(cell.cell_contents)
+    for one in (*named, *(function.__defaults__ or ())):
+        yield one
+        if isinstance(one, type | ModuleType):  # as in `Marker.MISSING`
+            yield from map(vars(one).get, names)
+
+
+def _names(code: CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for inner in code.co_consts:
+        if isinstance(inner, CodeType):
+            yield from _names(inner)
