@@ -149,10 +149,16 @@ def call_reader(
 def optional_params(stream: Callable[..., Any], params: Any) -> tuple[Any, ...]:
     """The fourth argument of a reader or a stream: `params`, unless it is an option of its own."""
     parameters = _positional(stream)
-    if len(parameters) < 4:
+    if len(parameters) < 4 or (params is None and fourth_option(stream)):
         return ()
-    fourth, scalar = parameters[3], str | bytes | int | float
-    if fourth.default is fourth.empty or fourth.name == "params":
-        return (params,)
-    is_option = isinstance(fourth.default, scalar) and not isinstance(params, scalar)
-    return () if is_option or len(parameters) > 4 else (params,)
+    fourth = parameters[3]
+    is_params = len(parameters) == 4 or fourth.default is fourth.empty or fourth.name == "params"
+    return (params,) if is_params else ()
+
+
+def fourth_option(stream: Callable[..., Any]) -> inspect.Parameter | None:
+    """The last of four parameters, if its name and default suggest that it is not for `params`."""
+    parameters = _positional(stream)
+    if len(parameters) != 4 or parameters[3].name == "params":
+        return None
+    return parameters[3] if isinstance(parameters[3].default, str | bytes | int | float) else None

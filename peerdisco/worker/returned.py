@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from inspect import isasyncgen, iscoroutine, isgenerator
 from typing import Any
 
+from peerdisco.dataflow.columns import ManyRecords
 from peerdisco.job_options import NOT_ASYNC
 from peerdisco.worker.loading import BadFunctions
 
@@ -29,13 +30,17 @@ def check_has_run(name: str, returned: Any, remedy: str) -> None:
 def check_no_records(name: str, returned: Any, remedy: str, *, has_written: bool) -> None:
     """The same, and also if the function returns records instead of writing them."""
     check_has_run(name, returned, remedy)
-    if has_written or not isinstance(returned, Iterable):
-        return
-    if isinstance(returned, Mapping):
-        return  # A function may return its state.
+    if not has_written and _has_records(returned):
+        raise BadFunctions(f"{name} returns records, which would be lost: {remedy}")
+
+
+def _has_records(returned: Any) -> bool:
+    if isinstance(returned, ManyRecords):
+        return True
+    if not isinstance(returned, Iterable) or isinstance(returned, Mapping):
+        return False  # A function may return its state.
     try:
         first = next(iter(returned), None)
     except TypeError:  # an array without dimensions
-        return
-    if isinstance(first, tuple | list) and len(first) == 2:
-        raise BadFunctions(f"{name} returns records, which would be lost: {remedy}")
+        return False
+    return isinstance(first, ManyRecords) or (isinstance(first, tuple | list) and len(first) == 2)

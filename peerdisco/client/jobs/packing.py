@@ -16,6 +16,7 @@ import msgspec
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
+from peerdisco.client.jobs.calls import CALLS_WIRE, reads_partitions, wire_of_calls
 from peerdisco.client.jobs.inputs import count_inputs, find_inputs, push_inputs
 from peerdisco.client.jobs.planning import Plan
 from peerdisco.client.names import input_tag, owner
@@ -45,6 +46,7 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
         submitted_at=time.time_ns() / 1e9,
         keep_s=KEEP_S,
         worker=plan.worker,
+        wire=wire_of_calls(plan.functions),
     )
     if spec.save_results and spec.temporary:
         raise BadJob("temporary results cannot be saved under a tag: choose one of the two")
@@ -53,10 +55,11 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     inputs: Any = plan.values.get("input")
     found = find_inputs(cluster, inputs, plan.values.get("schemes", ()), protected.append)
     reader = plan.functions.get("map_reader")
-    names = (str(entry if isinstance(entry, Path) else entry[0]) for entry in found)
+    names = [str(entry if isinstance(entry, Path) else entry[0]) for entry in found]
     if (typed := with_partition_types(reader, names)) is not reader:
         plan.functions["map_reader"] = typed  # an inline job runs these, not the pack's
-        spec = msgspec.structs.replace(spec, wire=max(3, spec.wire))
+    if reads_partitions(plan.functions, names):
+        spec = msgspec.structs.replace(spec, wire=max(CALLS_WIRE, spec.wire))
     try:
         if any(isinstance(entry, Path) for entry in found):
             pack = _build(spec, plan.functions, [])

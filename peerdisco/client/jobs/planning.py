@@ -12,6 +12,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, TypeVar
 
 from peerdisco.client.errors import BadJob
+from peerdisco.client.jobs.calls import bind_options
 from peerdisco.client.submitting.stages import accepts, described_stages, has_stages
 from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.foreign import DISCO_PACK
@@ -149,6 +150,7 @@ def planned(arguments: Mapping[str, Any]) -> Plan:
             "max_failed_inputs needs a map, or a first stage with the grouping 'split': other "
             "tasks read all inputs"
         )
+    bind_options(plan.functions, plan.values.get("params"))
     return plan
 
 

@@ -6,7 +6,7 @@ import functools
 
 import pytest
 
-from peerdisco import BadJob, Job, Stage
+from peerdisco import BadJob, Columns, Job, Stage
 from peerdisco.worker.loading import BadFunctions
 
 RECORDS = [("a", 1), ("b", 1)]
@@ -58,6 +58,28 @@ def test_a_reduce_may_have_options(reduce):
 )
 def test_a_reader_may_have_options(reader):
     assert run(map_reader=reader) == RECORDS
+
+
+def test_a_fourth_argument_gets_the_params_of_a_job_that_has_some():
+    def reader(file, size, url, wanted=""):
+        return wanted
+
+    with pytest.warns(UserWarning, match="wanted.*gets the job's params"):
+        assert run(map_reader=reader, params=["x"]) == [("x", 1)] * 2
+
+
+def test_an_option_keeps_its_default_when_a_task_fills_its_empty_params():
+    def reader(file, size, url, skip=False):
+        return [] if skip else [file.read().decode()]
+
+    assert run(map_reader=reader, map_init=lambda _, params: setattr(params, "n", 1)) == RECORDS
+
+
+@pytest.mark.parametrize("wrap", [lambda table: [table], lambda table: table])
+def test_tables_that_nothing_would_read_fail_the_job(wrap):
+    table = pytest.importorskip("pyarrow").table({"k": ["a"], "v": [1]})
+    with pytest.raises(BadFunctions, match="records, which would be lost"):
+        run(reduce=lambda rows, p, limit=10: wrap(Columns(table, "k")))
 
 
 def yields(*_):

@@ -1,0 +1,98 @@
+"""How tasks will call a job's readers, streams and reduce, and which nodes call them that way.
+
+Nodes of earlier releases go by the number of arguments alone, and know no partition columns. They
+would lose records or columns without an error, so such a job must not run on them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from peerdisco.client.warnings import warn
+from peerdisco.functions.params import Params
+from peerdisco.table_folders import PARQUET, is_marker, partition_folders
+from peerdisco.util import argument_count, fourth_option, optional_params, takes_out
+from peerdisco_common.urls import is_foreign
+
+CALLS_WIRE = 3
+"""From this version on, functions may have options, and Parquet files have partition columns."""
+
+_NEW_OPTIONS = {"csv_reader": "quoting", "parquet_reader": "text_partitions"}
+
+
+def bind_options(functions: dict[str, Any], params: Any) -> None:
+    """In a job without params, let the fourth arguments that look like options keep their defaults.
+
+    A task could not decide that: its functions may fill the empty `Params` that it starts with.
+    """
+    has_params = params is not None and (not isinstance(params, Params) or bool(params))
+
+    def bound(stream: Callable[..., Any]) -> Callable[..., Any]:
+        try:
+            option = fourth_option(stream)
+        except TypeError:  # the task reports it
+            return stream
+        if option is None or option.kind is option.POSITIONAL_ONLY:
+            return stream
+        if not has_params:
+            return partial(stream, **{option.name: option.default})
+        if not isinstance(params, str | bytes | int | float):
+            warn(
+                f"`{option}`, the fourth argument of a reader or a stream, gets the job's params: "
+                "name it params, or put `*` before it to keep its default"
+            )
+        return stream
+
+    for holder, name in _places(functions):
+        given = holder[name]
+        holder[name] = bound(given) if callable(given) else tuple(map(bound, given))
+
+
+def wire_of_calls(functions: Mapping[str, Any]) -> int:
+    """The lowest wire version whose nodes call these functions as this release does."""
+    with suppress(TypeError):  # without a signature, it fails on any node
+        reduce = functions.get("reduce")
+        if reduce is not None and takes_out(reduce) != (argument_count(reduce) > 2):
+            return CALLS_WIRE
+    for stream in _streams(functions):
+        if _NEW_OPTIONS.get(_name(stream)) in getattr(stream, "keywords", ()):
+            return CALLS_WIRE
+        with suppress(TypeError):
+            if bool(optional_params(stream, Params())) != (argument_count(stream) == 4):
+                return CALLS_WIRE
+    return 1
+
+
+def reads_partitions(functions: Mapping[str, Any], inputs: Sequence[str]) -> bool:
+    """Whether a job may read the folder of a Parquet table, with its columns and markers."""
+    streams = list(_streams(functions))
+    if "parquet_reader" not in map(_name, streams):  # but the user's own reader may call it
+        return bool(streams) and any(partition_folders(n) for n in inputs if n.endswith(PARQUET))
+    return any(
+        partition_folders(name) or is_marker(name) or _may_be_folder(name) for name in inputs
+    )
+
+
+def _may_be_folder(url: str) -> bool:
+    """Whether only the nodes will know which files a URL stands for."""
+    return is_foreign(url) and ("*" in url or not url.endswith(PARQUET))
+
+
+def _name(stream: Any) -> str:
+    return getattr(getattr(stream, "func", stream), "__name__", "")
+
+
+def _places(functions: Mapping[str, Any]) -> Iterator[tuple[Any, str]]:
+    """The dictionary and the key of each reader and each chain of streams."""
+    for holder in (functions, *functions.get("stages", {}).values()):
+        for name, given in holder.items():
+            if name.endswith(("_reader", "put_stream")) and given is not None:
+                yield holder, name
+
+
+def _streams(functions: Mapping[str, Any]) -> Iterator[Any]:
+    for holder, name in _places(functions):
+        yield from [holder[name]] if callable(holder[name]) else holder[name]

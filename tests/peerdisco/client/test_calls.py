@@ -1,0 +1,42 @@
+"""A job that earlier releases would run differently needs the nodes of this one."""
+
+from __future__ import annotations
+
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+from peerdisco import Stage, csv_reader, jobpack
+from peerdisco.client.jobs.packing import packed
+from peerdisco.client.jobs.planning import planned
+from peerdisco.functions.readers import parquet_reader
+
+
+def with_option(file, size, url, params, limit=1):
+    return file
+
+
+@pytest.mark.parametrize(
+    ("options", "wire"),
+    [
+        ({"reduce": lambda records, params, limit=10: records}, 3),
+        ({"reduce": lambda records, out, params=None: None}, 1),
+        ({"map_reader": with_option}, 3),
+        ({"map_output_stream": [with_option]}, 3),
+        (
+            {"map": None, "pipeline": [("split", Stage(process=print, input_chain=[with_option]))]},
+            3,
+        ),
+        ({"map_reader": lambda file, size, url, skip=False: file}, 1),
+        ({"map_reader": partial(csv_reader, quoting=False)}, 3),
+        ({"map_reader": partial(csv_reader, skip=1)}, 1),
+        ({"map_reader": partial(parquet_reader, text_partitions=["zip"])}, 3),
+        ({"map_reader": parquet_reader, "input": ["file:///t/year=2026/a.parquet"]}, 3),
+        ({"map_reader": parquet_reader, "input": ["file:///t/a.parquet"]}, 2),
+    ],
+)
+def test_only_jobs_that_earlier_nodes_would_get_wrong_exclude_them(options, wire):
+    plan = planned({"input": ["raw://a"], "map": lambda entry, params: (), **options})
+    pack, _ = packed(SimpleNamespace(slots=lambda: 1), "job@1", plan)
+    assert wire == pack[len(jobpack.MAGIC) - 1]
