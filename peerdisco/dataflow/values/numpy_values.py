@@ -16,7 +16,7 @@ from peerdisco.dataflow.values.constructors import Constructor
 
 numpy: Any = import_module("numpy")
 
-_CODE = re.compile(r"[?bBhHiIlLqQefdgFDGSUVMmOc]\d*")
+_CODE = re.compile(r"[?bBhHiuIlLqQefdgFDGSUVMmOc]\d*")
 _UNIT = re.compile(rb"[a-zA-Z]{1,7}")
 
 # What numpy itself writes into pickles; it has moved between modules.

@@ -58,6 +58,17 @@ def test_values_of_numpy_are_rebuilt(value, protocol):
         assert str(expected.flags) == str(rebuilt.flags)
 
 
+@pytest.mark.parametrize("code", [*np.typecodes["All"].strip("SUVOMm"), "S2", "U2", "V2", "m8[s]"])
+def test_every_type_of_numpy_is_rebuilt(code):
+    ones = np.ones(2, "S2").view(code) if code == "V2" else np.ones(2, code)
+    swapped = ones.astype(ones.dtype.newbyteorder())
+    for value in (ones[0], ones, swapped, np.zeros(2, [("field", code)])):
+        for protocol in (4, 5):
+            pickled = pickle.dumps(value, protocol)
+            expected, rebuilt = pickle.loads(pickled), cast("Any", loads_untrusted(pickled))
+            assert (expected.dtype, expected.tolist()) == (rebuilt.dtype, rebuilt.tolist())
+
+
 class Says:
     """Pickles as a call with arguments, and a state."""
 
