@@ -146,5 +146,11 @@ class SummingCollector:
 
 
 def _add_up(sums: dict[Any, Any], keys: list[Any], values: list[Any]) -> None:
+    """Add as `sum_reduce` does: from 0, unless the first value cannot be added to that."""
     for key, value in zip(keys, values, strict=True):
-        sums[key] = sums[key] + value if key in sums else value
+        try:
+            sums[key] = sums.get(key, 0) + value
+        except Exception:
+            if key in sums:
+                raise
+            sums[key] = value

@@ -30,7 +30,12 @@ def sum_combiner(
     del params
     if done:
         return buffer.items()
-    buffer[key] = buffer[key] + value if key in buffer else value
+    try:  # like `sum_reduce`; a shared function would cost a call for each record
+        buffer[key] = buffer.get(key, 0) + value
+    except Exception:
+        if key in buffer:
+            raise
+        buffer[key] = value
     return None
 
 
@@ -39,7 +44,12 @@ def sum_reduce(records: Iterable[tuple[Any, Any]], params: Any) -> Iterable[tupl
     del params
     sums: dict[Any, Any] = {}
     for key, value in records:
-        sums[key] = sums[key] + value if key in sums else value
+        try:  # from 0, as `sum` does: between booleans of numpy, + means "or"
+            sums[key] = sums.get(key, 0) + value
+        except Exception:
+            if key in sums:
+                raise
+            sums[key] = value  # what cannot be added to 0, such as a list, begins its own sum
     return sums.items()
 
 

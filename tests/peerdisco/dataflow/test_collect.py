@@ -22,7 +22,7 @@ from peerdisco.dataflow.collect import (
 )
 from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.segments import HELD_RECORDS, SegmentWriter
-from peerdisco.functions import sum_combiner
+from peerdisco.functions import sum_combiner, sum_reduce
 
 pytestmark = pytest.mark.usefixtures("both_loops")
 
@@ -187,6 +187,39 @@ def test_sums_are_those_of_the_combiner_that_adds_up(files, memory, last):
             added[key] = added.get(key, 0) + value
     assert pytest.approx(sums) == added
     assert memory == 1 or sums == added
+
+
+def sums_of(files, values):
+    """By the reduce alone, and after each kind of combining in tasks of one and of three values."""
+    records = [("key", value) for value in values]
+    yield dict(sum_reduce(records, None))["key"]
+    for size in (1, 3):
+        collected, combined = [], []
+        for start in range(0, len(records), size):
+            part, buffer = records[start : start + size], dict[Any, Any]()
+            writer = SegmentWriter(files, f"out-{size}-{start}")
+            [segment] = feed(SummingCollector(writer, labeller(1, None, None), 1 << 20), part)
+            collected += files.records(segment)
+            for key, value in part:
+                sum_combiner(key, value, buffer, False, None)
+            combined += buffer.items()
+        yield from (dict(sum_reduce(sums, None))["key"] for sums in (collected, combined))
+
+
+@pytest.mark.parametrize("kind", ["scalars", "mixed", "arrays", "series"])
+def test_booleans_of_numpy_are_counted_as_sum_counts_them(files, kind):
+    np, pd = pytest.importorskip("numpy"), pytest.importorskip("pandas")
+    flags = np.array([True, False])
+    kinds = {"scalars": [np.True_], "mixed": [True, np.True_], "arrays": [flags]}
+    values = kinds.get(kind, [pd.Series(flags)]) * 4
+    assert {repr(sum(values))} == set(map(repr, sums_of(files, values)))
+
+
+@pytest.mark.parametrize("value", ["a", b"a", [1], (1,), Counter("ab")], ids=repr)
+def test_what_cannot_be_added_to_zero_is_summed_too(files, value):
+    assert [value + value + value + value] * 5 == list(sums_of(files, [value] * 4))
+    with pytest.raises(TypeError):
+        sum_reduce([("key", 1), ("key", value)], None)
 
 
 def test_sums_need_no_order_of_the_keys(files):
