@@ -17,10 +17,12 @@ import os
 import re
 import shutil
 import tempfile
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from importlib import import_module
 from itertools import chain
+from operator import is_
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TextIO, cast
 from urllib.parse import unquote, urlsplit
@@ -59,6 +61,7 @@ COMPRESSIONS: dict[str, Callable[[Path], Any]] = {
 """Opens a file for writing, by the last extension of its name."""
 OTHER_COMPRESSIONS = ("7z", "br", "deflate", "gzip", "lz4", "lzma", "snappy", "zip", "zstd")
 _JSON = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
+_SIMPLE = frozenset({str, int, float, bool, bytes, type(None)})
 
 
 class Content(NamedTuple):
@@ -240,16 +243,72 @@ def _as_cell(value: object) -> str:
 
 
 def _as_text(value: Any) -> str:
-    if getattr(value, "ndim", 0) and hasattr(value, "tolist"):
-        return str(value.tolist())  # the text of a long array leaves most of it out
-    return value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)
+    if isinstance(value, bytes):
+        return value.decode(errors="backslashreplace")
+    return str(_without_arrays(value))
+
+
+def _without_arrays(value: Any) -> Any:
+    """The value with lists for its arrays at any depth, since their text is shortened and rounded.
+
+    A value without arrays is returned itself. Raises BadInput.
+    """
+    if type(value) in _SIMPLE:
+        return value
+    if isinstance(value, list | tuple | deque):
+        items = list(map(_without_arrays, value))
+        if all(map(is_, items, value)):
+            return value
+        return tuple(items) if isinstance(value, tuple) else items
+    if (fields := _fields(value)) is not None:
+        plain = {name: _without_arrays(one) for name, one in fields.items()}
+        return value if all(map(is_, plain.values(), fields.values())) else plain
+    return _without_arrays(_elements(value)) if _is_array(value) else value
+
+
+def _fields(value: Any) -> dict[Any, Any] | None:
+    if dataclasses.is_dataclass(type(value)):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    return value if isinstance(value, dict) else None
+
+
+def _is_array(value: Any) -> bool:
+    """Whether it is an array, a column or a table of any library. Numbers of numpy are not."""
+    if hasattr(type(value), "to_pylist"):  # arrays of Arrow have no shape
+        return True
+    shape = getattr(value, "shape", None)
+    return isinstance(shape, tuple) and bool(shape) and hasattr(type(value), "__getitem__")
+
+
+def _elements(array: Any) -> Any:
+    """A list, or a dictionary for a Series with labels. Raises BadInput for a table."""
+    kind = type(array)  # pandas has an attribute for each label, so the class is asked
+    method = next((one for one in ("tolist", "to_list", "to_pylist") if hasattr(kind, one)), None)
+    if method is None or hasattr(kind, "columns"):
+        raise BadInput(
+            f"a {kind.__name__} cannot be saved as one field: yield its content as lists or "
+            "dictionaries, or yield a table as Columns(table)"
+        )
+    elements = getattr(array, method)()
+    if not hasattr(kind, "to_dict"):
+        return elements
+    labels = array.index.tolist()
+    if array.index.name is None and labels == list(range(len(labels))):
+        return elements
+    if len(set(map(str, labels))) < len(labels) or not array.index.is_unique:
+        raise BadInput(
+            f"a {kind.__name__} whose labels repeat cannot be saved: yield list(series.items())"
+        )
+    return dict(zip(labels, elements, strict=True))
 
 
 def _as_json(value: Any) -> Any:
     """The closest JSON value: null for NaN and infinity, and text if nothing else fits."""
-    if dataclasses.is_dataclass(value):
-        value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-    elif hasattr(value, "tolist"):  # arrays and numbers of numpy
+    if (fields := _fields(value)) is not None:
+        value = fields
+    elif _is_array(value):
+        value = _elements(value)
+    elif hasattr(value, "tolist"):  # numbers of numpy
         value = value.tolist()
     match value:
         case dict():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import csv
 import json
 import os
@@ -90,3 +91,32 @@ def test_a_pipe_is_written_to_by_the_name_of_its_descriptor():
         with open(writing, "wb"):
             records(("\x1b[1ma", 1)).save(f"/dev/fd/{writing}", "csv")
         assert b"key,value\n\x1b[1ma,1\n" == pipe.read()
+
+
+def _saved_value(path, value):
+    records(("key", value)).save(path)
+    if path.suffix == ".jsonl":
+        return json.loads(path.read_text())["value"]
+    with path.open(newline="") as file:
+        *_, (_, cell) = csv.reader(file, delimiter="," if path.suffix == ".csv" else "\t")
+    return ast.literal_eval(cell)
+
+
+@pytest.mark.parametrize("name", ["a.txt", "a.csv", "a.jsonl"])
+def test_arrays_are_saved_whole_at_any_depth_and_series_with_labels(tmp_path, name):
+    np, pd, pa = map(pytest.importorskip, ["numpy", "pandas", "pyarrow"])
+    numbers = [number / 7 for number in range(1100)]
+    for make in (np.array, pd.Series, pd.Index, pa.array, lambda one: pa.chunked_array([one])):
+        assert numbers == _saved_value(tmp_path / name, make(numbers))
+        assert {"in": [numbers]} == _saved_value(tmp_path / name, {"in": [make(numbers)]})
+    counts = {"Oslo": 3, "columns": 5}
+    assert counts == _saved_value(tmp_path / name, pd.Series(counts))
+
+
+@pytest.mark.parametrize("name", ["a.txt", "a.csv", "a.jsonl"])
+def test_a_field_that_would_lose_data_is_refused(tmp_path, name):
+    pd, pa = map(pytest.importorskip, ["pandas", "pyarrow"])
+    for value in (pd.DataFrame({"n": [1]}), pa.table({"n": [1]}), pd.Series([1, 2], ["a", "a"])):
+        with pytest.raises(BadInput, match=f"a {type(value).__name__} .*cannot be saved"):
+            records(("key", [value])).save(tmp_path / name)
+    assert not (tmp_path / name).exists()
