@@ -42,7 +42,7 @@ def differential(examples, **strategies):
                 max_examples=number,
                 derandomize=round_seed is None,
                 database=None,
-                phases=[Phase.explicit, Phase.generate, *([Phase.shrink] if MINUTES else [])],
+                phases=[Phase.explicit, Phase.generate],  # shrinking would run jobs for minutes
                 report_multiple_bugs=False,
                 suppress_health_check=list(HealthCheck),
             )

@@ -7,6 +7,7 @@ from collections import Counter
 from functools import partial
 from typing import NamedTuple
 
+import pytest
 from hypothesis import example
 from hypothesis import strategies as st
 
@@ -175,13 +176,20 @@ def test_two_possible_delimiters_are_refused_everywhere(site, entrance, size, pa
 @differential(8, table=tables(), size=split_sizes, form=st.sampled_from(["zstd", "plain", "disco"]))
 @example(table=pinned("a,b\n1, 2\n", header=False), size=1, form="zstd")
 @example(table=pinned("a,b\n1,2\n"), size=UNSPLIT, form="disco")
+@example(table=pinned('a,b\n"1\n2",3\n', header=["a", "b"]), size=1, form="zstd")
 def test_a_table_that_was_chunked_as_lines_is_never_wrong_in_silence(site, table, size, form):
     outcome = read(site, table, "chunked", size, chunk={"reader": "lines", "format": form})
     if outcome.refusal or any("ddfs chunk" in warning for warning in outcome.warnings):
         assert size < UNSPLIT
-        assert not outcome.refusal or "ddfs" in outcome.refusal or "delimiter=" in outcome.refusal
+        assert not outcome.refusal or "ddfs" in outcome.refusal
     else:
         assert counted(table.rows) == counted(row for row, _ in outcome.records)
+
+
+def test_a_part_that_begins_within_a_row_names_the_cause():
+    part = csv_reader(io.BytesIO(b'2",3,4\n'), url="lines 3 to 3 of a.csv", header=["a", "b"])
+    with pytest.raises(ValueError, match="split as plain lines"):
+        list(part)
 
 
 @differential(8, rows=cells(), size=split_sizes)

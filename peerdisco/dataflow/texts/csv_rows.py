@@ -32,6 +32,7 @@ _QUOTED = re.compile(r'"[^"]*("|$)')
 _FIELD = re.compile(r'("[^"]*")+')
 _LINE_END = re.compile(r"\r\n?|\n")
 
+_AS_CSV = "Store it with `peerdisco ddfs chunk --reader csv` (reader='csv') in the format zstd"
 _NO_QUOTING = "if quotes are ordinary characters in this table, pass quoting=False"
 _MEANINGS = {
     "unexpected end": "a quote in the row that starts here is never closed",
@@ -91,12 +92,12 @@ def csv_reader(
         elif header is True or skip > max(lines_before, len(above)):
             raise BadRow(_without_header(name, is_table=bool(beginning)))
         else:
+            table.advice = f". The file was split as plain lines, maybe within a row. {_AS_CSV}"
             table.begin(0, delimiter)
             if table.spaced:
                 _warn(
                     f"{file} was split as plain lines, so each part has to guess whether spaces "
-                    "after delimiters belong to the fields. Store it with `peerdisco ddfs chunk "
-                    "--reader csv` (reader='csv') in the format zstd"
+                    f"after delimiters belong to the fields. {_AS_CSV}"
                 )
     else:
         table.begin(skip, delimiter)
@@ -145,6 +146,7 @@ class Table:
         self._begin = self.passed = 0  # `_begin`: lines before the current row
         self.delimiter = ","
         self.spaced = False
+        self.advice = ""  # ends each error message
 
     def begin(self, skip: int, delimiter: str | None) -> bool:
         """Go to the first row, and find out what separates the fields. False if there is none."""
@@ -262,4 +264,4 @@ class Table:
         return f"{file}, line {lines_before + lines_above + 1}"
 
     def _bad(self, what: str) -> BadRow:
-        return BadRow(f"{self._place(self._begin)}: {what}")
+        return BadRow(f"{self._place(self._begin)}: {what}{self.advice}")
