@@ -12,24 +12,21 @@ import io
 import os
 import pickle
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
 from pathlib import Path
 from types import FunctionType, ModuleType
-from typing import Any, get_origin
+from typing import Any
 
 import cloudpickle
 
+from peerdisco.worker.class_hooks import ClassHooks
 from peerdisco.worker.loading import CLASSES
 
 MAIN = "__main__"
 PROGRAM = "peerdisco.worker.process.main_shim"
 """The module that `multiprocessing` imports in place of the program's main module."""
-
-CLASS_HOOKS = ("__init_subclass__",)
-METACLASS_HOOKS = ("__new__", "__init__")
 
 
 class Definitions:
@@ -113,15 +110,23 @@ class _Unpickler(pickle.Unpickler):
         super().__init__(io.BytesIO(data))
         self._definitions = definitions
         self._own = own
+        self._hooks = ClassHooks(own)
+
+    def load(self) -> Any:
+        loaded = super().load()
+        self._hooks.finish()
+        return loaded
 
     def find_class(self, module: str, name: str, /) -> Any:
         found = super().find_class(module, name)
         if module != "cloudpickle.cloudpickle":
+            self._hooks.shared.add(id(found))
             return found
         wrappers: dict[str, Callable[..., Any]] = {
             "_make_function": self._function,
             "_make_skeleton_class": self._class,
             "_make_skeleton_enum": self._enum,
+            "_class_setstate": self._hooks.fill,
             "dynamic_subimport": self._module,
         }
         if (wrapper := wrappers.get(name)) is None:
@@ -145,38 +150,12 @@ class _Unpickler(pickle.Unpickler):
         # cloudpickle would make a second class and drop it, which `__subclasses__()` still lists.
         known = (CLASSES.get(one) for one in arguments[-2:-1] if isinstance(one, str))
         if (kind := next(known, None)) is None:
-            with self._without_hooks(arguments):
-                kind = make(*arguments)
+            kind = self._hooks.make(make, arguments)
         if kind.__module__ in self._own:
             self._definitions.defined(kind.__module__, kind)
         return kind
 
     _enum = _class
-
-    @contextmanager
-    def _without_hooks(self, arguments: tuple[Any, ...]) -> Iterator[None]:
-        """Suspend the program's code that runs when a class is made with this metaclass and bases.
-
-        It has run in the program, and what it did there was pickled. Here it would see a class
-        without attributes, and register it a second time.
-        """
-        metaclasses = [one for one in arguments if isinstance(one, type)]
-        bases = [one for some in arguments if isinstance(some, tuple) for one in some]
-        hooks = {
-            (owner, name): vars(owner)[name]
-            for kinds, names in ((bases, CLASS_HOOKS), (metaclasses, METACLASS_HOOKS))
-            for kind in kinds
-            for owner in getattr(get_origin(kind) or kind, "__mro__", ())
-            for name in names
-            if owner.__module__ in self._own and name in vars(owner)
-        }
-        for owner, name in hooks:
-            delattr(owner, name)
-        try:
-            yield
-        finally:
-            for (owner, name), hook in hooks.items():
-                setattr(owner, name, hook)
 
     def _module(
         self, make: Callable[..., ModuleType], name: str, names: dict[str, Any]

@@ -9,13 +9,42 @@ import sys
 import textwrap
 from importlib.machinery import EXTENSION_SUFFIXES
 
+import cloudpickle
 import pytest
 
 from peerdisco import Job, jobpack
 from peerdisco.messages import Grouping, JobSpec, Stage
 from peerdisco.program import files as program_files
+from peerdisco.worker.definitions import Definitions
+from peerdisco.worker.loading import CLASSES
 
 SPEC = JobSpec("job", "ada", (Stage("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
+
+REGISTERING = """
+import collections, copy, copyreg, itertools, types
+from collections.abc import Sequence
+ALL, TOTAL, BOOK = [], 0, types.SimpleNamespace(counts=collections.Counter(), nested={{}})
+IDS = itertools.count()
+
+def note(cls):
+    global TOTAL
+    TOTAL += 1 + next(IDS)
+    ALL.append({entry})
+    BOOK.counts["rules"] += 1
+    BOOK.nested.setdefault("names", []).append(cls.__name__)
+    if "label" not in vars(cls):
+        cls.is_unlabelled = True
+    Sequence.register(cls)
+    copyreg.pickle(cls, lambda one: (str, ("copied",)))
+
+{hook}
+class Spam(Rule):
+    label = "spam"
+
+def map(line, params):
+    yield line, (isinstance(Spam(), Sequence), copy.copy(Spam()), "is_unlabelled" in vars(Spam))
+    yield line, repr((ALL, TOTAL, IDS, BOOK, Rule.__subclasses__()))
+"""
 
 
 @pytest.fixture
@@ -244,6 +273,45 @@ async def test_classes_that_register_themselves_do_so_once(program, same_in_a_ta
             HOOKED.pop(), MADE.pop()
     """
     await same_in_a_task(program({"own_job.py": source}))
+
+
+@pytest.mark.parametrize("entry", ["cls", "cls.__name__", "cls.label"])
+@pytest.mark.parametrize(
+    "hook",
+    [
+        "class Rule:\n def __init_subclass__(cls): note(cls)",
+        "class Meta(type):\n def __init__(cls, *_): note(cls)\nclass Rule(metaclass=Meta): label=0",
+    ],
+    ids=["subclass", "metaclass"],
+)
+async def test_hooks_register_with_libraries_and_with_the_program_once(
+    program, same_in_a_task, hook, entry
+):
+    await same_in_a_task(program({"own_job.py": REGISTERING.format(hook=hook, entry=entry)}))
+
+
+async def test_the_new_of_a_metaclass_registers_with_libraries(program, same_in_a_task):
+    hook = """class Meta(type):
+        def __new__(*more):
+            note(cls := type.__new__(*more))
+            return cls\nclass Rule(metaclass=Meta): ..."""
+    source = REGISTERING.format(hook=hook, entry="cls.__name__")
+    await same_in_a_task(program({"own_job.py": source}))
+
+
+def test_a_hook_that_cannot_reach_its_library_is_named_in_a_warning(program):
+    source = """
+        from collections.abc import Sequence
+        class Rule:
+            def __init_subclass__(cls, label): Sequence.register(cls)
+        class Spam(Rule, label="spam"): ...
+        def map(): return Spam
+    """
+    payload, _ = packed(program({"own_job.py": source}).map)
+    CLASSES.clear()
+    with pytest.warns(UserWarning, match="metaclass of Spam cannot run again.*'label'"):
+        Definitions().load(payload.functions, ["own_job"])
+    cloudpickle.unregister_pickle_by_value(sys.modules["own_job"])
 
 
 def test_a_subclass_that_cannot_be_sent_is_named_in_a_warning(program):
