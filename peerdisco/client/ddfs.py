@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, nullcontext
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -29,6 +30,7 @@ from peerdisco.client.storage.sources import (
     NamedFile,
     Source,
     Spool,
+    rejoined,
     source_of,
     sources_of,
 )
@@ -235,7 +237,7 @@ class DDFS:
         check_durability(durability)
         ref = parse_tag(tag)
         chunking = chunking_of(format, reader, chunk_size, max_record_size, encoding)
-        sources = sources_of(self._expanded(_listed(files)))
+        sources = rejoined(self._expanded(_listed(files)), chunking.has_rows)
         changes = Update(self, ref, self.write_token(ref, token)) if update else None
         if changes is not None:
             former = partial(former_urls, self.cluster, chunking=chunking)
@@ -281,16 +283,17 @@ class DDFS:
                     file.name = known.name if known is not None else file.url
                     yield file
 
-    def _expanded(self, files: list[File | NamedFile]) -> list[File | NamedFile]:
+    def _expanded(self, files: list[File | NamedFile]) -> list[Source]:
         """The inputs, with each tag replaced by its blobs."""
-        expanded: list[File | NamedFile] = []
+        expanded: list[Source] = []
         for file in files:
             if isinstance(file, str) and istag(file):
                 for replicas in map(as_stored, self.blobs(file, ignore_missing=False)):
                     known = file_name(replicas)
-                    expanded.append((_remote(replicas[0], file), known.name if known else ""))
+                    blob = source_of((_remote(replicas[0], file), known.name if known else ""))
+                    expanded.append(replace(blob, part=known.part if known else None))
             else:
-                expanded.append(file)
+                expanded.append(source_of(file))
         return expanded
 
     def save(

@@ -179,7 +179,10 @@ class Entries:
         for local in self._inputs:
             self._input_began = self.count
             self.url = local.url
-            with open_input(self._files, local, self._remote) as file, _one_version(local, file):
+            with (
+                open_input(self._files, local, self._remote) as raw,
+                _one_version(local, raw) as file,
+            ):
                 self.bytes_in += _size(local, file)
                 yield read(local, *identify(file, _name(local)))
         self.url = ""
@@ -315,11 +318,12 @@ def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = No
 
 
 @contextmanager
-def _one_version(local: LocalInput, file: BinaryIO) -> Iterator[None]:
-    """Raises InputError after the block if somebody has rewritten a file of the node's machine."""
+def _one_version(local: LocalInput, file: BinaryIO) -> Iterator[BinaryIO]:
+    """The file to read. Raises InputError after the block if one of the node was rewritten."""
     try:
-        with unchanged(file, _name(local)) if local.url.startswith(FILE) else nullcontext():
-            yield
+        is_local = local.url.startswith(FILE)
+        with unchanged(file, _name(local)) if is_local else nullcontext(file) as checked:
+            yield checked
     except FileChanged as error:
         raise InputError(str(error)) from None
 

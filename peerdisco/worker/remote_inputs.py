@@ -8,12 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
-from functools import partial
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.texts.streams import READ_BYTES
-from peerdisco.file_versions import FileChanged, sampled
+from peerdisco.file_versions import FileChanged
 
 Schemes = Mapping[str, Callable[[str], BinaryIO]]
 """For each scheme a function that gets a URL and returns an open binary file."""
@@ -61,18 +60,21 @@ class RemoteInputs:
         is_changed = after and any(before.get(key) != after.get(key) for key in VERSION_KEYS)
         if before and is_changed:
             has_grown = (before.get("size") or 0) < (after.get("size") or 0) >= size
-            if not (has_grown and self._begins(copy, size, system, path)):
+            if not (has_grown and self._begins(copy, system, path)):
                 raise FileChanged("it", "changed")
         if size < (before.get("size") or 0):
             raise OSError(f"it ended after {size} of {before['size']} bytes")
 
-    def _begins(self, copy: str, size: int, system: Any, path: str) -> bool:
+    def _begins(self, copy: str, system: Any, path: str) -> bool:
         """Whether a copy is the beginning of a remote file."""
-        with self._files.open_read(copy) as file:
-            ours = sampled(partial(_read, file), size)
-        return ours == sampled(
-            lambda start, stop: system.cat_file(path, start=start, end=stop), size
-        )
+        with self._files.open_read(copy) as ours, closing(system.open(path, "rb")) as theirs:
+            while block := theirs.read(READ_BYTES):
+                known = ours.read(len(block))
+                if not block.startswith(known):
+                    return False
+                if len(known) < len(block):
+                    break
+            return not ours.read(1)
 
 
 def _info(system: Any, path: str) -> Mapping[str, Any]:
@@ -81,8 +83,3 @@ def _info(system: Any, path: str) -> Mapping[str, Any]:
     with suppress(Exception):  # the errors of fsspec's file systems have no common base
         return dict(system.info(path))
     return {}
-
-
-def _read(file: BinaryIO, start: int, stop: int) -> bytes:
-    file.seek(start)
-    return file.read(stop - start)

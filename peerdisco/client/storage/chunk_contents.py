@@ -115,7 +115,8 @@ class Chunking:
 
     def has_rows(self, source: Source) -> bool:
         """Whether an input is a table whose rows must not be split."""
-        is_table = _TABLE.search(source.blob_name) is not None and not self.for_job
+        is_text = self.reader is None and not self.for_job
+        is_table = is_text and _TABLE.search(source.blob_name) is not None
         return is_table if self.rows is None else self.rows
 
 
@@ -185,6 +186,12 @@ def _rows(source: Source, file: BinaryIO, chunking: Chunking, warnings: TextWarn
     text = utf8(file, chunking.encoding, name=source.name, warn=warnings.add)
     sample, text = streams.peek(text, START_BYTES_MAX)
     inherited = streams.beginning_of(file)
+    if source.part is not None and source.part.first > 1 and not inherited:
+        raise BadInput(
+            f"{source.part}{source.blob_name}: this part of a table was stored without the header. "
+            "Chunk all its parts together and in their order, or the original file; if it has no "
+            "header, use `--reader lines` (reader='lines')"
+        )
     layout = Layout(inherited or sample, chunking.dialect or Dialect())
     blocks = warnings.checked(_terminated(_row_blocks(layout, text, source, chunking)), source.name)
     first = next(blocks, b"")

@@ -35,6 +35,7 @@ from peerdisco.client.storage.sources import COPY_BYTES, Source
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, NoText
 from peerdisco.dataflow.formats import PLAIN, TEXT_CHUNK, ReadOptions, identify, text_of
+from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.compression import is_compressed, wants_compressed
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco_webui.rest.file_names import Part
@@ -119,6 +120,8 @@ def _make(
             parts = [list(maker.parts(source)) for source in sources]
             made = [[makers.submit(maker.guard, part) for part in each] for each in parts]
             puts = [[put for part in each for put in part.result()] for each in made]
+            for file in maker.cut_files:
+                file.check()
             stored = [[(blob.result(), size) for blob, size in each] for each in puts]
         except BaseException as error:
             maker.stop(error)
@@ -169,6 +172,7 @@ class _ChunkMaker:
         self._stopped = threading.Event()
         self.failure: BaseException = Stopped()
         self.warnings = TextWarnings()
+        self.cut_files: list[Piece] = []
 
     def stop(self, error: BaseException) -> None:
         """Stop all work as soon as possible, and keep the first error."""
@@ -190,6 +194,7 @@ class _ChunkMaker:
             yield partial(self._stream, source)
             return
         size, limit = self._chunking.chunk_bytes, self._chunking.record_bytes_max
+        self.cut_files.append(file)
         for piece in cut(replace(file, start=start), size, limit):
             yield partial(self._piece, source, piece)
 
@@ -212,7 +217,7 @@ class _ChunkMaker:
         with source.open(self._cluster) as raw, spooled(raw) as (head, file):
             try:
                 with self._opened(source, file) as content:
-                    return self._send_contents(source, content)
+                    return self._send_contents(source, self._continued(source, content))
             except BadInput as error:
                 # The first release passed zip archives unchanged, to readers that open them.
                 is_old_reader = error.__cause__ is not None and wants_compressed(error.__cause__)
@@ -226,6 +231,22 @@ class _ChunkMaker:
             file.seek(0)
             with damage_named(source.name):
                 return self._send_contents(source, file)
+
+    def _continued(self, source: Source, text: BinaryIO) -> BinaryIO:
+        """The text of a chunk, and then that of the chunks which follow it."""
+
+        def blocks() -> Iterator[bytes]:
+            while block := text.read(COPY_BYTES):
+                stream.beginning = streams.beginning_of(text)
+                yield block
+            for later in source.following:
+                with later.open(self._cluster) as raw, self._opened(later, raw) as more:
+                    yield from iter(partial(more.read, COPY_BYTES), b"")
+
+        if not source.following:
+            return text
+        stream = streams.BlockStream(blocks())
+        return streams.buffered(stream)
 
     def _send_contents(self, source: Source, file: BinaryIO) -> _Puts:
         try:

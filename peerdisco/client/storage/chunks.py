@@ -8,15 +8,16 @@ not a plain text file.
 from __future__ import annotations
 
 import io
+import os
 from collections.abc import Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from threading import Event
 from typing import TYPE_CHECKING, BinaryIO
 
 from peerdisco.client.errors import BadInput
-from peerdisco.file_versions import FileChanged, FileVersion
+from peerdisco.file_versions import Checksums, FileChanged, FileVersion
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -32,12 +33,17 @@ class Stopped(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """The bytes of one version of a file, from `start` to before `stop`."""
+    """The bytes of one version of a file, from `start` to before `stop`.
+
+    Attributes:
+        read: What was read of the file so far, by this piece and those cut from the same one.
+    """
 
     path: Path
     version: FileVersion
     start: int
     stop: int
+    read: list[Checksums] = field(default_factory=list, compare=False)
 
     def open(self, stopped: Event | None = None) -> BinaryIO:
         """The piece as a file of its own; reading raises Stopped once that event is set.
@@ -49,6 +55,16 @@ class Piece:
             file = self.path.open("rb", buffering=0)
             file.seek(self.start)
             return io.BufferedReader(_Window(self, file, stopped), 1 << 20)
+
+    def check(self) -> None:
+        """Raises BadInput if the pieces that were read belong to different versions."""
+        if len(self.read) < 2:
+            return
+        # A log may be rotated once it has been read.
+        with _errors_naming(self.path), suppress(FileNotFoundError), self.path.open("rb") as file:
+            now = os.fstat(file.fileno())
+            if (now.st_dev, now.st_ino) == self.version.inode and now.st_size > self.version.size:
+                self.version.check(file.fileno(), str(self.path), self.read)
 
 
 def whole(path: Path) -> Piece:
@@ -116,6 +132,8 @@ class _Window(io.RawIOBase):
         self._start = piece.start
         self._stop = piece.stop
         self._stopped = stopped
+        self._checksums = Checksums()
+        piece.read.append(self._checksums)
 
     def readable(self) -> bool:
         return True
@@ -128,11 +146,13 @@ class _Window(io.RawIOBase):
             raise Stopped
         view = memoryview(buffer).cast("B")
         with _errors_naming(self._path):
-            left = max(0, self._stop - self._file.tell())
+            offset = self._file.tell()
+            left = max(0, self._stop - offset)
             count = self._file.readinto(view[:left])
+            self._checksums.add(offset, view[: count or 0])
             is_short = bool(left and view and not count)
             if is_short or (left and count == left):
-                self._version.check(self._file.fileno(), str(self._path))
+                self._version.check(self._file.fileno(), str(self._path), [self._checksums])
             if is_short:
                 raise FileChanged(str(self._path), "truncated")
         return count

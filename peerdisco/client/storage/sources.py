@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import os
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -18,7 +18,7 @@ from peerdisco.client.opening import open_url
 from peerdisco.client.storage.chunks import Piece, whole
 from peerdisco.file_versions import FileChanged, unchanged
 from peerdisco_common.urls import BLOB, DISCO, FILE, WEB, has_scheme
-from peerdisco_webui.rest.file_names import file_name
+from peerdisco_webui.rest.file_names import Part, file_name
 
 COPY_BYTES = 1 << 20
 FILES_AT_ONCE = 100
@@ -61,12 +61,16 @@ class Source:
             and pipes.
         name: Display name, for messages.
         blob_name: Empty if the blob gets no name.
+        part: For a stored chunk, which part of its file it is.
+        following: The next chunks of that file, if they are read as one text with it.
     """
 
     file: File
     path: Path | None
     name: str
     blob_name: str
+    part: Part | None = None
+    following: tuple[Source, ...] = ()
 
     @contextmanager
     def open(self, cluster: Cluster) -> Iterator[BinaryIO]:
@@ -79,7 +83,7 @@ class Source:
                 yield cast("BinaryIO", remote)
         elif isinstance(self.file, str | Path):
             try:
-                with Path(self.file).open("rb") as file, unchanged(file, self.name):
+                with Path(self.file).open("rb") as raw, unchanged(raw, self.name) as file:
                     yield file
             except FileChanged as error:
                 raise BadInput(str(error)) from None
@@ -107,6 +111,24 @@ class Source:
 def sources_of(files: Iterable[File | NamedFile]) -> list[Source]:
     """Inputs in the order given. Raises like `source_of`."""
     return [source_of(file) for file in files]
+
+
+def rejoined(sources: Iterable[Source], is_wanted: Callable[[Source], bool]) -> list[Source]:
+    """The same inputs, with consecutive chunks of the lines of a wanted file as one."""
+    files: list[list[Source]] = []
+    for source in sources:
+        if files and _continues(files[-1][-1], source) and is_wanted(source):
+            files[-1].append(source)
+        else:
+            files.append([source])
+    return [replace(first, following=tuple(rest)) for first, *rest in files]
+
+
+def _continues(one: Source, other: Source) -> bool:
+    if one.part is None or other.part is None or one.blob_name != other.blob_name:
+        return False
+    are_lines = one.part.unit == other.part.unit == "lines"
+    return are_lines and 1 < other.part.first == one.part.last + 1
 
 
 def source_of(file: File | NamedFile) -> Source:
@@ -148,6 +170,7 @@ def _source(file: File, blob_name: str | None = None) -> Source:
     if isinstance(file, str) and file.startswith(FILE):
         file = unquote(urlsplit(file).path)
     name = _name(file)
+    known = file_name([name]) if name.startswith((BLOB, DISCO)) else None
     if blob_name is None:
         # Unnamed streams are called <stdin>, /dev/fd/63, or by their descriptor.
         nameless = name.startswith(("<", "/dev/fd/", "/dev/stdin")) or name.isdecimal()
@@ -155,10 +178,10 @@ def _source(file: File, blob_name: str | None = None) -> Source:
         place = urlsplit(name).path if name.startswith(WEB) else name
         blob_name = "" if nameless else place.rpartition("/")[2]
         if name.startswith((BLOB, DISCO)):  # it may contain the file name
-            known = file_name([name])
             blob_name = known.name if known is not None else ""
     if name.startswith(BLOB):
         name = blob_name or name
     local = isinstance(file, Path) or (isinstance(file, str) and not has_scheme(file))
     path = Path(cast("str | Path", file)) if local else None
-    return Source(file, path if path is not None and is_plain(path) else None, name, blob_name)
+    plain = path if path is not None and is_plain(path) else None
+    return Source(file, plain, name, blob_name, known.part if known else None)

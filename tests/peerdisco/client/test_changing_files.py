@@ -6,6 +6,7 @@ import pytest
 
 from peerdisco.client import BadInput, Job, result_iterator
 from peerdisco.client.results import records_or_lines
+from peerdisco.client.storage.chunks import Piece
 
 OLD = b"old line\n" * 20_000
 NEW = b"a newer line\n" * 20_000
@@ -44,8 +45,6 @@ def log(tmp_path):
 
 def before_the_upload(monkeypatch, change, path):
     """Change a file after it was measured: when a push is sent, or a chunk's first line is read."""
-    from peerdisco.client.storage.chunks import Piece
-
     opened, pending = Piece.open, [change]
 
     def changed(piece, *more):
@@ -97,3 +96,41 @@ def test_an_update_warns_of_a_grown_file_of_one_chunk(ddfs, log):
     grow(log)
     with pytest.warns(UserWarning, match=r"app\.log: t already has chunks .* stored twice"):
         ddfs.chunk("t", log, update=True)
+
+
+def edit_and_grow(path):
+    with path.open("r+b") as file:
+        for offset in (9000, 171_000):
+            file.seek(offset)
+            file.write(b"new")
+    grow(path)
+
+
+def test_a_file_that_is_edited_and_grows_under_a_reader_is_refused(ddfs, log):
+    def reader(file, size, url):
+        yield file.read(18_000)
+        edit_and_grow(log)
+        yield from file
+
+    with pytest.raises(BadInput, match=r"app\.log was rewritten"):
+        ddfs.chunk("t", log, reader=reader)
+    log.write_bytes(OLD)
+    with pytest.raises(OSError, match=r"app\.log was rewritten"):
+        Job().run(
+            runner="inline", input=[f"file://{log}"], map=lambda *_: [], map_reader=reader
+        ).result()
+
+
+def test_a_file_that_is_edited_and_grows_between_two_chunks_is_refused(ddfs, log, monkeypatch):
+    opened = Piece.open
+
+    def changed(piece, *more):
+        if piece.path == log and piece.stop == len(OLD):
+            edit_and_grow(log)
+        return opened(piece, *more)
+
+    monkeypatch.setattr(Piece, "open", changed)
+    monkeypatch.setattr("peerdisco.client.storage.chunking.UPLOADS_MAX", 1)
+    with pytest.raises(BadInput, match=r"app\.log was rewritten"):
+        ddfs.chunk("t", log, chunk_size=50_000)
+    assert not ddfs.exists("t")

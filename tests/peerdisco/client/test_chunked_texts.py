@@ -273,3 +273,19 @@ def test_a_reader_may_change_a_record_that_it_has_yielded(ddfs, write):
     assert [{"fields": [b"a"]}, {"fields": [b"b"]}] == list(
         result_iterator(urls, peer=ddfs.cluster)
     )
+
+
+@pytest.mark.parametrize("form", ["zstd", "plain", "disco"])
+def test_chunks_of_lines_become_a_table_together_or_not_at_all(ddfs, tmp_path, form):
+    expected = []
+    for name in "ab":
+        text = f"{name},note\n" + "".join(f'{n},"one\ntwo"\n' for n in range(40))
+        (tmp_path / name).write_text(text)
+        expected += csv.DictReader(io.StringIO(text))
+    files = [tmp_path / "a", tmp_path / "b"]
+    _, urls = ddfs.chunk("lines", files, reader="lines", chunk_size=100, format=form)
+    assert len(ddfs.chunk("rows", "tag://lines", reader="csv", chunk_size=150)[1]) > 2
+    assert expected == list(result_iterator("tag://rows", reader=csv_reader, peer=ddfs.cluster))
+    ddfs.tag("later", urls[1:])
+    with pytest.raises(BadInput, match=r"lines \d+ to \d+ of a: .*without the header"):
+        ddfs.chunk("refused", "tag://later", reader="csv")

@@ -105,6 +105,17 @@ def test_an_object_that_is_replaced_between_two_ranges_is_refused(bucket, later)
         read("bucket://host/x")
 
 
+def test_an_object_that_is_edited_and_grows_is_refused(bucket, monkeypatch):
+    def edited(self, path, **_):
+        content, self.objects[path] = self.objects[path], OLD[:9000] + b"new" + OLD[9003:] + b"x\n"
+        return io.BytesIO(content)
+
+    bucket.objects["x"] = OLD
+    monkeypatch.setattr(bucket, "_open", edited)
+    with pytest.raises(OSError, match=r"bucket://host/x: .*changed while it was being read"):
+        read("bucket://host/x")
+
+
 def test_a_remote_file_may_grow(bucket):
     bucket.objects["x"], bucket.next_versions["x"] = OLD, OLD + b"more\n"
     assert OLD.decode() == "".join(line for _, line in read("bucket://host/x"))
