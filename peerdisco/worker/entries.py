@@ -57,6 +57,7 @@ from peerdisco.job_options import BYTES
 from peerdisco.util import call_reader
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.remote_inputs import RemoteInputs
+from peerdisco_common.plural import plural
 from peerdisco_common.urls import FILE
 
 COUNT_MAX = (1 << 63) - 1
@@ -275,8 +276,9 @@ class Entries:
         file = origin_of(name)[0]
         if header and not is_sure:
             self._warn(
-                f"{file}: each part of this table begins with its first row, which is taken for a "
-                "header; if it is data, store the file with `ddfs chunk --reader lines`"
+                f"{file}: each part of this table begins with what is taken for a header "
+                f"({plural(len(header.splitlines()), 'line')} from its top); if that is data, "
+                "store the file with `ddfs chunk --reader lines`"
             )
         elif not is_sure:
             self._warn(

@@ -38,7 +38,7 @@ class Layout:
     """How a table is written, as its first START_BYTES_MAX bytes show.
 
     Attributes:
-        header_end: The offset after the first row; 0 if that is not within the sample.
+        header_end: The offset after the first row below any notes; 0 if the sample lacks it.
     """
 
     def __init__(self, sample: bytes, dialect: Dialect) -> None:
@@ -49,13 +49,15 @@ class Layout:
         delimiter, skip = dialect.delimiter, dialect.skip
         if skip is None:
             delimiter, skip = _guessed(text, dialect)
-        self._has_notes = skip > 0
         self._quoting = dialect.quoting
         self._table = Table("", text, dialect.quoting)
         with suppress(BadRow):  # the reader reports it
             self._table.begin(skip, delimiter)
         self._notes_end = sum(map(len, lines[: dialect.skip or 0]))
         rows = list(_rows(self._table, text[self._table.passed :]))
+        padded = _padded_notes([fields for fields, _ in rows]) if dialect.skip is None else 0
+        del rows[:padded]
+        self._has_notes = skip + padded > 0
         self._rows = [fields for fields, _ in rows]
         self.header_end = sum(map(len, lines[: self._table.passed + rows[0][1]])) if rows else 0
 
@@ -165,6 +167,25 @@ def _guessed(text: Sequence[str], dialect: Dialect) -> tuple[str | None, int]:
         if score > best and (count > 1 or not notes):
             best, found = score, (delimiter, rows[notes - 1][1] if notes else 0)
     return found
+
+
+def _padded_notes(rows: Sequence[Sequence[str]]) -> int:
+    """How many rows above the header are notes, which spreadsheets pad with empty cells.
+
+    A header may end with empty cells too, so notes of several cells need names above numbers.
+    """
+    filled = [sum(1 for field in fields if field.strip()) for fields in rows]
+    widths = [max(n for n, field in enumerate(fields, 1) if field.strip()) for fields in rows]
+    usual = max(Counter(reversed(widths)).most_common(1), default=(0, 0))[0]
+    notes = next((number for number, width in enumerate(widths) if width >= usual), 0)
+    if not notes or any(_is_number(name) and not _is_year(name) for name in rows[notes]):
+        return 0
+    columns = zip(*rows[notes:], strict=False)
+    has_names = any(
+        values and all(map(_is_number, values)) and not _is_number(name)
+        for name, *values in columns
+    )
+    return notes if has_names or max(filled[:notes]) == 1 else 0
 
 
 def _is_number(text: str) -> bool:

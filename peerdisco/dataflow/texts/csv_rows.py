@@ -57,8 +57,10 @@ def csv_reader(
 ) -> Iterator[Any]:
     """A `map_reader` for tables: each row is a dictionary, by the names in the first row.
 
-    Values are text. Rows whose fields are all blank are left out. `functools.partial` gives
-    options, as in `map_reader=partial(csv_reader, delimiter=";")`.
+    Values are text. Rows whose fields are all blank are left out. Spaces around names are
+    dropped; those at the start of values only if a space follows every delimiter in the first row,
+    as in `id, name`. `functools.partial` gives options,
+    as in `map_reader=partial(csv_reader, delimiter=";")`.
 
     Args:
         fd: The table, compressed or not, or a chunk of it.
@@ -119,6 +121,17 @@ def _without_header(name: str, *, is_table: bool) -> str:
     return f"{name}: this part of the table was stored without the header, because {remedy}"
 
 
+def _one_field(later: Sequence[str], lines_above: int) -> str:
+    """The error for a first row without a delimiter, above `later` lines that have one."""
+    skip = next(n for n, line in enumerate(later, lines_above) if set(DELIMITERS) & set(line))
+    unused = next((each for each in DELIMITERS if each not in "".join(later)), "\x1f")
+    return (
+        f"this row has one field, but later rows have more. If the header is line {skip + 1}, "
+        f"pass skip={skip}; if the table has only one column, pass a delimiter that is not in "
+        f"it, such as delimiter={unused!r}"
+    )
+
+
 def _warn(message: str) -> None:
     """Unlike `warnings.warn`, also warns the next job that runs in this process."""
     warnings.warn_explicit(message, UserWarning, "csv_reader", 0)
@@ -173,11 +186,7 @@ class Table:
                 f"delimiter={found[1]!r}"
             )
         if delimiter is None and not found and any(set(DELIMITERS) & set(line) for line in later):
-            raise self._bad(
-                "this row has one field, but later rows have more; specify the number of "
-                "lines above the header, as in skip=2, or the delimiter, as in "
-                "delimiter=','"
-            )
+            raise self._bad(_one_field(later, self.passed + len(ahead) - len(later)))
         self.delimiter = delimiter or "".join(found) or ","
         self.spaced = 0 < first.count(self.delimiter) == first.count(self.delimiter + " ")
         return bool(ahead)
@@ -216,8 +225,8 @@ class Table:
                     raise self._bad(
                         f"the row has {len(fields)} fields, but there are {len(columns)} "
                         "columns; correct the row, or read rows as lists (header=False). "
-                        "If the header is further down, specify the number of lines "
-                        "above it, as in skip=2"
+                        "If the header is further down, pass the number of lines above it "
+                        "as `skip`"
                     )
             yield dict(zip(columns, fields, strict=True))
 

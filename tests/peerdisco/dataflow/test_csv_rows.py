@@ -79,9 +79,11 @@ def test_what_the_columns_are_may_be_said():
     [
         ("a,b;c\n1,2;3\n", r"line 1: .*',' or ';'.* delimiter=';'"),
         ("My cities\n\nid,city\n1,Rome\n", r"line 1: this row has one field.* skip=2"),
+        ("Report\nid;city\n1;Rome\n", r"line 1: .* header is line 2, pass skip=1;"),
+        ("name\nMeier, Hans\n", r"line 1: .* only one column.* delimiter=';'"),
         (
             "My cities,,\nid,city,country\n",
-            r"line 2: the row has 3 fields, but there are 1 columns.* skip=2",
+            r"line 2: the row has 3 fields, but there are 1 columns.* `skip`",
         ),
         (
             "id,city\n1,Rome\n\n2,Oslo,Norway\n",
@@ -192,6 +194,13 @@ def test_options_are_given_in_advance():
         ("country,2024,2025\n", "no,5,6\nse,10,11\n"),
         ("id,1,2\n", "7,5,6\n8,10,11\n"),
         ("Sales, by name\n\nname;n\n", "ada;4\nben;7\n"),
+        ("Report 2026;;\nid;city;n\n", "1;Rome;4\n2;Oslo;7\n"),
+        ("Report 2026;;\n;;\nid;city;n\n", ""),
+        ("Report;;\nExported;today;\nid;city;n\n", "1;Rome;4\n2;Oslo;7\n"),
+        ("Report,,\nname,city,note\n", "ada,Rome,\nben,Oslo,\n"),
+        ("Report,\nname,city\n", "ada,Rome\nben,Oslo\n"),
+        ("name,city,\n", "ada,Rome,x\nben,Oslo,y\n"),
+        ("name,\n", "ada,4\nben,7\n"),
         ("name^n\n", "ada^4\nben^7\n"),
         ("", "ada,1990\nben,1985\n"),
         ("", "ada,42\nben,7\n"),
