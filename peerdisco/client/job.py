@@ -31,7 +31,7 @@ from peerdisco.client.jobs.future import VERSION_NEVER, Future, JobHost
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.packing import packed, worker_pack
 from peerdisco.client.jobs.planning import planned, takes_job_options
-from peerdisco.client.jobs.progress import Show, display, show_printed
+from peerdisco.client.jobs.progress import Show, display, show_printed, show_warnings
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.jobs.side_results import SideResults
 from peerdisco.client.names import input_tag, unique_job_name
@@ -79,7 +79,7 @@ class Job(Future):
     """Set if the job ran in this process."""
     _run_arguments: dict[str, Any] | None = None
     """The arguments of `run`, if this object has submitted the job."""
-    _has_shown_command_errors = False
+    _has_shown_messages = False
     _known_side_results: SideResults | None = None
 
     def __init__(self, name: str | None = None, peer: Peer = None) -> None:
@@ -206,7 +206,7 @@ class Job(Future):
                     self.cluster.delete_tag(input_tag(name), now=True)
             raise
         self.name, self._run_arguments = name, arguments
-        self._has_shown_command_errors = False
+        self._has_shown_messages = False
         _warn_within_task()
         return self
 
@@ -391,19 +391,27 @@ class Job(Future):
         if job.state is JobState.DEAD:
             message = job.error.message if job.error else "it was killed"
             raise JobError(job.name, message, job.error)
-        self._show_errors_of_commands()
+        self._show_messages()
         return ResultUrls(job.results, self.cluster)
 
-    def _show_errors_of_commands(self) -> None:
-        """Pass their standard error on: a pipeline succeeds even if a program of it is missing."""
-        if self._run_arguments is None or self._has_shown_command_errors:
+    def _show_messages(self) -> None:
+        """Pass on warnings about what readers and commands got, and standard error of commands.
+
+        A pipeline succeeds even if a program of it is missing.
+        """
+        if self._run_arguments is None or self._has_shown_messages:
             return
         from peerdisco.functions.commands import Command  # `run` has loaded it
 
-        self._has_shown_command_errors = True
-        if any(isinstance(self._run_arguments.get(stage), Command) for stage in ("map", "reduce")):
+        self._has_shown_messages = True
+        given = self._run_arguments
+        has_command = any(isinstance(given.get(stage), Command) for stage in ("map", "reduce"))
+        if has_command or given.get("map_reader") is not None:
             with suppress(PeerdiscoError):  # the job is ready all the same
-                show_printed(self._job_host.events(self.name))
+                events = self._job_host.events(self.name)
+                show_warnings(events)
+                if has_command:
+                    show_printed(events)
 
 
 @cache

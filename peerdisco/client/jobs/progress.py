@@ -26,6 +26,7 @@ Show = bool | str | None
 """False: nothing. True: text. "nocolor": lines. "json": JSON. None: as PEERDISCO_SHOW says,
 or else Disco's DISCO_EVENTS."""
 
+_TASK_WARNING = re.compile(r"WARNING: (?!\[|node lost)")
 _PRINTED = re.compile(r"MSG: \[[^]]*\] (.*)", re.DOTALL)
 
 
@@ -59,6 +60,13 @@ def show_printed(events: Iterable[EventView]) -> None:
     found = (_PRINTED.fullmatch(event.text) for event in events)
     for line in dict.fromkeys(one[1] for one in found if one):
         sys.stderr.write(for_stream(line, sys.stderr) + "\n")
+
+
+def show_warnings(events: Iterable[EventView]) -> None:
+    """Write the warnings of tasks, but not those about failures that the job has overcome."""
+    for event in events:
+        if event.node and _TASK_WARNING.match(event.text):
+            sys.stderr.write(for_stream(event.text, sys.stderr) + "\n")
 
 
 class JsonLines:

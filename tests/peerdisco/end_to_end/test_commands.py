@@ -2,7 +2,7 @@
 
 import pytest
 
-from peerdisco import Command, Job
+from peerdisco import DDFS, Command, Job
 
 pytestmark = pytest.mark.slow
 
@@ -40,3 +40,14 @@ def test_standard_error_of_a_pipeline_that_succeeds_is_shown_once(cluster, capsy
     complaint, *numbers = capsys.readouterr().err.splitlines()
     assert "absent-tool" in complaint
     assert list(map(str, range(1, 91))) == numbers
+
+
+def test_a_guessed_header_is_told_to_the_program(cluster, capsys, tmp_path):
+    (tmp_path / "names.csv").write_text("ada,Oslo\n" * 40)
+    DDFS(cluster).chunk("guessed-header", tmp_path / "names.csv", chunk_size=100)
+    Job("guess", cluster).run(
+        input=["tag://guessed-header"],
+        map_reader=lambda file, size, url, params: file,
+        map=lambda line, params: [(line, 1)],
+    ).wait()
+    assert capsys.readouterr().err.count("is taken for a header") == 1
