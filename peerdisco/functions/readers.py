@@ -45,6 +45,11 @@ def json_reader(
             continue
         try:
             value = json.loads(line)
+        except UnicodeDecodeError:
+            raise BadRow(
+                f"{name}, line {number}: not valid UTF-8. If the text has another encoding, "
+                "give it to the job, as in encoding='latin-1'"
+            ) from None
         except ValueError as error:
             raise BadRow(
                 f"{name}, line {number}: not valid JSON: {error}. json_reader reads JSON lines, "

@@ -10,6 +10,7 @@ from peerdisco.dataflow.disco_stream import DiscoWriter
 from peerdisco.dataflow.records import chain_reader
 from peerdisco.dataflow.texts.csv_rows import csv_reader
 from peerdisco.dataflow.texts.lines import LinesWriter
+from peerdisco.functions import json_reader
 
 
 def read_table(file, size, url):
@@ -79,6 +80,12 @@ def test_a_first_row_that_may_be_data_is_told(bench, beginning, warned):
     outcome = bench.map({"map": entries, "map_reader": read_table}, bench.text(part), final=True)
     told = [one for one in outcome.warnings if "is taken for" in one]
     assert warned == len(told)
+
+
+def test_json_in_another_encoding_is_refused_with_the_option(bench):
+    functions = {"map": entries, "map_reader": json_reader}
+    error = bench.fail("map", functions, bench.text(b'"Z\xfcrich"\n')).error
+    assert "encoding='latin-1'" in error.message
 
 
 def test_a_part_with_a_header_is_a_file_like_any_other(bench):
