@@ -214,7 +214,7 @@ class DDFS:
             retries: See `push`.
             delayed: See `tag`.
             update: Skip chunks that the tag already has, under any name; the result lists files
-                without new chunks as `left_out`.
+                without new chunks as `left_out`. A warning says if they came from another file.
             token: The write token of the tag.
             chunk_size: In bytes before compression; of format `disco` after it, as in Disco.
             max_record_size: A longer record is an error, which says where it is.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 import tempfile
@@ -142,6 +143,9 @@ def is_plain(path: Path) -> bool:
     Pipes and the files of /proc have no size. A pipe is not opened to test it, since closing it
     again would disconnect its writer.
     """
+    if path.is_dir():
+        hint = "Is a directory; pass the files in it, as in Path(DIRECTORY).glob('*')"
+        raise IsADirectoryError(errno.EISDIR, hint, str(path))
     if path.is_fifo():
         return False
     with path.open("rb"):

@@ -6,7 +6,8 @@ node that appends: nodes of earlier releases see simplified names, of which many
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
@@ -14,7 +15,7 @@ from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.storage.sources import Source
 from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
-from peerdisco_webui.rest.file_names import disco_name, file_name, printable_name
+from peerdisco_webui.rest.file_names import Part, disco_name, file_name, printable_name
 from peerdisco_webui.rest.messages import TagView
 
 if TYPE_CHECKING:
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 TRIES_MAX = 16
 """Number of lost races with other writers after which the node deduplicates instead."""
+UNNAMED = "an input without a name"
 
 
 class Update:
@@ -78,7 +80,7 @@ class Update:
             known = self._known
             if known is None:
                 break
-            new = [entry for entry in entries if not known.has(entry)]
+            new, skipped = known.divide(entries)
             try:
                 view = self._ddfs.tag(
                     self._ref.name, new, self._token, if_version=known.version, replicas=replicas
@@ -88,28 +90,45 @@ class Update:
                     raise
                 self._known = self._read()
                 continue
-            self._report(_names(filter(known.has, entries)), _names(new), known.chunked)
+            self._report(skipped, new, known)
             return view, new
         view = self._ddfs.tag(self._ref.name, entries, self._token, update=True, replicas=replicas)
         return view, list(entries)
 
     def _report(
-        self, existing: Collection[str], new: Collection[str], chunked: Container[str]
+        self, skipped: Sequence[list[str]], added: Sequence[list[str]], known: _TagContents
     ) -> None:
-        """Record files whose chunks all existed, and warn of those with old and new chunks.
+        """Record files whose chunks all existed, and warn where lines may be missing or doubled.
 
         A file of one chunk that has grown shares no chunk with its earlier version, only the name.
         """
-        self.left_out += [name for name in existing if name not in new]
+        tag, existing, new = self._ref.name, _names(skipped), _names(added)
+        self.left_out += [name for name in existing if name and name not in new]
+        twins = known.twins(skipped)
+        for name, twin in twins.items():
+            if name in new:
+                warn(
+                    f"{name or UNNAMED}: {tag} already has some of its chunks, from {twin}, and "
+                    "these were skipped. If the files are different, their lines are now missing; "
+                    "if it is one file that has changed, other lines may be stored twice. In both "
+                    "cases delete the tag, and chunk each file once, without update"
+                )
+            else:
+                warn(
+                    f"{name or UNNAMED} was skipped: {tag} already has its text, from {twin}. "
+                    "If the files are different, chunk it without update"
+                )
         for name in new:
-            if name in existing or name in chunked:
+            if name and name not in twins and (name in existing or name in known.chunked):
                 which = (
-                    "some of its chunks" if name in existing else "chunks of a file of this name"
+                    "some of its chunks, which were skipped"
+                    if name in existing
+                    else "chunks of a file of this name"
                 )
                 warn(
-                    f"{name}: {self._ref.name} already has {which}. If the file "
-                    "has changed since, some lines are now stored twice: delete the tag and "
-                    "chunk the file again, or use another tag"
+                    f"{name}: {tag} already has {which}. If the file has changed since, some "
+                    "lines may now be stored twice: delete the tag and chunk the file again, or "
+                    "use another tag"
                 )
 
     def _read(self) -> _TagContents | None:
@@ -147,6 +166,7 @@ class _TagContents:
     Attributes:
         version: 0 if the tag does not exist.
         files: The exact names of pushed files.
+        blobs: How often the tag has each URL.
         chunked: The display names of chunked files.
         former: URLs of blobs, by the simplified names that earlier releases gave them.
         nameless: URLs of blobs without a file name.
@@ -157,7 +177,8 @@ class _TagContents:
         self.files: set[str] = set()
         self.chunked: set[str] = set()
         self.former: dict[str, set[str]] = {}
-        self.blobs = {entry[0] for entry in tag.urls}
+        self.blobs = Counter(entry[0] for entry in tag.urls)
+        self._origins: dict[str, set[str]] = {}
         self.nameless: set[str] = set()
         for entry in tag.urls:
             file = file_name(entry)
@@ -165,20 +186,40 @@ class _TagContents:
                 self.nameless.add(entry[0])
             elif file.part is not None:
                 self.chunked.add(printable_name(file.name))
+                self._origins.setdefault(entry[0], set()).add(printable_name(file.name))
             elif file.is_exact:
                 self.files.add(file.name)
             else:
                 self.former.setdefault(file.name, set()).add(entry[0])
 
-    def has(self, entry: Sequence[str]) -> bool:
-        """Whether the tag already has an entry, now that its blob's hash is known."""
-        file = file_name(entry)
-        if file is None or file.part is not None:
-            return entry[0] in self.blobs
-        return file.name in self.files or entry[0] in self.former.get(disco_name(file.name), ())
+    def divide(self, entries: Iterable[list[str]]) -> tuple[list[list[str]], list[list[str]]]:
+        """The entries that the tag lacks, and those that it has, now that hashes are known."""
+        new: list[list[str]] = []
+        had: list[list[str]] = []
+        places: defaultdict[tuple[str, str], set[Part]] = defaultdict(set)
+        for entry in entries:
+            blob, file = entry[0], file_name(entry)
+            if file is None:
+                has = blob in self.blobs
+            elif file.part is None:
+                has = file.name in self.files or blob in self.former.get(disco_name(file.name), ())
+            else:  # a file may have equal chunks, and more of them than the tag
+                places[file.name, blob].add(file.part)
+                has = len(places[file.name, blob]) <= self.blobs[blob]
+            (had if has else new).append(entry)
+        return new, had
+
+    def twins(self, entries: Iterable[Sequence[str]]) -> dict[str, str]:
+        """For each file with a chunk that the tag has only from other files, one of these."""
+        found = ((_name(entry), self._origins.get(entry[0])) for entry in entries)
+        return {name: min(origins) for name, origins in found if origins and name not in origins}
+
+
+def _name(entry: Sequence[str]) -> str:
+    """The display name of the file in an entry; empty if it has none."""
+    file = file_name(entry)
+    return "" if file is None else printable_name(file.name)
 
 
 def _names(entries: Iterable[Sequence[str]]) -> dict[str, None]:
-    """The display names of the files in entries."""
-    files = map(file_name, entries)
-    return dict.fromkeys(printable_name(file.name) for file in files if file is not None)
+    return dict.fromkeys(map(_name, entries))

@@ -212,11 +212,47 @@ def test_an_update_sends_only_new_chunks(ddfs, write, puts):
     assert (first.left_out, len(first[1]) > 3) == ([], True)
     received = puts.received
     # Rotated meanwhile, so that the same text has another name.
-    again = ddfs.chunk("t", write("app.log.2", content), chunk_size=30_000, update=True)
+    with pytest.warns(UserWarning, match=r"app\.log\.2 was skipped: .* from app\.log\.1"):
+        again = ddfs.chunk("t", write("app.log.2", content), chunk_size=30_000, update=True)
     assert (again.left_out, again[1]) == (["app.log.2"], [])
     assert puts.received == received
     with pytest.warns(UserWarning, match=r"app\.log\.2: t already has some of its chunks.* twice"):
         ddfs.chunk("t", write("app.log.2", content + b"x\n"), chunk_size=30_000, update=True)
+
+
+def test_an_update_says_that_lines_of_another_file_are_missing(ddfs, write):
+    ddfs.chunk("t", write("a.log", b"ok\n" * 100), chunk_size=30, update=True)
+    with pytest.warns(UserWarning, match=r"b\.log: .* from a\.log, .* skipped.* missing"):
+        ddfs.chunk("t", write("b.log", b"ok\n" * 100 + b"end\n"), chunk_size=30, update=True)
+
+
+def test_an_update_adds_equal_chunks_that_a_file_has_gained(ddfs, write):
+    ddfs.chunk("t", write("a.log", b"ok\n" * 20), chunk_size=30, update=True)
+    grown = write("a.log", b"ok\n" * 50)
+    with pytest.warns(UserWarning, match="some of its chunks"):
+        ddfs.chunk("t", grown, chunk_size=30, update=True)
+    assert ddfs.chunk("t", grown, chunk_size=30, update=True).left_out == ["a.log"]
+    assert text(ddfs) == grown.read_bytes()
+
+
+def test_a_folder_is_refused_with_advice(ddfs, tmp_path):
+    with pytest.raises(IsADirectoryError, match="pass the files in it"):
+        ddfs.chunk("t", [tmp_path])
+
+
+def test_the_backup_in_the_manual_restores_tables(ddfs, write, tmp_path, monkeypatch):
+    manual = (Path(__file__).parents[3] / "docs/operations.md").read_text()
+    section = manual.partition("**Selected tags")[2].partition("**The whole cluster")[0]
+    save, restore = (block.partition("```")[0] for block in section.split("```python")[1:])
+    may, june = write("may.csv", b"name,n\n" + b"ada,1\n" * 9), write("june.csv", b"n,name\n2,b\n")
+    ddfs.chunk("logs", [may, june], chunk_size=20)
+    ddfs.push("logs", write("scan.bin", b"\0\1"))
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("peerdisco.DDFS", lambda: ddfs)
+    exec(save, {})
+    exec(restore, {})
+    assert ddfs.urls("logs") == ddfs.urls("restored-logs")
+    assert len(ddfs.urls("logs")) == len(list(tmp_path.glob("backup/*.blob")))
 
 
 @pytest.mark.parametrize(
