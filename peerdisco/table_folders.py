@@ -5,6 +5,8 @@
     sales/year=2026/city=Oslo/.part-0.parquet.crc
 
 `year` and `city` are *partition columns*: the files below these folders do not contain them.
+A file has them only if it was found in a folder, not if it was given by itself. Its name tells a
+task so by a `.` before them: `sales/./year=2026/city=Oslo/part-0.parquet`.
 Next: `client/storage/folders.py`, which lists folders, and `parquet_reader`.
 """
 
@@ -40,10 +42,22 @@ def partition_folders(name: str) -> list[str]:
     return list(takewhile(is_partition, reversed(_path(name).split("/")[:-1])))[::-1]
 
 
+def name_in_table(name: str) -> str:
+    """The name of a file that was found in a folder, and so has its partition columns."""
+    first, chain, archive = name.partition("::")
+    parts = first.split("/")
+    if count := len(partition_folders(name)):
+        parts.insert(-1 - count, ".")
+    return "/".join(parts) + chain + archive
+
+
 def partition_values(name: str, texts: Iterable[str] = ()) -> dict[str, int | str | None]:
-    """The partition columns of a file. Digits are an integer, except in the columns `texts`."""
+    """The partition columns of a `name_in_table`. Digits are an integer, except in `texts`."""
     values: dict[str, int | str | None] = {}
-    for folder in partition_folders(name):
+    folders = partition_folders(name)
+    if _path(name).split("/")[: -1 - len(folders)][-1:] != ["."]:
+        return values
+    for folder in folders:
         column, value = map(unquote, folder.split("=", 1))
         is_integer = column not in texts and _INTEGER.fullmatch(value)
         values[column] = None if value == NULL else int(value) if is_integer else value

@@ -84,8 +84,8 @@ def parquet_reader(
     A file without rows gives one empty batch. `columns` names those to read; an unknown one raises
     BadRow. pyarrow must be installed on the nodes.
 
-    Folders such as `year=2026` directly above a file are columns too: of integers if the values are
-    digits, unless `text_partitions` names them. `_SUCCESS` and checksum files are skipped.
+    If the input is a folder, those in it such as `year=2026` are columns too: of integers if the
+    values are digits, unless `text_partitions` names them. `_SUCCESS` and checksums are skipped.
     """
     from peerdisco.dataflow.columns.parquet import read_parquet
 

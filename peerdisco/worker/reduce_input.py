@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     import pandas as pd
     import pyarrow as pa
 
+    from peerdisco.dataflow.columns.categories import KeyCategories
     from peerdisco.dataflow.columns.columns import Columns
 
 EXPANSION = 4
@@ -39,6 +40,7 @@ class ReadContext:
         ordered: Sorts pairs by key; None if the job does not sort.
         directory: For parts that are spilled.
         memory_bytes_max: The memory limit for the rows of one part.
+        categories: Gives those of the task, which its output needs too.
     """
 
     entries: Callable[[Sequence[LocalInput]], Entries]
@@ -46,6 +48,7 @@ class ReadContext:
     files: Files
     directory: str
     memory_bytes_max: int
+    categories: Callable[[], KeyCategories]
 
 
 class ReduceInput:
@@ -54,6 +57,7 @@ class ReduceInput:
     def __init__(self, entries: Entries, reading: ReadContext) -> None:
         self._entries = entries
         self._reading = reading
+        self._keys: dict[str, Sequence[str]] = {}
 
     def __iter__(self) -> Iterator[Any]:
         """An iterator in C: no step in Python per record."""
@@ -78,10 +82,19 @@ class ReduceInput:
         return tables[name]
 
     def to_pandas(self, name: str = "") -> pd.DataFrame:
-        """The same as a DataFrame. Integers of which some are missing have a nullable type."""
+        """The same as a DataFrame. Integers of which some are missing have a nullable type.
+
+        Key columns have only the categories that are keys of this input.
+        """
         table = self.to_arrow(name)
         from peerdisco.dataflow.columns.frames import to_frame
 
+        for place, key in enumerate(self._keys.get(name or min(self._keys, default=""), ())):
+            # The keys of all tables count, so that the sides of a join keep one type.
+            used = [
+                self._tables[one][keys[place]] for one, keys in self._keys.items() if keys[place:]
+            ]
+            table = self._reading.categories().narrowed(table, key, used)
         return to_frame(table)
 
     def parts(self) -> Iterator[ReduceInput]:
@@ -125,6 +138,7 @@ class ReduceInput:
         named: dict[str, list[Columns]] = {}
         for one in self._entries.tables():
             named.setdefault(one.name, []).append(one)
+        self._keys = {name: some[0].keys for name, some in named.items()}
         return {name: self._joined(some) for name, some in named.items()}
 
     def _joined(self, some: Sequence[Columns]) -> pa.Table:

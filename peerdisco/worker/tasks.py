@@ -8,8 +8,9 @@ nothing here is done once per record. The functions are called as by Disco's cla
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
+from functools import cached_property
 from itertools import chain, islice, repeat
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from peerdisco.dataflow.collect import (
     CHUNK_BYTES,
@@ -38,6 +39,9 @@ from peerdisco.worker.reduce_input import ReadContext, ReduceInput
 from peerdisco.worker.remote_inputs import RemoteInputs
 from peerdisco.worker.returned import USE_OUT, WITH_OUT, check_has_run, check_no_records
 from peerdisco.worker.streams import OwnSegments, has_own_format, reader_of, with_unknown_format
+
+if TYPE_CHECKING:
+    from peerdisco.dataflow.columns.categories import KeyCategories
 
 ENTRIES_PER_STEP = 1024
 """A map task pauses after this many entries, even if its function yields hardly anything."""
@@ -161,8 +165,16 @@ class Task:
         """The current entries as a reduce or a `process` function gets them."""
         directory, memory = self._request.output_directory, self._request.memory_bytes_max
         ordered = self._sorted if self._stage.sort else None
-        reading = ReadContext(self._read, ordered, self._files, directory, memory)
+        reading = ReadContext(
+            self._read, ordered, self._files, directory, memory, lambda: self._categories
+        )
         return ReduceInput(self.entries, reading)
+
+    @cached_property
+    def _categories(self) -> KeyCategories:
+        from peerdisco.dataflow.columns.categories import KeyCategories
+
+        return KeyCategories()
 
     def _sorted(self, entries: Entries) -> Iterator[Any]:
         """Entries in the order of their keys."""
@@ -234,7 +246,8 @@ class Task:
         from peerdisco.dataflow.columns.collect import TableCollector, Target
 
         target = Target(partitions, label)
-        return TableCollector(self._segments(), self._request.memory_bytes_max, target)
+        memory = self._request.memory_bytes_max
+        return TableCollector(self._segments(), memory, target, self._categories)
 
     def _bare_collector(self) -> Collector:
         if self.records_out or self._stage.output_stream:

@@ -161,7 +161,11 @@ def in_all_forms(records):
         with open(f"{folder}/saved.csv", newline="", encoding="utf-8") as file:
             cells = sorted(csv.DictReader(file), key=lambda row: int(row["row"]))
         saved = parquet.read_table(f"{folder}/saved.parquet")
-    return records.to_arrow(), records.to_pandas(), saved, cells
+    table, frame = records.to_arrow(), records.to_pandas()
+    for field in table.schema:  # beside missing ones, integers are floats if none is rounded
+        if pa.types.is_integer(field.type) and frame[field.name].hasnans:
+            frame[field.name] = frame[field.name].convert_dtypes()
+    return table, frame, saved, cells
 
 
 # A job on a node takes seconds to load these libraries, so usual runs have few of them.
@@ -260,9 +264,7 @@ CITIES = ["Oslo", "São Paulo", "a/b=c%20", "12", None]
     rows=st.lists(st.tuples(st.sampled_from([2026, -1]), st.sampled_from(CITIES)), max_size=5),
     by=st.sampled_from([["year"], ["city"], ["city", "year"], []]),
     columns=st.sampled_from([None, ["city", "row"], ["row", "year"]]),
-    entrance=st.sampled_from(
-        ["folder", "bucket", "push", "inline", "file", "fsspec"] + ["http"] * bool(MINUTES)
-    ),
+    entrance=st.sampled_from(["folder", "bucket", "push"]),
 )
 def test_a_folder_is_the_table_that_was_written(site, rows, by, columns, entrance, monkeypatch):
     def table_in(trial):
@@ -275,13 +277,7 @@ def test_a_folder_is_the_table_that_was_written(site, rows, by, columns, entranc
         trial.paths = [table_in(trial)]
         return trial.submit(trial.store(DDFS.push), arguments | {"runner": "inline"})
 
-    def quoted(trial, arguments):
-        return trial.submit(
-            [path.as_uri() for path in trial.paths], arguments | {"runner": "inline"}
-        )
-
     monkeypatch.setitem(ENTRANCES, "push", push)
-    monkeypatch.setitem(ENTRANCES, "file", quoted)
     for name, form in (("folder", "{}"), ("bucket", "local://{}/")):
         monkeypatch.setitem(ENTRANCES, name, partial(whole_folder, form))
     if entrance == "push":  # the tasks of a tag do not know which values the other files have

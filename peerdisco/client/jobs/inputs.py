@@ -7,7 +7,7 @@ contains the replicas of one input.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from glob import glob
@@ -26,6 +26,7 @@ from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.job_options import BYTES
+from peerdisco.table_folders import name_in_table
 from peerdisco_common.urls import BLOB, DIR, READ_BY_NODES, TAG, has_scheme, is_foreign
 from peerdisco_webui.rest.disco_urls import blob_of
 from peerdisco_webui.rest.file_names import Part, file_name, printable_name, readable
@@ -47,6 +48,8 @@ Location = Path | tuple[str, ...]
 """A file of this machine, or the URLs of an input elsewhere."""
 OnProtectedTag = Callable[[str], object]
 """Called with the name of each tag that is read with its token."""
+OnTableFile = Callable[[str], object]
+"""Called with the path or URL of each file that is found in the folder of a table."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,12 +71,15 @@ def find_inputs(
     inputs: Iterable[Input],
     schemes: Iterable[str] = (),
     protected: OnProtectedTag = lambda _: None,
+    in_table: OnTableFile = lambda _: None,
 ) -> list[Location]:
     """Where each input is; nothing is pushed yet. Raises BadInput and TokenNeeded.
 
     `schemes` are those that functions of the job open.
     """
-    found = [place for entry in _as_list(inputs) for place in _find(cluster, entry, protected)]
+    found = [
+        place for entry in _as_list(inputs) for place in _find(cluster, entry, protected, in_table)
+    ]
     urls = [url for entry in found if isinstance(entry, tuple) for url in entry]
     if foreign := {url.partition(":")[0]: url for url in urls if is_foreign(url)}:
         _check_schemes(foreign, tuple(schemes))
@@ -94,12 +100,13 @@ def push_inputs(
     split: bool,
     rows: Dialect | None = None,
     encoding: str | None = None,
+    in_tables: Container[str] = (),
 ) -> PackInputs:
     """Upload the local files, keeping the order of the inputs; no tag refers to them yet.
 
     With `split`, files are chunked by lines, or by the `rows` of a dialect, as `DDFS.chunk` does;
     each chunk is one task. Otherwise the job's own reader gets them whole. `encoding` is that of
-    their text.
+    their text. The files `in_tables` are named so that they have their partition columns.
     """
     paths = [entry for entry in found if isinstance(entry, Path)]
     if rows and len(paths) >= FILES_PER_SLOT * cluster.slots():
@@ -114,9 +121,12 @@ def push_inputs(
     files: list[tuple[str, ...]] = []
     for entry in found:
         if isinstance(entry, Path):
+            name = name_in_table(str(entry)) if str(entry) in in_tables else str(entry)
             for blob, part in next(pushed):
-                resolved.append(((blob.url,), f"{part or ''}{printable_name(str(entry))}"))
+                resolved.append(((blob.url,), f"{part or ''}{printable_name(name)}"))
                 files.append(tuple(entry_of(blob, entry.name, part)))
+        elif entry[0] in in_tables:
+            resolved.append((entry, name_in_table(entry[0])))
         else:
             resolved.append((readable(entry), str(file_name(entry) or "")))
     inputs, origins = zip(*resolved, strict=True) if resolved else ((), ())
@@ -183,10 +193,12 @@ def _as_list(inputs: Iterable[Input]) -> list[Input]:
         raise BadInput(f"input must be a list of names or URLs; got {inputs!r}") from None
 
 
-def _find(cluster: Cluster, entry: Input, protected: OnProtectedTag) -> list[Location]:
+def _find(
+    cluster: Cluster, entry: Input, protected: OnProtectedTag, in_table: OnTableFile
+) -> list[Location]:
     """A file of this machine, or the URLs of inputs elsewhere."""
     if isinstance(entry, Path):
-        return _local_files(entry)
+        return _local_files(entry, in_table)
     if not isinstance(entry, str):
         if isinstance(entry, bytes) or not isinstance(entry, Iterable):
             raise BadInput(f"an input must be a name, a URL or a list of URLs; got {entry!r:.100}")
@@ -194,23 +206,25 @@ def _find(cluster: Cluster, entry: Input, protected: OnProtectedTag) -> list[Loc
         if not urls or not all(isinstance(url, str) and has_scheme(url) for url in urls):
             raise BadInput(f"a nested input list must contain replica URLs; got {urls!r}")
         if istag(urls[0]) or urls[0].startswith(DIR):
-            return _find(cluster, urls[0], protected)
+            return _find(cluster, urls[0], protected, in_table)
         return [tuple(_readable_by_nodes(cluster, url) for url in urls)]
     if istag(entry):
         return _find_tag(cluster, entry, protected)
     if entry.startswith(DIR):
         return [(_readable_by_nodes(cluster, url),) for _, url, _ in read_index(cluster, entry)]
     if is_foreign(entry):
-        return [(url,) for url in remote_files(entry)]
+        return [(url,) for url in remote_files(entry, in_table)]
     if has_scheme(entry):
         return [(_readable_by_nodes(cluster, entry),)]
     if Path(entry).exists():
-        return _local_files(Path(entry))
+        return _local_files(Path(entry), in_table)
     if "/" not in entry and _tag_exists(cluster, entry):
         return _find_tag(cluster, entry, protected)
     if found := sorted(glob(entry, recursive=True)):
         # `**` matches a folder and its files.
-        return list(dict.fromkeys(file for one in found for file in _local_files(Path(one))))
+        return list(
+            dict.fromkeys(file for one in found for file in _local_files(Path(one), in_table))
+        )
     raise BadInput(
         f"input {entry!r} not found: neither a file on this machine "
         f"({Path(entry).absolute()}) nor a tag of the cluster. For a file that exists on "
@@ -236,12 +250,14 @@ def _find_tag(cluster: Cluster, text: str, protected: OnProtectedTag) -> list[Lo
     return [tuple(entry) for entry in expand(cluster, [TAG + ref.name], token=token)]
 
 
-def _local_files(path: Path) -> list[Location]:
+def _local_files(path: Path, in_table: OnTableFile) -> list[Location]:
     """A file, or the files of a table that is a folder."""
     try:
         if path.is_dir():
             if names := local_table(path):
-                return [file for name in names for file in _local_files(path / name)]
+                for name in names:
+                    in_table(str(path / name))
+                return [file for name in names for file in _local_files(path / name, in_table)]
             raise BadInput(f"{path} is a directory; pass the files in it, as in '{path}/*'")
         is_plain(path)
     except OSError as error:

@@ -25,6 +25,7 @@ from peerdisco.client.storage.folders import with_partition_types
 from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.client.warnings import warn
 from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec
+from peerdisco.table_folders import name_in_table
 from peerdisco_common.urls import JOB, is_foreign
 
 KEEP_S = 3600.0
@@ -53,9 +54,11 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     protected: list[str] = []
     warnings: list[str] = []
     inputs: Any = plan.values.get("input")
-    found = find_inputs(cluster, inputs, plan.values.get("schemes", ()), protected.append)
+    in_tables: set[str] = set()
+    schemes = plan.values.get("schemes", ())
+    found = find_inputs(cluster, inputs, schemes, protected.append, in_tables.add)
     reader = plan.functions.get("map_reader")
-    names = [str(entry if isinstance(entry, Path) else entry[0]) for entry in found]
+    names = list(map(name_in_table, in_tables))
     if (typed := with_partition_types(reader, names)) is not reader:
         plan.functions["map_reader"] = typed  # an inline job runs these, not the pack's
     if reads_partitions(plan.functions, names):
@@ -71,6 +74,7 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
             split=plan.splits,
             rows=plan.rows,
             encoding=plan.values.get("encoding"),
+            in_tables=in_tables,
         )
         has_foreign_input = any(is_foreign(url) for urls in pushed.inputs for url in urls)
         spec = msgspec.structs.replace(

@@ -69,9 +69,9 @@ class Records:
         import pandas as pd
 
         if (table := self.table(columns)) is not None:
-            from peerdisco.dataflow.columns.frames import to_frame
+            from peerdisco.dataflow.columns.frames import to_frame, with_exact_floats
 
-            return to_frame(table)
+            return to_frame(with_exact_floats(table))
         rows = list(self.rows(columns))
         frame = pd.DataFrame(rows, columns=list(columns))
         for place, dtype in enumerate(frame.dtypes):
@@ -165,13 +165,12 @@ def _integers(values: list[Any]) -> Any:
     import pandas as pd
 
     integers = [int(value) for value in values if isinstance(value, Integral)]
-    if not integers:
+    if all(float(value) == value for value in integers):
         return None
     if len(integers) == sum(value is not None for value in values):
         with suppress(OverflowError, TypeError):
             return pd.array(values, "Int64")
-    is_exact = all(float(value) == value for value in integers)
-    return None if is_exact else pd.Series(values, dtype=object)
+    return pd.Series(values, dtype=object)
 
 
 def _row_of(record: Any, columns: Sequence[str]) -> tuple[Any, ...]:

@@ -6,6 +6,7 @@ since the client may lack the library or the credentials.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from glob import has_magic
 
@@ -16,16 +17,19 @@ CHAIN = "::"
 """Separates the URL of a file from that of the archive which contains it."""
 
 
-def remote_files(url: str) -> list[str]:
-    """The URL itself, or with asterisks the URLs of the files that match now. Raises BadInput."""
+def remote_files(url: str, in_table: Callable[[str], object] = lambda _: None) -> list[str]:
+    """The URL itself, or with asterisks the URLs of the files that match now. Raises BadInput.
+
+    `in_table` is called with each that is found in the folder of a table.
+    """
     if "*" in url:
-        return _matching(url)
+        return _matching(url, in_table)
     if url.endswith("/") and _is_folder(url):  # asking about every URL would be slow
-        return _table(url)
+        return _table(url, in_table)
     return [url]
 
 
-def _matching(pattern: str) -> list[str]:
+def _matching(pattern: str, in_table: Callable[[str], object]) -> list[str]:
     try:
         from fsspec.core import url_to_fs
 
@@ -40,13 +44,13 @@ def _matching(pattern: str) -> list[str]:
         if info.get("type") != "directory" and not name.endswith("/"):
             urls.append(url)
         elif not path.endswith(("**", "**/*")):  # these also match all that is in the folder
-            urls += _table(url)
+            urls += _table(url, in_table)
     if not urls:
         raise BadInput(f"no file matches {pattern}")
     return urls
 
 
-def _table(url: str) -> list[str]:
+def _table(url: str, in_table: Callable[[str], object]) -> list[str]:
     """The files of a folder as Spark and pandas write it. Raises BadInput for any other."""
     first, chain, archive = url.partition(CHAIN)
     folder = first.removesuffix("/")
@@ -60,7 +64,10 @@ def _table(url: str) -> list[str]:
     names = [name.lstrip("/").removeprefix(path.strip("/")).lstrip("/") for name in found]
     if not (files := table_files(folder, names)):
         raise _folder(url)
-    return [f"{folder}/{name}{chain}{archive}" for name in files]
+    urls = [f"{folder}/{name}{chain}{archive}" for name in files]
+    for one in urls:
+        in_table(one)
+    return urls
 
 
 def _url_of(match: str, pattern: str, path: str) -> str:

@@ -14,7 +14,13 @@ from typing import Any
 from peerdisco.client.errors import BadInput
 from peerdisco.client.storage.sources import File, NamedFile
 from peerdisco.client.warnings import warn
-from peerdisco.table_folders import PARQUET, is_partition, mixed_columns, partition_folders
+from peerdisco.table_folders import (
+    PARQUET,
+    is_partition,
+    mixed_columns,
+    name_in_table,
+    partition_folders,
+)
 
 LOGS = {"_delta_log": "Delta Lake", ".hoodie": "Hudi", "_spark_metadata": "Spark's streaming"}
 """Folders with a log of which files count: others beside them hold outdated rows."""
@@ -29,7 +35,7 @@ def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]
     for file in files:
         name = os.fspath(file) if isinstance(file, str | Path) else ""
         if is_table(name):
-            yield from ((Path(name, inside), inside) for inside in local_table(Path(name)))
+            yield from ((Path(name, one), name_in_table(one)) for one in local_table(Path(name)))
             continue
         if not is_warned and name.endswith(PARQUET) and (folders := partition_folders(name)):
             is_warned = True

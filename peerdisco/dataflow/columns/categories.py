@@ -51,6 +51,52 @@ def aligned(name: str, arrays: Sequence[Any]) -> list[Any]:
     ]
 
 
+class KeyCategories:
+    """Narrows the categories of key columns to the keys of a reduce, and widens them in its output.
+
+    pandas may make a group of each category, also of those whose rows are in other partitions. But
+    only the whole list says in which order the outputs of all partitions are.
+    """
+
+    def __init__(self) -> None:
+        self._whole: dict[tuple[Any, ...], dict[str, Any]] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._whole)
+
+    def narrowed(self, table: Any, key: str, keys: Sequence[Any]) -> Any:
+        """The table with only those categories in the column `key` that occur in `keys`."""
+        if not is_ordered(table[key].type):
+            return table
+        array = table[key].combine_chunks()
+        plain = (decoded(one) if is_ordered(one.type) else one for one in keys)
+        used = {value for one in plain for value in _comparable(one.unique())}
+        mask = pa.array([value in used for value in _comparable(array.dictionary)], pa.bool_())
+        some = array.dictionary.filter(mask)
+        self._whole.setdefault(tuple(_comparable(some)), {})[key] = array.dictionary
+        return _with_categories(table, key, some)
+
+    def widened(self, table: Any) -> Any:
+        """The table with all categories in the columns that were narrowed, also if renamed."""
+        for field in table.schema:
+            if is_ordered(field.type):
+                some = tuple(_comparable(table[field.name].chunk(0).dictionary))
+                named = self._whole.get(some, {})
+                if field.name in named or (some and named):
+                    whole = named.get(field.name, next(iter(named.values())))
+                    table = _with_categories(table, field.name, whole)
+        return table
+
+
+def _with_categories(table: Any, name: str, categories: Any) -> Any:
+    array = table[name].combine_chunks()
+    places = {value: place for place, value in enumerate(_comparable(categories))}
+    move = pa.array([places.get(value) for value in _comparable(array.dictionary)], pa.int32())
+    array = pa.DictionaryArray.from_arrays(move.take(array.indices), categories, ordered=True)
+    field = table.field(name).with_type(array.type)
+    return table.set_column(table.column_names.index(name), field, array)
+
+
 def have_own_order(column: Any) -> bool:
     """Whether the categories of a column are ordered otherwise than their values."""
     return not all(_is_ascending(_comparable(array.dictionary)) for array in column.chunks)

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from peerdisco.dataflow.collect import CHUNK_BYTES
-from peerdisco.dataflow.columns.categories import is_ordered
+from peerdisco.dataflow.columns.categories import KeyCategories, is_ordered
 from peerdisco.dataflow.columns.columns import Columns, uncopied
 from peerdisco.dataflow.columns.hashing import np, partitions_of
 from peerdisco.dataflow.columns.stored import encoded
@@ -57,12 +57,19 @@ class TableCollector:
     gives them the same types and categories.
     """
 
-    def __init__(self, segments: SegmentWriter, memory_bytes_max: int, target: Target) -> None:
+    def __init__(
+        self,
+        segments: SegmentWriter,
+        memory_bytes_max: int,
+        target: Target,
+        categories: KeyCategories | None = None,
+    ) -> None:
         check_outputs(target.partitions)
         self._segments = segments
         segments.magic = TABLES_MAGIC
         self._memory_bytes_max = memory_bytes_max
         self._target = target
+        self._categories = categories
         self._gathered_max = min(
             GATHERED_BYTES_MAX, max(CHUNK_BYTES, PART_BYTES * target.partitions)
         )
@@ -84,7 +91,7 @@ class TableCollector:
                     f"{one!r} needs the names of its key columns, as its rows go to "
                     f"{self._target.partitions} partitions: Columns(table, keys=[...])"
                 )
-            self._gather(one)
+            self._gather(self._widened(one))
         return CHUNK_BYTES
 
     def finish(self) -> list[Segment]:
@@ -94,6 +101,9 @@ class TableCollector:
             if name not in self._shapes:  # else it adds nothing but types that pandas has guessed
                 self._announce(empty, ())
         return self._segments.finish(self._frames)
+
+    def _widened(self, one: Columns) -> Columns:
+        return _with(one, self._categories.widened(one.table)) if self._categories else one
 
     def _gather(self, one: Columns) -> None:
         if self._gathered and _shape(self._gathered[0]) != _shape(one):

@@ -18,8 +18,9 @@ class Columns(ManyRecords):
 
     Args:
         table: A table, record batch or DataFrame of pyarrow, pandas, polars or any other library
-            that exports Arrow data; it is copied. An index of pandas becomes columns, unless it is
-            one of integers without a name. Categories without an order become their values.
+            that exports Arrow data; it is copied. An index of pandas becomes columns, unless it has
+            no name and holds integers or repeats a column. Categories without an order become their
+            values.
         keys: The names of the columns, or the one column, by which rows are grouped: rows with
             equal values there meet in one reduce task. Needed where there are several.
         name: Distinguishes tables if a reduce reads several, such as the two sides of a join.

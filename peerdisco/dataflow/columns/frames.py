@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
@@ -26,10 +27,10 @@ _EXTENSION = b"ARROW:extension:name"
 def from_frame(frame: Any) -> Any:
     """A table, which may share the frame's memory. Raises ValueError for values of mixed types.
 
-    The index becomes columns, unless it only numbers the rows.
+    The index becomes columns, unless it has no name and only numbers the rows or repeats a column.
     """
     levels = map(frame.index.get_level_values, range(frame.index.nlevels))
-    if any(level.name is not None or level.dtype.kind not in "iu" for level in levels):
+    if not all(_is_redundant(level, frame) for level in levels):
         frame = frame.reset_index()
     for name, column in frame.items():
         if column.dtype == object:
@@ -40,6 +41,13 @@ def from_frame(frame: Any) -> Any:
                     f"the column {name!r} has no type in Arrow: {error}; convert it to one type"
                 ) from None
     return pa.Table.from_pandas(frame, preserve_index=False)
+
+
+def _is_redundant(level: Any, frame: Any) -> bool:
+    if level.name is not None:
+        return False
+    columns = (import_module("pandas").Index(column) for _, column in frame.items())
+    return level.dtype.kind in "iu" or any(map(level.equals, columns))
 
 
 def nullable_columns(schema: Any) -> set[str]:
@@ -100,6 +108,20 @@ def to_frame(table: Any) -> Any:
         if column is not None:
             frame.insert(place, name, column)
     return frame
+
+
+def with_exact_floats(table: Any) -> Any:
+    """The table with floats for integers of which some are missing, as pandas would have them.
+
+    Not if one would be rounded, or the type was a nullable one. This suits only a whole result: in
+    a partition, the rows that happen to be there would decide between 1 and 1.0, NaN and NA.
+    """
+    for place, field in enumerate(table.schema):
+        is_marked = NULLABLE in (field.metadata or {})
+        if pa.types.is_integer(field.type) and table[place].null_count and not is_marked:
+            with suppress(pa.ArrowInvalid):
+                table = table.set_column(place, field.name, table[place].cast(pa.float64()))
+    return table
 
 
 def with_pandas_metadata(table: Any) -> Any:

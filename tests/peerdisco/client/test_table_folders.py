@@ -41,11 +41,16 @@ def sales(tmp_path):
     return folder
 
 
-@pytest.mark.parametrize(
-    "form", ["{}", "{}/*", "{}/**", "{}/*/*/*.parquet", "local://{}/", "local://{}/*"]
-)
+@pytest.mark.parametrize("form", ["{}", "{}/*", "{}/**", "local://{}/", "local://{}/*"])
 def test_a_folder_has_each_row_once_with_its_partition_columns(sales, form):
     assert ROWS == read(form.format(sales)).sort_by("n").to_pylist()
+
+
+@pytest.mark.parametrize("form", ["{}", "file://{}", "local://{}", "local://{}*", "year=*/*/*"])
+def test_single_files_and_patterns_have_only_their_own_columns(sales, form, monkeypatch):
+    monkeypatch.chdir(sales)
+    file = next(sales.glob("year=2025/*/*"))
+    assert ["n"] == read(form.format(file)).column_names
 
 
 def test_only_partition_columns_can_be_asked_for(sales):

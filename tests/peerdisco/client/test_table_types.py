@@ -138,6 +138,41 @@ def test_an_index_is_kept_unless_it_numbers_the_rows():
     assert {"a": [1]} == Columns(pd.DataFrame({"a": [1]}, [7])).table.to_pydict()
 
 
+def test_an_index_that_repeats_a_column_is_dropped():
+    frame = pd.DataFrame({"a": ["x", "y"], "b": [[1], [2]]}, ["x", "y"])
+    assert ["a", "b"] == Columns(frame).table.column_names
+
+
+def test_a_reduce_has_no_groups_for_the_categories_of_other_partitions():
+    def sums(records, params):
+        found = records.to_pandas().groupby("a", observed=False).sum()
+        yield Columns(found.rename_axis("size"))
+
+    frame = ordered(["S", "M", "L", "S"], ["S", "M", "L", "XL"]).assign(n=[1, 2, 3, 4])
+    found = shuffled(frame, reduce=sums, partitions=5).to_pandas().sort_values("size")
+    assert {"size": ["S", "M", "L"], "n": [5, 2, 3]} == found.to_dict("list")
+
+
+def test_a_join_keeps_the_order_of_its_keys():
+    def sides(line, params):
+        yield Columns(ordered(["S", "M", "L"], ["S", "M", "L"]), "a", "all")
+        yield Columns(ordered(["M"], ["S", "M", "L"]).assign(n=1), "a", "some")
+
+    def join(records, params):
+        yield Columns(records.to_pandas("all").merge(records.to_pandas("some"), how="left"))
+
+    job = Job("join").run(runner="inline", input=["raw://x"], map=sides, reduce=join, partitions=2)
+    assert ["S", "M", "L"] == list(job.result().to_pandas()["a"].sort_values())
+
+
+def test_results_have_floats_beside_missing_integers_unless_one_is_rounded():
+    table = pa.table({"a": [1, 2], "small": [3, None], "large": [LARGE, None]})
+    found = shuffled(table, reduce=None).to_pandas().sort_values("a")
+    assert [True, False] == [value > 1 for value in found["small"]]
+    assert [LARGE, pd.NA] == found["large"].tolist()
+    assert [True, False] == [value > 1 for value in of_values(3, None).to_pandas()["value"]]
+
+
 def test_a_table_does_not_change_with_the_array_that_it_was_made_of():
     def counted(line, params):
         numbers = np.zeros(2, np.int64)
