@@ -273,6 +273,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
         bytes_in: Size of what it read, as stored.
         logged_results: The bytes of the outputs, if the coordinator is to make the blobs.
         digest: Of the index of the outputs, if the Assignment asks for one.
+        column_orders: Of the tables among the job's results; see `column_orders.py`.
     """
 
     outputs: tuple[Output, ...]
@@ -285,6 +286,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     bytes_in: int = 0
     logged_results: tuple[bytes, ...] = ()
     digest: str = ""
+    column_orders: tuple[tuple[str, int], ...] = ()
 
 
 class Failed(Message, frozen=True, array_like=True, tag="failed"):

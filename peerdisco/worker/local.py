@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from peerdisco import functions as ready
+from peerdisco.column_orders import order_warnings
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment
 from peerdisco.jobpack import Payload
@@ -69,6 +70,7 @@ class LocalRunner:
         self._sets_up_process = set_up_process
         self._files = LocalFiles(folder)
         self._attempts = 0
+        self._column_orders: dict[str, int] = {}
         self.side_results: dict[str, bytes] = {}
 
     def run(self, stage: int, number: int, label: int, inputs: Sequence[Input]) -> list[Input]:
@@ -119,7 +121,8 @@ class LocalRunner:
                 raise
             finally:
                 task.entries.close()
-        for warning in task.entries.warnings:
+        reordered = order_warnings(self._column_orders, task.column_orders)
+        for warning in (*task.entries.warnings, *reordered):
             self._warn(warning)
         if context.side_results is not None:
             with self._files.open_read(context.side_results.url) as file:

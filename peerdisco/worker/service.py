@@ -221,6 +221,7 @@ class _Attempt:
             side_results=self._context.side_results,
             bytes_in=self.task.entries.bytes_in,
             digest=digest,
+            column_orders=self.task.column_orders,
         )
 
     def failed(self, error: BaseException, worker: str, warnings: tuple[str, ...]) -> Failed:

@@ -12,6 +12,7 @@ from functools import cached_property
 from itertools import chain, islice, repeat
 from typing import TYPE_CHECKING, Any
 
+from peerdisco.column_orders import Order
 from peerdisco.dataflow.collect import (
     CHUNK_BYTES,
     CHUNK_RECORDS,
@@ -81,11 +82,17 @@ class Task:
         observers = (self._options.combiner, self._options.partition) if is_map else ()
         self.copier = RecordCopier(self._warn, observers)
         self._groups_keys = is_map and any((*observers, self._options.reduce))
+        self._orders: dict[str, int] = {}
 
     @property
     def records_in(self) -> int:
         """Entries read so far."""
         return self.entries.count
+
+    @property
+    def column_orders(self) -> tuple[Order, ...]:
+        """Those of the tables that it has written, if they are results of the job."""
+        return tuple(self._orders.items()) if self._assignment.final else ()
 
     def run(self) -> Generator[None, None, list[Segment]]:
         """Run the task, with pauses; returns the segments in label order.
@@ -247,7 +254,9 @@ class Task:
 
         target = Target(partitions, label)
         memory = self._request.memory_bytes_max
-        return TableCollector(self._segments(), memory, target, self._categories)
+        collector = TableCollector(self._segments(), memory, target, self._categories)
+        self._orders = collector.orders
+        return collector
 
     def _bare_collector(self) -> Collector:
         if self.records_out or self._stage.output_stream:

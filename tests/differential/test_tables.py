@@ -147,7 +147,8 @@ def run(site, case, entrance, form, **arguments):
     reader = partial(parquet_reader, batch_rows=2) if form == "parquet" else arrow_reader
     params = {"library": library, "keys": keys, "through": arguments.pop("through", "")}
     outcome = site.run(entrance, files, map_reader=reader, map=keyed, params=params, **arguments)
-    others = [text for text in outcome.warnings if "spreadsheet" not in text]  # of "-1 day"
+    usual = ("spreadsheet", "in different orders")  # of "-1 day", and of the shuffled columns
+    others = [text for text in outcome.warnings if not any(one in text for one in usual)]
     assert ("", []) == (outcome.refusal, others)
     whole = pa.concat_tables(part.select(parts[0].column_names) for part in parts)
     whole = in_library(whole, library)

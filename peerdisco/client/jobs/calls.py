@@ -13,7 +13,7 @@ from typing import Any
 
 from peerdisco.client.warnings import warn
 from peerdisco.functions.params import Params
-from peerdisco.table_folders import PARQUET, is_marker, partition_folders
+from peerdisco.table_folders import PARQUET, is_marker, partition_values
 from peerdisco.util import argument_count, fourth_option, optional_params, takes_out
 from peerdisco_common.urls import is_foreign
 
@@ -70,10 +70,8 @@ def reads_partitions(functions: Mapping[str, Any], inputs: Sequence[str]) -> boo
     """Whether a job may read the folder of a Parquet table, with its columns and markers."""
     streams = list(_streams(functions))
     if "parquet_reader" not in map(_name, streams):  # but the user's own reader may call it
-        return bool(streams) and any(partition_folders(n) for n in inputs if n.endswith(PARQUET))
-    return any(
-        partition_folders(name) or is_marker(name) or _may_be_folder(name) for name in inputs
-    )
+        return bool(streams) and any(partition_values(n) for n in inputs if n.endswith(PARQUET))
+    return any(partition_values(name) or is_marker(name) or _may_be_folder(name) for name in inputs)
 
 
 def _may_be_folder(url: str) -> bool:

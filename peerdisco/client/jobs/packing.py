@@ -58,7 +58,8 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     schemes = plan.values.get("schemes", ())
     found = find_inputs(cluster, inputs, schemes, protected.append, in_tables.add)
     reader = plan.functions.get("map_reader")
-    names = list(map(name_in_table, in_tables))
+    given = (str(entry if isinstance(entry, Path) else entry[0]) for entry in found)
+    names = [name_in_table(one) if one in in_tables else one for one in given]
     if (typed := with_partition_types(reader, names)) is not reader:
         plan.functions["map_reader"] = typed  # an inline job runs these, not the pack's
     if reads_partitions(plan.functions, names):

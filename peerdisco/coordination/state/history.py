@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from heapq import merge
 from operator import attrgetter
 
+from peerdisco.column_orders import Order, order_warnings
 from peerdisco.coordination.state.messages import Event, JobStatus
 
 EVENTS_MAX = 200
@@ -31,6 +32,7 @@ class History:
         is_muted: Whether nothing is recorded, as in a draft, whose history is never read.
         warnings: Warnings for the user, each once.
         events_total: How many events there have been: the number of the last one.
+        column_orders: The first that a task has reported for each table.
     """
 
     events: list[Event] = field(default_factory=list)
@@ -38,11 +40,14 @@ class History:
     warnings: list[Event] = field(default_factory=list)
     events_total: int = 0
     is_muted: bool = False
+    column_orders: dict[str, int] = field(default_factory=dict)
 
     def muted(self) -> History:
         """A copy that records nothing."""
         kinds = [*self.events], [*self.printed], [*self.warnings]
-        return History(*kinds, self.events_total, is_muted=True)
+        return History(
+            *kinds, self.events_total, is_muted=True, column_orders={**self.column_orders}
+        )
 
     def merged(self) -> tuple[Event, ...]:
         """The events of all kinds, by number."""
@@ -81,6 +86,11 @@ class History:
             is_full = len(self.warnings) == WARNINGS_MAX
             origin, text = ("", MORE_WARNINGS) if is_full else (node, message)
             self._keep(self.warnings, at, origin, text, WARNINGS_MAX + 1)
+
+    def compare_orders(self, at: float, orders: Sequence[Order], node: str) -> None:
+        """Warn if a task's tables have their columns in another order than those before."""
+        if not self.is_muted:
+            self.warn(at, order_warnings(self.column_orders, orders), node)
 
     def _keep(self, kind: list[Event], at: float, node: str, message: str, most: int) -> None:
         self.events_total += 1

@@ -273,6 +273,7 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     logged_results: tuple[bytes, ...] = ()
     newer: bytes = b""
     is_withheld: bool = False
+    column_orders: dict[str, int] = {}
 
 
 def input_task(number: int) -> Task:

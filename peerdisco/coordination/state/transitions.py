@@ -293,6 +293,7 @@ def _attempt_ended(state: JobState, event: AttemptEnded) -> None:
         state.history.warn(event.at, event.outcome.warnings, attempt.node)
     match event.outcome:
         case Finished():
+            state.history.compare_orders(event.at, event.outcome.column_orders, attempt.node)
             _finished(state, attempt, event.outcome, event.at)
         case Failed(error):
             _failed(state, attempt, error, event.at)

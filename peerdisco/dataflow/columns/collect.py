@@ -9,6 +9,7 @@ from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from peerdisco.column_orders import ORDERS_MAX, order_of
 from peerdisco.dataflow.collect import CHUNK_BYTES
 from peerdisco.dataflow.columns.categories import KeyCategories, is_ordered
 from peerdisco.dataflow.columns.columns import Columns, uncopied
@@ -55,6 +56,9 @@ class TableCollector:
 
     Every label gets every table, even without rows, so that each reduce knows the columns, and
     gives them the same types and categories.
+
+    Attributes:
+        orders: The first order of the columns of each table, as in `column_orders.py`.
     """
 
     def __init__(
@@ -79,6 +83,7 @@ class TableCollector:
         self._frames_bytes = 0
         self._shapes: dict[str, list[_Shape]] = {}
         self._without_rows: dict[str, Columns] = {}
+        self.orders: dict[str, int] = {}
 
     def add(self, pairs: Sequence[Any]) -> int:
         for one in pairs:
@@ -135,6 +140,8 @@ class TableCollector:
         shapes = self._shapes.setdefault(first.name, [])
         if len(shapes) < SHAPES_MAX and (shape := _shape(first)) not in shapes:
             shapes.append(shape)
+            if len(self.orders) < ORDERS_MAX:
+                self.orders.setdefault(*order_of(first.name, first.keys, table.column_names))
             self._announce(_with(first, table.slice(0, 0)), written)
 
     def _announce(self, empty: Columns, written: Container[int]) -> None:

@@ -32,7 +32,8 @@ def with_option(file, size, url, params, limit=1):
         ({"map_reader": partial(csv_reader, quoting=False)}, 3),
         ({"map_reader": partial(csv_reader, skip=1)}, 1),
         ({"map_reader": partial(parquet_reader, text_partitions=["zip"])}, 3),
-        ({"map_reader": parquet_reader, "input": ["file:///t/year=2026/a.parquet"]}, 3),
+        ({"map_reader": parquet_reader, "input": ["file:///t/./year=2026/a.parquet"]}, 3),
+        ({"map_reader": parquet_reader, "input": ["file:///t/year=2026/a.parquet"]}, 2),
         ({"map_reader": parquet_reader, "input": ["file:///t/a.parquet"]}, 2),
     ],
 )

@@ -183,10 +183,17 @@ def test_a_table_does_not_change_with_the_array_that_it_was_made_of():
     assert [(0, [1, 1]), (0, [2, 2])] == list(job.result())
 
 
+@pytest.mark.filterwarnings("ignore:.*in different orders")
 @pytest.mark.parametrize("reduce", [None, lambda records, params: records])
 def test_columns_are_matched_by_name(reduce):
     tables = pa.table({"a": [1], "x": [2], "y": [3]}), pa.table({"y": [6], "x": [5], "a": [4]})
     assert [(1, (2, 3)), (4, (5, 6))] == sorted(shuffled(*tables, reduce=reduce))
+
+
+def test_results_with_columns_in_different_orders_warn_of_a_next_job():
+    tables = pa.table({"a": [1], "x": [2], "y": [3]}), pa.table({"y": [6], "x": [5], "a": [4]})
+    with pytest.warns(UserWarning, match="the columns x, y in different orders"):
+        shuffled(*tables, reduce=None)
 
 
 def test_names_that_a_result_has_select_its_columns():

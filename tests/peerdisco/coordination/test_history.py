@@ -1,5 +1,6 @@
 """What a job tells: each kind of event has room of its own, and what was left out is counted."""
 
+from peerdisco.column_orders import order_of
 from peerdisco.coordination import JobPhase, JobStatus
 from peerdisco.coordination.state.history import (
     EVENTS_MAX,
@@ -59,3 +60,11 @@ def test_a_warning_about_other_lines_of_the_same_file_is_the_same_warning():
         "WARNING: log-1: line 5",
         "WARNING: log-2: line 5",
     ]
+
+
+def test_columns_in_another_order_than_an_earlier_task_had_are_a_warning():
+    history = History()
+    for columns, count in (("kxy", 0), ("xky", 0), ("kyx", 1), ("yxk", 1)):
+        history.compare_orders(1.0, [order_of("sales", ["k"], columns)], "n0")
+        assert count == len(history.merged())
+    assert "the columns x, y of 'sales' in different orders" in history.merged()[0].message

@@ -1,0 +1,42 @@
+"""Notices that the tasks of a job wrote the columns of its results in different orders. Pure.
+
+A reader of all results matches them by name (`ColumnOrder`). But each task of a next job reads only
+a part, so the fields of its pairs would be in the order of that part.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Sequence
+
+ORDERS_MAX = 16
+"""The orders of so many tables are compared, for each task and for each job."""
+NAMES_LENGTH_MAX = 100
+
+Order = tuple[str, int]
+"""What tells a table from others, and a checksum of the order of its values."""
+
+
+def order_of(name: str, keys: Sequence[str], columns: Sequence[str]) -> Order:
+    """The order of the fields in the pairs of a table."""
+    values = [column for column in columns if column not in keys]
+    names = ", ".join(sorted(values))
+    if len(names) > NAMES_LENGTH_MAX:
+        names = f"{names[:NAMES_LENGTH_MAX]}... ({zlib.crc32(names.encode()):x})"
+    table = f" of {name!r:.{NAMES_LENGTH_MAX}}" if name else ""
+    return names + table, zlib.crc32(repr(values).encode())
+
+
+def order_warnings(first: dict[str, int], orders: Iterable[Order]) -> list[str]:
+    """A warning for each order of a task that differs from the `first`; new ones are added."""
+    warnings = []
+    for columns, order in orders:
+        if len(first) < ORDERS_MAX:
+            first.setdefault(columns, order)
+        if first.get(columns, order) != order:
+            warnings.append(
+                f"tasks have yielded the columns {columns} in different orders, so another job "
+                "that reads these results as pairs gets their fields mixed up: yield the columns "
+                "in one order, or read them with arrow_reader"
+            )
+    return warnings
