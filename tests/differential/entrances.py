@@ -173,7 +173,7 @@ def as_results(trial, arguments, *, temporary):
         earlier["map"], later["map_reader"] = carry_table, arrow_reader
     elif isinstance(later["map"], Command):
         earlier["map"] = Command("cat")
-        later["encoding"] = "bytes" if earlier.get("encoding") == "bytes" else None
+        later["encoding"] = "bytes"  # the text has been converted once already
     else:
         earlier["map"], later["map"] = carry, partial(unpacked, later["map"])
     results = sent(trial, earlier | {"temporary": temporary}).wait(timeout=TIMEOUT_S)

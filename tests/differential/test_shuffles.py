@@ -116,6 +116,7 @@ def test_sums_are_those_of_a_loop(site, some, combiner, entrance, size, partitio
         site, some, entrance, size, combiner=combiner, reduce=sum_reduce, partitions=partitions
     )
     assert len(sums) == len(results)
-    assert {key: repr(total) for key, total in sums.items()} == {
-        key: repr(total) for key, total in results
+    # The sum of a single True is True in a loop, and 1 for `sum`: both count as right.
+    assert {key: repr(+total) for key, total in sums.items()} == {
+        key: repr(+total) for key, total in results
     }
