@@ -182,7 +182,7 @@ def test_a_task_that_outlives_its_daemon_is_a_violation(monkeypatch):
         await original(self)
         monkeypatch.stray = asyncio.create_task(asyncio.sleep(99))
 
-    damage(monkeypatch, Node, "_say_goodbye", wrong)
+    damage(monkeypatch, Node, "_announce_stop", wrong)
     rules = violations("tags", faults=[Fault(0.5, "stop", "n2")], duration_s=5.0)
     assert "N2 tasks left" in rules
 
