@@ -114,6 +114,7 @@ def arrow_reader(
     from pyarrow import ipc
 
     from peerdisco.dataflow.columns.frames import batches_of, typed_batches
+    from peerdisco.dataflow.columns.range_index import range_index, with_index
 
     head, fd = peek(fd)
     if detect(head) in (RECORD_STREAM, TABLE_STREAM):
@@ -122,7 +123,12 @@ def arrow_reader(
         return
     if head.startswith(ARROW_FILE):
         file = ipc.open_file(fd)
-        batches = map(file.get_batch, range(file.num_record_batches))
+        numbers = range(file.num_record_batches)
+        batches: Iterator[Any] = map(file.get_batch, numbers)
+        if index := range_index(file.schema, lambda: sum(map(len, map(file.get_batch, numbers)))):
+            batches = with_index(
+                batches if numbers else batches_of(file.schema.empty_table()), index
+            )
     else:
         file = batches = ipc.open_stream(fd)
     first = next(batches, None)

@@ -8,6 +8,7 @@ from itertools import accumulate
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.columns.frames import typed_batches
+from peerdisco.dataflow.columns.range_index import range_index, with_index
 from peerdisco.dataflow.errors import BadRow
 
 pa: Any = import_module("pyarrow")
@@ -29,7 +30,8 @@ def read_parquet(
         file = parquet.ParquetFile(fd)
     except pa.ArrowInvalid as error:
         raise BadRow(f"{name} is not a whole Parquet file: {error}") from None
-    own = file.schema_arrow.names
+    index = range_index(file.schema_arrow, lambda: file.metadata.num_rows)
+    own = [*file.schema_arrow.names, *([index.name] if index else [])]
     added = {column: value for column, value in constants.items() if column not in own}
     stored = None
     if columns is not None:
@@ -39,8 +41,13 @@ def read_parquet(
         if unknown := [column for column in stored if column not in known]:
             every = ", ".join(dict.fromkeys([*own, *constants]))
             raise BadRow(f"{name} has no column {unknown[0]!r}: it has {every}")
-    for batch in typed_batches(_batches(file, stored, batch_rows)):
-        yield _extended(batch, added, columns) if added else batch
+    if index and (stored is None or index.name in stored):
+        stored = stored and [column for column in stored if column != index.name]
+        batches = with_index(_batches(file, stored, batch_rows), index)
+    else:
+        batches = _batches(file, stored, batch_rows)
+    for batch in typed_batches(batches):
+        yield _extended(batch, added, columns) if added or index else batch
 
 
 def _nested_names(file: Any) -> Iterator[str]:

@@ -95,6 +95,29 @@ def test_an_unknown_column_is_an_error(tmp_path):
         read(tmp_path / "a", reader=partial(parquet_reader, columns=["n", "m"]))
 
 
+@pytest.mark.parametrize("ids", [range(10, 15), range(9, 0, -2), range(0)], ids=str)
+def test_an_index_that_pandas_stores_as_a_range_is_a_column(tmp_path, ids):
+    pd = pytest.importorskip("pandas")
+    frame = pd.DataFrame({"n": range(len(ids))}, pd.RangeIndex(ids, name="id"))
+    frame.to_parquet(tmp_path / "a")
+    frame.to_feather(tmp_path / "b", chunksize=2)
+    expected = {"n": list(frame["n"]), "id": list(ids)}
+    assert expected == read(tmp_path / "b", reader=arrow_reader).to_pydict()
+    for columns in (None, ["id"], ["n"], ["id", "n"]):
+        found = read(tmp_path / "a", reader=partial(parquet_reader, batch_rows=2, columns=columns))
+        wanted = [(name, expected[name]) for name in columns or expected]
+        assert wanted == list(found.to_pydict().items())
+    with (tmp_path / "a").open("rb") as file:
+        assert frame.equals(pd.concat(b.to_pandas() for b in parquet_reader(file, batch_rows=2)))
+
+
+def test_a_range_that_only_numbers_rows_or_is_outdated_is_no_column(tmp_path):
+    frame = pytest.importorskip("pandas").DataFrame({"n": [5, 7, 8]})
+    frame.to_parquet(tmp_path / "a")
+    parquet.write_table(pa.Table.from_pandas(frame.rename_axis("id")).slice(1), tmp_path / "b")
+    assert ["n"] == read(tmp_path / "a", tmp_path / "b").column_names
+
+
 def test_a_table_without_rows_keeps_its_columns(tmp_path):
     schema = pa.schema({"n": pa.int8(), "name": pa.string()})
     parquet.write_table(schema.empty_table(), tmp_path / "a")

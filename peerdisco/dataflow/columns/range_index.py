@@ -1,0 +1,49 @@
+"""The column that pandas leaves out of a file: a named index of evenly spaced integers.
+
+After `set_index("id")`, ids such as 10, 11, 12 are stored only as a range in the metadata. Readers
+get them as the last column, just as pandas stores any other index.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Iterator
+from importlib import import_module
+from typing import Any, NamedTuple
+
+pa: Any = import_module("pyarrow")
+np: Any = import_module("numpy")
+
+
+class RangeIndex(NamedTuple):
+    """The name of such a column, and its values in the whole file."""
+
+    name: str
+    values: range
+
+
+def range_index(schema: Any, count_rows: Callable[[], int]) -> RangeIndex | None:
+    """That of a file, if any. A range of another length is left over from a larger table."""
+    match (schema.pandas_metadata or {}).get("index_columns"):
+        case [{"kind": "range", "name": name, "start": start, "stop": stop, "step": step}]:
+            values = range(start, stop, step)
+            if name is not None and str(name) not in schema.names and len(values) == count_rows():
+                return RangeIndex(str(name), values)
+    return None
+
+
+def with_index(batches: Iterable[Any], index: RangeIndex) -> Iterator[Any]:
+    """All batches of a file, each with its part of the index."""
+    name, rest = index
+    note = {"name": name, "field_name": name, "pandas_type": "int64", "numpy_type": "int64"}
+    for batch in batches:
+        part, rest = rest[: batch.num_rows], rest[batch.num_rows :]
+        values = pa.array(part.start + part.step * np.arange(len(part), dtype="int64"))
+        notes = batch.schema.pandas_metadata
+        notes |= {
+            "index_columns": [name],
+            "columns": [*notes["columns"], note | {"metadata": None}],
+        }
+        metadata = batch.schema.metadata | {b"pandas": json.dumps(notes)}
+        schema = batch.schema.append(pa.field(name, values.type)).with_metadata(metadata)
+        yield pa.record_batch([*batch.columns, values], schema=schema)
