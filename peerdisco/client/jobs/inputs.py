@@ -7,7 +7,7 @@ contains the replicas of one input.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from glob import glob
@@ -84,6 +84,14 @@ def find_inputs(
     if foreign := {url.partition(":")[0]: url for url in urls if is_foreign(url)}:
         _check_schemes(foreign, tuple(schemes))
     return found
+
+
+def stored_names(cluster: Cluster, found: Sequence[Location]) -> Iterator[str]:
+    """The names of the stored files among the inputs; tags are read as the names are taken."""
+    entries = (entry for entry in found if isinstance(entry, tuple))
+    for entry in expand(cluster, entries, ignore_missing=True):
+        if file := file_name(entry):
+            yield file.name
 
 
 def count_inputs(found: Sequence[Location], *, split: bool) -> int:

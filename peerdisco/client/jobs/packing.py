@@ -9,6 +9,7 @@ import os
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ import msgspec
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.calls import CALLS_WIRE, reads_partitions, wire_of_calls
-from peerdisco.client.jobs.inputs import count_inputs, find_inputs, push_inputs
+from peerdisco.client.jobs.inputs import count_inputs, find_inputs, push_inputs, stored_names
 from peerdisco.client.jobs.planning import Plan
 from peerdisco.client.names import input_tag, owner
 from peerdisco.client.results import ResultUrls
@@ -60,7 +61,8 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     reader = plan.functions.get("map_reader")
     given = (str(entry if isinstance(entry, Path) else entry[0]) for entry in found)
     names = [name_in_table(one) if one in in_tables else one for one in given]
-    if (typed := with_partition_types(reader, names)) is not reader:
+    every = chain(names, stored_names(cluster, found))
+    if (typed := with_partition_types(reader, every)) is not reader:
         plan.functions["map_reader"] = typed  # an inline job runs these, not the pack's
     if reads_partitions(plan.functions, names):
         spec = msgspec.structs.replace(spec, wire=max(CALLS_WIRE, spec.wire))

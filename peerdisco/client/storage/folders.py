@@ -20,6 +20,7 @@ from peerdisco.table_folders import (
     mixed_columns,
     name_in_table,
     partition_folders,
+    partition_values,
 )
 
 LOGS = {"_delta_log": "Delta Lake", ".hoodie": "Hudi", "_spark_metadata": "Spark's streaming"}
@@ -49,7 +50,8 @@ def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]
 def with_partition_types(reader: Any, names: Iterable[str]) -> Any:
     """A job's reader, told which partition columns are text although some of their values are not.
 
-    Each task sees the name of one file only. Any other reader is returned as it is.
+    Each task sees the name of one file only. Any other reader is returned as it is. Raises
+    BadInput if `text_partitions` names an unknown column.
     """
     if reader is None:
         return None
@@ -59,9 +61,15 @@ def with_partition_types(reader: Any, names: Iterable[str]) -> Any:
         return reader
     options = getattr(reader, "keywords", {})
     wanted, given = options.get("columns"), options.get("text_partitions", ())
+    texts, names = [given] if isinstance(given, str) else list(given), list(names)
+    known = dict.fromkeys(column for name in names for column in partition_values(name))
+    if known and (unknown := [column for column in texts if column not in known]):
+        raise BadInput(
+            f"text_partitions names {unknown[0]!r}, which is no partition column of the inputs: "
+            f"they have {', '.join(known)}"
+        )
     mixed = [column for column in mixed_columns(names) if wanted is None or column in wanted]
-    texts = [*([given] if isinstance(given, str) else given), *mixed]
-    return partial(reader, text_partitions=texts) if mixed else reader
+    return partial(reader, text_partitions=[*texts, *mixed]) if mixed else reader
 
 
 def is_table(name: str) -> bool:

@@ -179,9 +179,14 @@ def _joined_column(name: str, parts: list[Any]) -> Any:
             parts = _promoted(name, parts)
             kind = parts[0].type
     except pa.ArrowException as error:
-        raise BadRecord(
-            f"tables of one name must have columns of equal types; the column {name!r}: {error}"
-        ) from error
+        reason = f"the column {name!r}: {error}"
+        kinds = [one.type for one in parts]
+        if pa.int64() in kinds and any(text in kinds for text in _TEXTS):
+            reason += (
+                f". If it comes from folders such as {name}=12, pass text_partitions=[{name!r}] "
+                "to parquet_reader"
+            )
+        raise BadRecord(f"tables of one name must have columns of equal types; {reason}") from error
     arrays = [array for one in parts for array in one.chunks]
     return pa.chunked_array(aligned(name, arrays) if is_ordered(kind) and arrays else arrays, kind)
 

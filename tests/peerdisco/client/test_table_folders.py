@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from peerdisco import DDFS, BadInput, Columns, Job
-from peerdisco.dataflow.errors import BadRow
+from peerdisco.dataflow.errors import BadRecord, BadRow
 from peerdisco.functions import arrow_reader, parquet_reader
 
 pa = pytest.importorskip("pyarrow")
@@ -64,6 +64,22 @@ def test_a_pushed_folder_keeps_its_columns_and_single_files_warn(sales, cluster)
     assert ROWS == read("tag://sales", reader=reader, peer=cluster).sort_by("n").to_pylist()
     with pytest.warns(UserWarning, match="without its partition columns, year=2025/code=007"):
         DDFS(cluster).push("files", sorted(sales.rglob("*.parquet")))
+
+
+def test_a_pushed_column_with_digits_and_text_is_text(sales, cluster):
+    DDFS(cluster).push("mixed", sales)
+    assert ROWS == read("tag://mixed", peer=cluster).sort_by("n").to_pylist()
+    for source in (sales, "tag://mixed"):
+        with pytest.raises(BadInput, match=r"text_partitions names 'cdoe'.* have year, code"):
+            read(source, reader=partial(parquet_reader, text_partitions=["cdoe"]), peer=cluster)
+
+
+def test_a_reader_of_the_program_is_told_to_name_columns_with_digits_and_text(sales):
+    def own(fd, size, url, params):
+        return parquet_reader(fd, size, url)
+
+    with pytest.raises((BadInput, BadRecord), match=r"pass text_partitions=\['code'\]"):
+        read(sales, reader=own)
 
 
 @pytest.mark.parametrize(
