@@ -6,9 +6,10 @@ would lose records or columns without an error, so such a job must not run on th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Any
 
 from peerdisco.client.warnings import warn
@@ -66,12 +67,18 @@ def wire_of_calls(functions: Mapping[str, Any]) -> int:
     return 1
 
 
-def reads_partitions(functions: Mapping[str, Any], inputs: Sequence[str]) -> bool:
-    """Whether a job may read the folder of a Parquet table, with its columns and markers."""
+def reads_partitions(
+    functions: Mapping[str, Any], inputs: Sequence[str], stored: Iterable[str] = ()
+) -> bool:
+    """Whether a job may read the folder of a Parquet table, with its columns and markers.
+
+    `stored` are the names of the files in its tags.
+    """
     streams = list(_streams(functions))
     if "parquet_reader" not in map(_name, streams):  # but the user's own reader may call it
         return bool(streams) and any(partition_values(n) for n in inputs if n.endswith(PARQUET))
-    return any(partition_values(name) or is_marker(name) or _may_be_folder(name) for name in inputs)
+    is_in_folder = (partition_values(name) or is_marker(name) for name in chain(inputs, stored))
+    return any(map(_may_be_folder, inputs)) or any(is_in_folder)
 
 
 def _may_be_folder(url: str) -> bool:

@@ -9,7 +9,7 @@ import os
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, tee
 from pathlib import Path
 from typing import Any
 
@@ -61,10 +61,10 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     reader = plan.functions.get("map_reader")
     given = (str(entry if isinstance(entry, Path) else entry[0]) for entry in found)
     names = [name_in_table(one) if one in in_tables else one for one in given]
-    every = chain(names, stored_names(cluster, found))
-    if (typed := with_partition_types(reader, every)) is not reader:
+    stored, stored_again = tee(stored_names(cluster, found))  # only Parquet jobs take them
+    if (typed := with_partition_types(reader, chain(names, stored))) is not reader:
         plan.functions["map_reader"] = typed  # an inline job runs these, not the pack's
-    if reads_partitions(plan.functions, names):
+    if reads_partitions(plan.functions, names, stored_again):
         spec = msgspec.structs.replace(spec, wire=max(CALLS_WIRE, spec.wire))
     try:
         if any(isinstance(entry, Path) for entry in found):
