@@ -73,7 +73,7 @@ class _Snapshot:
         texts = (one for code in codes(function.__code__) for one in code.co_consts)
         names = code_names(function) | {one for one in texts if isinstance(one, str)}
         self._names |= names
-        for name in names:
+        for name in sorted(names):
             yield from self._unnamed.pop(name, ())
         yield from self._module(function.__globals__)
         yield from (*(function.__closure__ or ()), *(function.__defaults__ or ()))

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from peerdisco import Stage, csv_reader, jobpack
+from peerdisco.client.jobs.calls import reads_partitions
 from peerdisco.client.jobs.packing import packed
 from peerdisco.client.jobs.planning import planned
 from peerdisco.functions.readers import parquet_reader
@@ -41,3 +42,11 @@ def test_only_jobs_that_earlier_nodes_would_get_wrong_exclude_them(options, wire
     plan = planned({"input": ["raw://a"], "map": lambda entry, params: (), **options})
     pack, _ = packed(SimpleNamespace(slots=lambda: 1), "job@1", plan)
     assert wire == pack[len(jobpack.MAGIC) - 1]
+
+
+@pytest.mark.parametrize(
+    ("name", "is_partitioned"), [("sales/./year=2026/a.parquet", True), ("a.parquet", False)]
+)
+def test_the_folders_of_a_pushed_table_count_too(name, is_partitioned):
+    functions = {"map_reader": parquet_reader}
+    assert is_partitioned == reads_partitions(functions, ["tag://sales"], [name])
