@@ -125,6 +125,11 @@ def command_functions(functions: Mapping[str, Any]) -> dict[str, Any]:
     return found
 
 
+def feeds_command(reader: Any) -> bool:
+    """Whether a reader gives the lines of its file to a command."""
+    return isinstance(reader, MapCommand) or getattr(reader, "func", reader) is text_reader
+
+
 def text_reader(file: BinaryIO, size: int, url: str, *, raw: bool = False) -> Iterator[Record]:
     """A reader of lines as records: what is before the first tab, and what follows it."""
     del size

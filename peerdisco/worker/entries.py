@@ -53,6 +53,7 @@ from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.streams import READ_BYTES, measured
 from peerdisco.disk_space import NO_SPACE
 from peerdisco.file_versions import FileChanged, unchanged
+from peerdisco.functions.commands import feeds_command
 from peerdisco.job_options import BYTES
 from peerdisco.util import call_reader
 from peerdisco.worker.messages import InputKind, LocalInput
@@ -251,7 +252,7 @@ class Entries:
             return read(file, local.size)
         stored_size, content = _length(file), file
         if form.is_compressed:
-            header = partial(self._header_of, name) if kind is ReaderKind.FILES else None
+            header = partial(self._header_of, reader, name) if kind is ReaderKind.FILES else None
             options = ReadOptions(name=name, archives=True, random_access=True, header_of=header)
             content = form.text(file, options)
         is_chunk = form is TEXT_CHUNK
@@ -271,7 +272,7 @@ class Entries:
         read_file = partial(read, file, stored_size)
         return _read_decompressed(partial(read, text(), size), read_file, file)
 
-    def _header_of(self, name: str, beginning: bytes) -> bytes:
+    def _header_of(self, reader: Reader, name: str, beginning: bytes) -> bytes:
         header, is_sure = header_of(beginning)
         file = origin_of(name)[0]
         if header and not is_sure:
@@ -279,6 +280,12 @@ class Entries:
                 f"{file}: each part of this table begins with what is taken for a header "
                 f"({plural(len(header.splitlines()), 'line')} from its top); if that is data, "
                 "store the file with `ddfs chunk --reader lines`"
+            )
+        elif header and feeds_command(reader):
+            self._warn(
+                f"{file}: each part of this table begins with its header, so the command reads "
+                "that once for each task; drop it with `tail -n +2`, or store the file with `ddfs "
+                "chunk --reader lines`"
             )
         elif not is_sure:
             self._warn(

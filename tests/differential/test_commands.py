@@ -19,6 +19,7 @@ READ = r"""while IFS= read -r line; do printf '%s\n' "$line"; done"""
 SORT = "LC_ALL=C sort -t '\t' -k1,1"
 HEX = r"od -An -v -tx1 | tr -d ' \n'; echo"
 """Makes one line of all that a reduce writes: results are read as text, and in no given order."""
+TABLE = b"a\tB\n" + b"1\t2\n" * 12
 MARKED = "a\n\ufeffb\n".encode()
 
 
@@ -44,6 +45,7 @@ def shell(line, text):
 @differential(10, job=jobs(), entrance=entrances, size=split_sizes, partitions=partition_counts)
 @example(job=([("a", b"b\na\r")], READ, None, b"b\na\n"), entrance="file", size=1, partitions=1)
 @example(job=([("a", MARKED)], "cat", None, MARKED), entrance="inline", size=1, partitions=1)
+@example(job=([("a.tsv", TABLE)], "cat", None, TABLE), entrance="chunked", size=20, partitions=1)
 def test_reduces_get_the_lines_of_the_maps_sorted(site, job, entrance, size, partitions):
     files, command, encoding, whole = job
     outcome = site.run(
@@ -57,7 +59,12 @@ def test_reduces_get_the_lines_of_the_maps_sorted(site, job, entrance, size, par
     )
     assert "" == outcome.refusal
     parts = [bytes.fromhex(line) for line in outcome.records]
-    assert Counter(io.BytesIO(shell(command, whole))) == Counter(io.BytesIO(b"".join(parts)))
+    expected, found = (Counter(io.BytesIO(one)) for one in (shell(command, whole), b"".join(parts)))
+    if entrance == "chunked" and any("this table begins with" in one for one in outcome.warnings):
+        assert expected.keys() == found.keys()
+        assert expected <= found
+    else:
+        assert expected == found
     assert [shell(SORT, part) for part in parts] == parts
     keys = [{line.split(b"\t")[0] for line in part.split(b"\n")[:-1]} for part in parts]
     assert len(set().union(*keys)) == sum(map(len, keys))
