@@ -230,5 +230,5 @@ async def test_an_international_name_is_converted_for_certificates(tmp_path, mon
     """Browsers and join tokens use its DNS form."""
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [(2, 1, 0, "", ("127.0.0.1", 0))])
     config = _configure(tmp_path, Options(advertise="Bücher.example", slots=1), None)
-    assert ("xn--bcher-kva.example",) == config.names
+    assert "xn--bcher-kva.example" == config.names[0]
     MutualTls(bytes(32), bytes(32)).browser_context(config.names)

@@ -100,7 +100,7 @@ async def read(disco, url):
 
 
 async def test_a_job_pack_runs_and_its_results_are_directories(disco):
-    pack = disco_pack({**MAPREDUCE, "input": ["raw://a%20bb%20ccc"]}, WORKER)
+    pack = disco_pack({**MAPREDUCE, "input": ["raw://a bb ccc"]}, WORKER)
     name, results = await finished(disco, pack)
     assert re.fullmatch(r"wc@[0-9a-f]+:[0-9a-f]+:[0-9a-f]+", name)
     pattern = (
@@ -114,7 +114,7 @@ async def test_a_job_pack_runs_and_its_results_are_directories(disco):
     assert [stage[0] for stage in info["pipeline"]] == ["map", "map_shuffle", "reduce"]
     assert info["results"] == [url for [url] in results]
     assert (info["active"], info["owner"], info["worker"]) == ("ready", "ada@home", "./job")
-    assert info["inputs"] == ["raw://a%20bb%20ccc"]
+    assert info["inputs"] == ["raw://a bb ccc"]
     async with disco.get("/disco/ctrl/parameters", params={"name": name}) as answer:
         assert await answer.read() == pack
     assert name in [line[2] for line in await get(disco, "/disco/ctrl/joblist")]
@@ -152,7 +152,7 @@ async def test_a_cleaned_job_is_unknown_and_its_results_stay_until_it_is_purged(
 
 
 async def test_outputs_named_by_urls_are_results_with_urls(disco):
-    pack = disco_pack({**MAPREDUCE, "input": ["raw://a%20bb"]}, BY_URL)
+    pack = disco_pack({**MAPREDUCE, "input": ["raw://a bb"]}, BY_URL)
     name, results = await finished(disco, pack)
     home = rf"disco://127\.0\.0\.1/disco/127\.0\.0\.1/[0-9a-f]{{2}}/{name}/result"
     assert [re.sub("[0-9]+$", "", url) for [url] in results] == 2 * [results[0][0][:-1]]
@@ -375,7 +375,7 @@ async def test_outputs_of_a_finished_stage_can_be_read_while_the_next_one_runs(d
     jobdict = {
         **PIPELINE,
         "pipeline": [["first", "split"], ["wait", "group_all"]],
-        "inputs": ["raw://a%20bb"],
+        "inputs": ["raw://a bb"],
     }
     pause = 'import time\nif stage == "wait": time.sleep(60)\nsay("MSG"'
     worker = WORKER.replace('say("MSG"', pause)

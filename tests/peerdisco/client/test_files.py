@@ -78,7 +78,7 @@ def test_tags_are_listed_tagged_replaced_and_deleted(ddfs):
 def test_reading_resumes_after_a_broken_connection(cluster, monkeypatch):
     data = bytes(range(256)) * 32768
     blob = cluster.put_blob(data)
-    give, pieces = blobs._write_piece, []
+    give, pieces = blobs.write_piece, []
 
     async def breaks(response, piece):
         pieces.append(piece)
@@ -86,7 +86,7 @@ def test_reading_resumes_after_a_broken_connection(cluster, monkeypatch):
             raise ConnectionError("a disk caught fire")
         await give(response, piece)
 
-    monkeypatch.setattr(blobs, "_write_piece", breaks)
+    monkeypatch.setattr(blobs, "write_piece", breaks)
     with cluster.open_blob(blob.id) as file:
         assert len(file) == len(data)
         assert file.read() == data
