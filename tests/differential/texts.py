@@ -6,9 +6,10 @@ import gzip
 import io
 import lzma
 import zipfile
+from importlib import import_module
+from importlib.util import find_spec
 from typing import NamedTuple
 
-import lz4.frame
 import zstandard
 from hypothesis import strategies as st
 
@@ -64,7 +65,7 @@ COMPRESSIONS = [
     (".bz2", bz2.compress),
     (".xz", lambda content: lzma.compress(content, preset=0)),
     (".zst", zstandard.compress),
-    (".lz4", lz4.frame.compress),
+    *([(".lz4", import_module("lz4.frame").compress)] if find_spec("lz4") else []),
     (".zip", zipped),
 ]
 

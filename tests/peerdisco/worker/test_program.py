@@ -21,14 +21,14 @@ from peerdisco.worker.loading import CLASSES
 SPEC = JobSpec("job", "ada", (Stage("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
 
 REGISTERING = """
-import collections, copy, copyreg, itertools, types
+import collections, copy, copyreg, itertools, sys, types
 from collections.abc import Sequence
 ALL, TOTAL, BOOK = [], 0, types.SimpleNamespace(counts=collections.Counter(), nested={{}})
-IDS = itertools.count()
+IDS = itertools.count() if sys.version_info < (3, 12) else None  # later ones stop pickling it
 
 def note(cls):
     global TOTAL
-    TOTAL += 1 + next(IDS)
+    TOTAL += 1 + (next(IDS) if IDS else 0)
     ALL.append({entry})
     BOOK.counts["rules"] += 1
     BOOK.nested.setdefault("names", []).append(cls.__name__)
