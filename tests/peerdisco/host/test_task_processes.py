@@ -129,6 +129,7 @@ async def test_all_processes_end_with_a_node_that_is_killed(tasks):
         "    process = await tasks.start(sys.argv[2])\n"
         "    await process.send(encode(tasks.request(sys.argv[2])), io.BytesIO())\n"
         "    await process.receive()\n"
+        "    while not process._pid: await asyncio.sleep(0.01)\n"
         "    print(process._pid, flush=True)\n"
         "    await asyncio.sleep(60)\n"
         "asyncio.run(main())\n"

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import gc
+
+import pytest
+
 from peerdisco.messages import ErrorKind, Failed
 from peerdisco.worker.loading import PACKS_MAX
 from peerdisco.worker.messages import Completed, InputKind, LocalInput, decode_response
@@ -26,6 +30,7 @@ def test_progress_comes_now_and_then_and_only_grows(bench):
     assert bench.progress == sorted(bench.progress, key=lambda frame: frame.records_out)
 
 
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_an_input_that_its_reader_still_holds_ends_no_worker(bench):
     def holding(fd, size, url):
         view = fd.getbuffer()
@@ -37,6 +42,7 @@ def test_an_input_that_its_reader_still_holds_ends_no_worker(bench):
     text = LocalInput("raw://a", InputKind.TEXT, text="a")
     outcome = bench.fail("map", {"map": raising, "map_reader": holding}, text)
     assert outcome.error.message == "ValueError: b'a'"
+    gc.collect()  # the file complains of its view now, and not in another test
 
 
 def test_half_an_emoji_can_be_raised(bench):
