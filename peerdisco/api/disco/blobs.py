@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import io
+import logging
 import re
 from collections.abc import Callable, Sequence
 
@@ -32,6 +33,8 @@ from peerdisco_webui.http.wire import (
 from peerdisco_webui.rest.disco_urls import disco_blob_url, stamp, without_port
 from peerdisco_webui.rest.messages import MemberState, MemberView
 from peerdisco_webui.verdict import READ_ONLY
+
+log = logging.getLogger(__name__)
 
 LONG_NAME = 200
 """A longer name of a blob is replaced by its hash, as in Disco."""
@@ -132,7 +135,8 @@ async def _send_lines(request: web.Request, chunk: bytes) -> web.StreamResponse:
         for hunk in hunks_of_text(buffered(lines.LinesStream(io.BytesIO(chunk)))):
             await write_piece(response, hunk)
             await asyncio.sleep(0)  # a fast reader never makes the write wait
-    except (OSError, CorruptRecords, UnreadableKind):
+    except (OSError, CorruptRecords, UnreadableKind) as error:
+        log.warning(f"chunk_stream_broken id={request.match_info['id']} error={error!r}")
         if request.transport is not None:  # a short response must not look complete
             request.transport.abort()
     return response
