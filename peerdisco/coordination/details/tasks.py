@@ -60,7 +60,7 @@ def task_detail(state: JobState, stage: int, number: int) -> TaskDetail:
         attempts=(*task.past, *running),
         results=tuple(results[:RESULTS_SHOWN_MAX]),
         outputs=len(task.outputs),
-        bytes_out=sum(output.size for output in task.outputs),
+        bytes_out=task.bytes_out,
     )
 
 

@@ -144,6 +144,11 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
         return dict.fromkeys(output.label for output in self.outputs)
 
     @property
+    def bytes_out(self) -> int:
+        """The size of its outputs."""
+        return sum(output.size for output in self.outputs)
+
+    @property
     def is_untried(self) -> bool:
         """Whether no attempt of it has ended in any way."""
         return not (self.done or self.failures or self.losses or self.starved)
