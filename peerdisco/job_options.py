@@ -418,8 +418,10 @@ _TABLE = (
     ),
     Option(
         "isolated",
-        "Whether each task, however short, has a process of its own.",
+        "Whether each task, however short, has a process of its own, and the job loads its "
+        "libraries anew.",
         Destination.WORKER,
+        _switch,  # nodes look for its name; see `worker/process/libraries.py`
         default=False,
         wire=2,
         sources=Source.MODULE,

@@ -2,7 +2,8 @@
 
     node ── parent ─┬─ template of job A ─┬─ task
                     │                     └─ task
-                    └─ template of job B ─── task
+                    └─ library template ─┬─ template of job B ─── task
+                                         └─ template of job C ─── task
 
 The parent has loaded only peerdisco. A template is forked from it and loads a job's functions and
 their imports; each task is forked from that. Whatever a task does to its process, from the time

@@ -105,6 +105,11 @@ class Children:
         self._become_child(parent)
         return None
 
+    def kill(self, pid: int) -> None:
+        """Kill a child, unless it has ended: its PID may be another's by now."""
+        if pid in self._running:
+            _kill(pid)
+
     def end(self) -> None:
         """Kill all children, and the orphans that are adopted as they end."""
         signal.signal(signal.SIGTERM, signal.SIG_IGN)

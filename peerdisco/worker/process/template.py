@@ -97,6 +97,11 @@ def _preload_imports(functions: Iterable[FunctionType]) -> None:
         if not module.startswith(".")
     ]
     modules += [later for name, later in IMPORTED_AT_FIRST_USE.items() if name in sys.modules]
+    import_all(modules)
+
+
+def import_all(modules: Iterable[str]) -> None:
+    """Import those that can be imported."""
     for name in dict.fromkeys(modules):
         try:
             importlib.import_module(name)

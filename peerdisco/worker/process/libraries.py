@@ -1,0 +1,93 @@
+"""Libraries that are slow to load: which of them a job names, and whether they have changed.
+
+Only well-known ones are loaded for several jobs. Any other might read a setting or open a
+connection when it is imported, which each job must do anew. Next: `templates.py`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from peerdisco import jobpack
+from peerdisco.worker.process.template import ENVIRONMENT_NAMES, import_all
+
+_ARROW = ("numpy", "pyarrow", "pyarrow.acero", "pyarrow.compute", "pyarrow.parquet")
+_TABLES = (*_ARROW, "peerdisco.dataflow.columns.collect", "peerdisco.dataflow.columns.parquet")
+
+MODULES = {
+    "numpy": ("numpy",),
+    "pandas": ("numpy", "pandas"),
+    "polars": ("polars",),
+    "pyarrow": _TABLES,
+    "parquet_reader": _TABLES,
+    "peerdisco.dataflow.columns": _TABLES,
+}
+"""What is loaded for a job whose pickles have that name."""
+
+UNSHARED = ENVIRONMENT_NAMES | {"isolated"}
+"""A job with one of these names loads its libraries by itself: it may set a variable that they read
+when they are loaded, such as a number of threads, or it has asked for that."""
+
+SEARCHED_BYTES = 4 << 20
+"""How much of a job's pickles is searched; most are much smaller."""
+
+_MAPS = Path("/proc/self/maps")
+_HEAD_BYTES = 64
+# A short string in a pickle follows this opcode and its length.
+_NAMES = re.compile(
+    rb"\x8c.(%b)(?!\w)" % "|".join(map(re.escape, [*MODULES, *UNSHARED])).encode(), re.DOTALL
+)
+
+Versions = dict[str, tuple[int, ...]]
+"""By the path of a file or folder, numbers that change with it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Libraries:
+    """The slow modules of a job, and whether it may share them with other jobs."""
+
+    modules: tuple[str, ...] = ()
+    are_shared: bool = False
+
+
+def libraries_of(pack: Path) -> Libraries:
+    """Those that a pack names. Nothing is unpickled."""
+    try:
+        with pack.open("rb") as file:
+            file.seek(jobpack.header_end(file.read(_HEAD_BYTES)))
+            searched = file.read(SEARCHED_BYTES)
+    except OSError:
+        return Libraries()
+    names = {name.decode() for name in _NAMES.findall(searched)}
+    modules = sorted({module for name in names for module in MODULES.get(name, ())})
+    return Libraries(tuple(modules), len(searched) < SEARCHED_BYTES and names.isdisjoint(UNSHARED))
+
+
+def load(modules: Iterable[str]) -> Versions:
+    """Import modules; the versions of what has been read, and of where libraries are installed."""
+    folders, known = _versions(sys.path), set(sys.modules)  # first: an installer may be at work
+    import_all(modules)
+    loaded = [module for name, module in sys.modules.items() if name not in known]
+    files = [getattr(module, "__dict__", {}).get("__file__") for module in loaded]
+    mapped = re.findall(r" (/.*\.so[.\d]*)$", os.fsdecode(_MAPS.read_bytes()), re.MULTILINE)
+    return _versions(file for file in (*files, *mapped) if isinstance(file, str)) | folders
+
+
+def are_current(versions: Versions) -> bool:
+    """Whether a new process would load the same."""
+    return _versions(versions) == versions
+
+
+def _versions(paths: Iterable[str]) -> Versions:
+    versions: Versions = dict.fromkeys(paths, ())
+    for path in versions:
+        with suppress(OSError):
+            status = os.stat(path)
+            versions[path] = status.st_ino, status.st_size, status.st_ctime_ns
+    return versions

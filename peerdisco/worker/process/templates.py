@@ -1,0 +1,169 @@
+"""The templates that a process has forked, and which of them gets the requests of which job.
+
+A *library template* has loaded libraries such as pandas, and never anything of a job. It forks the
+templates of all jobs that name the same ones. These have its interpreter and environment, which
+are the parent's and never change. Next: `libraries.py`, and `template.py` for that of a job.
+"""
+
+from __future__ import annotations
+
+import gc
+import marshal
+import os
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import chain
+from pathlib import Path
+from typing import NoReturn
+
+from peerdisco.worker.process.children import Children
+from peerdisco.worker.process.handover import Descriptors, Request, receive, report_status, send
+from peerdisco.worker.process.libraries import are_current, libraries_of, load
+from peerdisco.worker.process.task import redirect_output
+from peerdisco.worker.process.template import reason_not_to_fork, run_template
+
+KEPT_MAX = 3
+"""How many library templates are kept for later jobs: those that were used last."""
+
+KEPT_S = 300.0
+"""A library template without jobs exits after this time."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Template:
+    """A template as its parent has it.
+
+    Attributes:
+        versions: Of a library template, a file in memory to which it writes what it has loaded.
+    """
+
+    process: int
+    control: socket.socket
+    versions: int | None = None
+
+    def close(self) -> None:
+        self.control.close()
+        if self.versions is not None:
+            os.close(self.versions)
+
+    def is_current(self) -> bool:
+        """Whether none of its libraries has been changed since it loaded them."""
+        assert self.versions is not None
+        written = os.pread(self.versions, os.fstat(self.versions).st_size, 0)
+        try:
+            return are_current(marshal.loads(written))  # noqa: S302 - no job's code has written it
+        except EOFError:  # it is loading them now
+            return True
+
+
+class Templates:
+    """Passes requests to templates, which it forks. With `shares`, also to library templates."""
+
+    def __init__(self, root: Path, children: Children, *, shares: bool) -> None:
+        self._root = root
+        self._children = children
+        self._shares = shares
+        self._of_jobs: dict[str, _Template] = {}
+        self._kept: dict[tuple[str, ...], _Template] = {}
+        """Library templates by their modules; the last was used last."""
+
+    def __contains__(self, pack: str) -> bool:
+        return pack in self._of_jobs
+
+    def forward(self, request: Request, descriptors: Descriptors) -> None:
+        """Send a request to the job's template, starting a new one if the last has ended."""
+        for _ in range(2):
+            if request.pack not in self._of_jobs:
+                self._of_jobs[request.pack] = self._template(request, descriptors)
+            template = self._of_jobs[request.pack]
+            try:
+                send(template.control, request, descriptors)
+                break
+            except OSError:
+                self._kept = {key: one for key, one in self._kept.items() if one is not template}
+                self.end(request.pack)
+        descriptors.close()
+
+    def end(self, pack: str) -> None:
+        """Kill a job's template; its tasks die with it."""
+        if (template := self._of_jobs.pop(pack, None)) is not None:
+            if template.versions is not None:
+                with suppress(OSError):  # it has ended, and with it the job's
+                    send(template.control, Request(pack))
+            self._release(template)
+
+    def close(self) -> None:
+        """For a new child, which must hold no end of another's socket."""
+        for template in {*self._of_jobs.values(), *self._kept.values()}:
+            template.close()
+
+    def _template(self, request: Request, descriptors: Descriptors) -> _Template:
+        libraries = libraries_of(self._root / request.path) if self._shares else None
+        if libraries is None or not (libraries.modules and libraries.are_shared):
+            return self._fork(descriptors, lambda ours: run_template(self._root, ours, request))
+        modules = libraries.modules
+        template = self._kept.pop(modules, None)
+        if template is not None and not template.is_current():
+            self._release(template)
+            template = None
+        if template is None:
+            versions = os.memfd_create("versions")
+            template = self._fork(
+                descriptors,
+                lambda ours: _run_library(self._root, ours, modules, versions),
+                versions,
+            )
+        self._kept[modules] = template
+        if len(self._kept) > KEPT_MAX:
+            self._release(self._kept.pop(next(iter(self._kept))))
+        return template
+
+    def _fork(
+        self,
+        descriptors: Descriptors,
+        run: Callable[[socket.socket], NoReturn],
+        versions: int | None = None,
+    ) -> _Template:
+        ours, theirs = socket.socketpair()
+        if (process := self._children.fork(None)) is None:
+            self.close()
+            ours.close()
+            descriptors.close()
+            run(theirs)
+        theirs.close()
+        return _Template(process, ours, versions)
+
+    def _release(self, template: _Template) -> None:
+        """Kill a template unless a job uses it or it is kept."""
+        if template not in chain(self._of_jobs.values(), self._kept.values()):
+            template.close()
+            self._children.kill(template.process)
+
+
+def _run_library(
+    root: Path, control: socket.socket, modules: tuple[str, ...], versions: int
+) -> NoReturn:
+    """Load the modules, and fork a template for each job whose requests come."""
+    first = receive(control)
+    if first is None or first[1] is None:
+        os._exit(0)
+    redirect_output(os.dup(first[1].output))  # what the imports print is for the first task
+    with open(versions, "wb") as file:
+        marshal.dump(load(modules), file)
+    redirect_output(os.open(os.devnull, os.O_WRONLY))
+    reason = reason_not_to_fork()
+    gc.collect()
+    gc.freeze()  # a collection in a child would copy every page that it scans
+    children = Children(control)
+    templates = Templates(root, children, shares=False)
+    for request, descriptors in chain([first], children.requests(KEPT_S)):
+        if descriptors is None:
+            templates.end(request.pack)
+        elif reason:
+            report_status(descriptors.status, f"fresh {reason}")
+            descriptors.close()
+        else:
+            templates.forward(request, descriptors)
+    os._exit(0)
