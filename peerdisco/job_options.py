@@ -32,6 +32,7 @@ BYTES = "bytes"
 """As a job's encoding: lines of files are not decoded."""
 FILES_DIRECTORY = "lib"
 """Where tasks find the `required_files` that are given as a list, in their working directory."""
+INPUT_NAME_CHARACTERS_MAX = 100
 RETRIES_MAX = 100
 PRIORITY_MAX = 1000
 MEMORY_BYTES_MIN = 64 << 20
@@ -183,6 +184,22 @@ def stream_chain(name: str, streams: Any) -> tuple[Callable[..., Any], ...]:
     for stream in chain:
         check_not_async(name, stream)
     return tuple(chain)
+
+
+def _named_inputs(name: str, inputs: Any) -> dict[str, Any]:
+    if not isinstance(inputs, Mapping) or not inputs:
+        raise BadOption(
+            f"{name} must map names to inputs, as in {{'orders': 'orders.csv'}}; got "
+            f"{inputs!r:.100}. For inputs without names, use input"
+        )
+    for one in inputs:
+        is_text = isinstance(one, str) and one.isprintable()
+        if not is_text or not 0 < len(one) <= INPUT_NAME_CHARACTERS_MAX:
+            raise BadOption(
+                f"invalid name of an input, {one!r:.100}: use 1-{INPUT_NAME_CHARACTERS_MAX} "
+                "printable characters"
+            )
+    return dict(inputs)
 
 
 def _partitions(name: str, value: Any) -> Any:
@@ -338,6 +355,15 @@ _TABLE = (
         Destination.CLIENT,
         default=(),
         sources=Source.BOTH,
+    ),
+    Option(
+        "inputs",
+        'In place of `input`, inputs by name: `{"orders": "orders.csv", "users": [...]}`. Then '
+        "`map`, `map_reader`, `reduce_reader` and the `input_chain` of a first stage may be "
+        "mappings by the same names.",
+        Destination.CLIENT,
+        _named_inputs,
+        wire=3,
     ),
     _function_option(
         "map",

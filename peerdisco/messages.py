@@ -88,6 +88,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         labels: Of the inputs, for a first stage that groups them; none means 0 for all.
         worker: The program in another language that runs the tasks, for display.
         protected_tags: Tags that were read with a token, and whose entries are among the inputs.
+        input_names: For each input its name in `Job.run(inputs=...)`; empty without names.
     """
 
     name: str
@@ -108,6 +109,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     options: RunOptions = RunOptions()
     worker: str = ""
     protected_tags: tuple[str, ...] = ()
+    input_names: tuple[str, ...] = ()
 
 
 class Input(Message, frozen=True, array_like=True):
@@ -121,6 +123,7 @@ class Input(Message, frozen=True, array_like=True):
         records: Number of records, 0 when unknown.
         origin: Its display name, for messages; empty when its URLs are enough.
         digest: As its producer reported it; empty when it has no index.
+        name: Of the job's named input that it is a part of.
     """
 
     urls: tuple[str, ...]
@@ -130,6 +133,7 @@ class Input(Message, frozen=True, array_like=True):
     records: int = 0
     origin: str = ""
     digest: str = ""
+    name: str = ""
 
     @property
     def described(self) -> str:

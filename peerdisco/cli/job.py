@@ -101,7 +101,8 @@ def submit(
         arguments["max_cores"] = _value("max_cores", limit)
     arguments |= {key: _value(key, text) for key, text in settings}
     arguments |= {key: value for key, value in options.items() if value is not None}
-    if inputs == ("-",) or not (inputs or "input" in arguments or hasattr(new, "input")):
+    has_input = arguments.keys() & {"input", "inputs"} or hasattr(new, "input")
+    if inputs == ("-",) or not (inputs or has_input):
         arguments["input"] = _listed_inputs()
         if not arguments["input"]:
             raise BadInput(f"no input: add files, tags or URLs after {program}")

@@ -65,6 +65,8 @@ REFUSALS = range(400, 500)
 """HTTP statuses after which there is certainly no job; after any other there may be one."""
 NOT_FOUND = 404
 Streams = Callable[..., Any] | Sequence[Callable[..., Any]]
+ByInput = Callable[..., Any] | Mapping[str, Callable[..., Any] | None]
+"""A function for all inputs, or one for each name in `inputs`."""
 
 
 class Job(Future):
@@ -107,16 +109,17 @@ class Job(Future):
         self,
         *,
         input: Iterable[Input] = (),  # noqa: A002 - Disco's name
-        map: Callable[..., Any] | None = None,  # noqa: A002 - Disco's name
+        inputs: Mapping[str, Input | Iterable[Input]] | None = None,
+        map: ByInput | None = None,  # noqa: A002 - Disco's name
         reduce: Callable[..., Any] | None = None,
         partitions: int | None = 1,
         params: Any = None,
         combiner: Callable[..., Any] | None = None,
         partition: Callable[..., int] | None = None,
         sort: bool = False,
-        map_reader: Callable[..., Any] | None = None,
+        map_reader: ByInput | None = None,
         map_init: Callable[..., Any] | None = None,
-        reduce_reader: Callable[..., Any] | None = None,
+        reduce_reader: ByInput | None = None,
         reduce_init: Callable[..., Any] | None = None,
         save_results: bool = False,
         save: bool = False,

@@ -74,7 +74,7 @@ class OutputReader:
         for url, place in known:
             places.setdefault(url, []).append(place)
         inputs = [
-            msgspec.structs.replace(place, label=one.label)
+            msgspec.structs.replace(place, label=one.label, name=one.name)
             for one in assignment.inputs
             for place in (places.get(one.urls[0], ()) if _is_kept(one) else (one,))
         ]

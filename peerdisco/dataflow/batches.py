@@ -5,11 +5,16 @@ pyarrow is imported only when a table is read or requested. Next: `formats.py`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, BinaryIO
+from collections.abc import Iterator, Mapping
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Any, BinaryIO
 
-from peerdisco.dataflow.columns import ColumnOrder, arrow_needed
+from peerdisco.dataflow.collect import CHUNK_RECORDS
+from peerdisco.dataflow.collect import columns as keys_and_values
+from peerdisco.dataflow.columns import ColumnOrder, arrow_needed, is_table
+from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.record_stream import TABLE, Batch, batch_decoder, read_frames
+from peerdisco.dataflow.snapshot_records import snapshot, take_chunk
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
@@ -46,6 +51,45 @@ def read_tables(file: BinaryIO, *, trusted: bool) -> Iterator[Columns]:
         decoded(frame, trusted=trusted) if frame.kind == TABLE else table_of(decode(frame))
         for frame in read_frames(file)
     )
+
+
+def tables_of(entries: Iterator[Any]) -> Iterator[Columns]:
+    """What a reader yields, as tables: its tables, its rows that are dictionaries, or its pairs.
+
+    Raises BadRecord.
+    """
+    with arrow_needed():
+        from peerdisco.dataflow.columns.columns import Columns
+    for first in entries:
+        rest = chain([first], entries)
+        if isinstance(first, Columns):
+            yield first
+        elif is_table(first):
+            yield Columns(first)
+        elif isinstance(first, Mapping):
+            yield Columns(_rows_table(islice(rest, CHUNK_RECORDS)))
+        else:
+            yield table_of(Batch(*keys_and_values(take_chunk(rest, CHUNK_RECORDS)), None))
+
+
+def _rows_table(given: Iterator[Any]) -> Any:
+    """Dictionaries as a table with a column for each of their keys."""
+    from peerdisco.dataflow.columns.arrays import array_of, pa
+
+    rows = [_copied(row) for row in given]
+    arrays = {}
+    for name in dict.fromkeys(chain.from_iterable(rows)):
+        try:
+            arrays[str(name)] = array_of([row.get(name) for row in rows])
+        except ValueError as error:
+            raise BadRecord(f"the values of {name!r} do not fit into a column: {error}") from error
+    return pa.table(arrays)
+
+
+def _copied(row: Any) -> Any:
+    if not isinstance(row, Mapping):
+        raise BadRecord(f"the rows of a table must all be dictionaries; got {shown(row)}")
+    return snapshot((row, None))[0]  # a reader may change and yield it again
 
 
 def table_of(batch: Batch) -> Columns:

@@ -32,7 +32,7 @@ from peerdisco.job_options import FUNCTION_OPTIONS, OPTIONS
 from peerdisco_common.urls import CLEANED_TAG, RESULTS_TAG, tag_url
 from peerdisco_webui.rest.jobs import JobState, JobView
 
-PARAMETERS = frozenset(OPTIONS)
+PARAMETERS = frozenset(OPTIONS) - {"inputs"}  # Disco's workers know no named inputs
 """The arguments of `run` that have an effect."""
 FROM_JOBDICT = ("input", "owner", "scheduler", "save_results")
 """The arguments of `run` that are taken from the worker's `jobdict`."""

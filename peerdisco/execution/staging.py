@@ -119,8 +119,8 @@ class Stager:
                 small = await self._stage_small(node, inputs) if node else [None] * len(inputs)
                 for number, one, found in zip(numbers, inputs, small, strict=True):
                     here = found or await self._stage(one, spool, f"in-{first + number}")
-                    if one.origin and isinstance(here, LocalInput):
-                        here = msgspec.structs.replace(here, origin=one.origin)
+                    if (one.origin or one.name) and isinstance(here, LocalInput):
+                        here = msgspec.structs.replace(here, origin=one.origin, name=one.name)
                     staged[number] = here
 
         try:

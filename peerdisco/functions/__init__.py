@@ -42,6 +42,7 @@ from peerdisco.functions.task import (
     get,
     put,
     this_host,
+    this_input_name,
     this_inputs,
     this_name,
     this_partition,
@@ -80,6 +81,7 @@ __all__ = [
     "this_host",
     "this_partition",
     "this_inputs",
+    "this_input_name",
     "put",
     "get",
 ]

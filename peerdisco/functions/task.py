@@ -31,6 +31,7 @@ class TaskFacts:
         inputs: The display name of each input, which for a chunk says which lines it has.
         urls: Where each of them is, for clients.
         side_results: What `put` has kept so far.
+        input_name: Returns the name of the input being read; empty if there is none.
     """
 
     jobname: str
@@ -42,6 +43,7 @@ class TaskFacts:
     inputs: tuple[str, ...]
     urls: tuple[str, ...] = ()
     side_results: dict[str, bytes] = field(default_factory=dict)
+    input_name: Callable[[], str] = str
 
 
 Pipe = Callable[[str, Iterator[bytes], Sequence[int], Mapping[str, str]], Iterator[bytes]]
@@ -117,6 +119,21 @@ def this_inputs() -> list[str]:
         if name != shown:
             split.add(name)
     return names
+
+
+def this_input_name() -> str:
+    """The name, in the job's `inputs`, of the input that the current entry comes from.
+
+    Raises LookupError if there is none: after the first stage, or if the entries of several inputs
+    have been sorted or all been read.
+    """
+    name: str = Task.input_name()
+    if not name:
+        raise LookupError(
+            "no named input is being read: call this_input_name() in a reader, or in the first "
+            "stage of a job with inputs={name: ...} while it reads them unsorted"
+        )
+    return name
 
 
 def put(key: str, value: bytes) -> None:

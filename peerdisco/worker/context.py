@@ -63,6 +63,7 @@ class TaskContext:
     def steps(self, task: Task) -> Generator[None, None, list[Segment]]:
         """Run the task's steps; returns its segments."""
         self._write_required_files()
+        self._facts = replace(self._facts, input_name=lambda: task.named.current)
         steps = task.run()
         reported = 0
         try:

@@ -30,7 +30,7 @@ from itertools import chain, compress, islice, repeat, takewhile
 from operator import length_hint
 from typing import IO, TYPE_CHECKING, Any, BinaryIO
 
-from peerdisco.dataflow.batches import read_batches, read_tables, table_of
+from peerdisco.dataflow.batches import read_batches, read_tables, tables_of
 from peerdisco.dataflow.collect import CHUNK_RECORDS, columns
 from peerdisco.dataflow.columns import ColumnOrder
 from peerdisco.dataflow.errors import BadRecord
@@ -57,6 +57,7 @@ from peerdisco.functions.commands import feeds_command
 from peerdisco.job_options import BYTES
 from peerdisco.util import call_reader
 from peerdisco.worker.messages import InputKind, LocalInput
+from peerdisco.worker.named_inputs import NamedInputs
 from peerdisco.worker.remote_inputs import RemoteInputs
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import FILE
@@ -106,6 +107,7 @@ class Entries:
     Attributes:
         stream: All entries, counted.
         url: The input being read; empty before the first and after the last.
+        shuffled: The formats in which the stage before has written what was read so far.
     """
 
     def __init__(
@@ -117,7 +119,9 @@ class Entries:
         encoding: str | None = None,
         ticks: EntryCounter | None = None,
         remote: RemoteInputs | None = None,
+        named: NamedInputs | None = None,
     ) -> None:
+        self._named = named or NamedInputs({})
         self._files = files
         self._inputs = inputs
         self._reader = reader
@@ -130,7 +134,7 @@ class Entries:
         self.url = ""
         self.bytes_in = 0
         self.warnings: dict[str, None] = {}
-        self._shuffled: dict[FileFormat, None] = {}
+        self.shuffled: dict[FileFormat, None] = {}
         self._order = ColumnOrder()
         self._opening = self._opened(self._entries)
         self.stream = self._counter.through(chain.from_iterable(self._opening))
@@ -148,7 +152,7 @@ class Entries:
     @property
     def are_records(self) -> bool:
         """Whether all inputs come from a stage before, in its usual format."""
-        return all(local.kind is InputKind.RECORDS for local in self._inputs)
+        return all(local.kind is InputKind.RECORDS and not local.name for local in self._inputs)
 
     def counted(self, records: Iterator[Any]) -> Iterator[Any]:
         """Count records in place of the entries, such as sorted ones."""
@@ -181,6 +185,8 @@ class Entries:
         for local in self._inputs:
             self._input_began = self.count
             self.url = local.url
+            self._reader = self._named.readers.get(local.name, self._reader)
+            self._named.enter([local])
             with (
                 open_input(self._files, local, self._remote) as raw,
                 _one_version(local, raw) as file,
@@ -188,6 +194,7 @@ class Entries:
                 self.bytes_in += _size(local, file)
                 yield read(local, *identify(file, _name(local)))
         self.url = ""
+        self._named.enter(self._inputs)
 
     def _batches(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Batch]:
         if self._is_record_stream(local, form):
@@ -198,8 +205,10 @@ class Entries:
 
     def _tables(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Columns]:
         if self._is_record_stream(local, form):
-            return read_tables(file, trusted=True)
-        return map(table_of, self._batches(local, form, file))
+            stored = read_tables(file, trusted=True)
+            return (one.renamed(local.name or one.name) for one in stored)
+        made = tables_of(self._entries(local, form, file))
+        return (one.renamed(one.name or local.name) for one in made)
 
     def _is_record_stream(self, local: LocalInput, form: FileFormat) -> bool:
         """Whether the batches of an input can be used as they are stored.
@@ -210,8 +219,9 @@ class Entries:
         if local.kind is not InputKind.RECORDS:
             is_stream = form in (RECORD_STREAM, TABLE_STREAM) and local.kind is InputKind.LINES
             return is_stream and self._reader is None
-        self._shuffled[form] = None
-        if RECORD_STREAM in self._shuffled and TABLE_STREAM in self._shuffled:
+        if not local.name:
+            self.shuffled[form] = None
+        if RECORD_STREAM in self.shuffled and TABLE_STREAM in self.shuffled:
             raise BadRecord(
                 "some tasks of the previous stage yielded Columns and others pairs, which "
                 "are partitioned differently: yield Columns everywhere, or nowhere"

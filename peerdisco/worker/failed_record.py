@@ -14,7 +14,7 @@ import reprlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import takewhile
+from itertools import product, takewhile
 from types import TracebackType
 from typing import Any
 
@@ -25,12 +25,14 @@ ITEMS_MAX = 20
 _ADDRESS = re.compile(r" at 0x[0-9a-f]+>")
 
 
-def describe_record(calls: Sequence[TracebackType], mapper: Callable[..., Any] | None) -> str:
+def describe_record(
+    calls: Sequence[TracebackType], maps: Sequence[Callable[..., Any] | None]
+) -> str:
     """Such as `line = 'text'`; empty if unknown. `calls` are the user's, the outermost first."""
     if not calls:
         return ""
     with suppress(Exception):  # the user's objects may fail in any way
-        for call in calls:
+        for call, mapper in product(calls, maps):
             if mapper is not None and call.tb_frame.f_code is _code_of(mapper):
                 entry = next(iter(inspect.signature(mapper).parameters))
                 return f"{entry} = {_shortened(call.tb_frame.f_locals[entry])}"

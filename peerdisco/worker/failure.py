@@ -148,7 +148,8 @@ def _record_line(error: BaseException, functions: Functions) -> str:
         if not trace.tb_frame.f_code.co_filename.startswith(_HIDDEN):
             calls.append(trace)
         trace = trace.tb_next
-    shown = describe_record(calls, functions.options.map)
+    options = functions.options
+    shown = describe_record(calls, [one.map for one in (options, *options.by_input.values())])
     return f"  (record: {escape_surrogates(shown)})\n" if shown else ""
 
 

@@ -82,6 +82,7 @@ class WorkerOptions:
 
     Attributes:
         stages: The stages of a pipeline by name; None for a classic job.
+        by_input: For each named input, the options with its map and its reader.
         warnings: From the client, to be reported with each task.
     """
 
@@ -108,6 +109,7 @@ class WorkerOptions:
     stages: Mapping[str, StageOptions] | None = None
     warnings: Sequence[str] = ()
     verbatim_raw: bool = False
+    by_input: Mapping[str, WorkerOptions] = field(default_factory=dict)
 
     @classmethod
     def from_mapping(cls, named: Mapping[str, Any]) -> WorkerOptions:
@@ -117,6 +119,8 @@ class WorkerOptions:
             known[STAGES] = {
                 name: StageOptions(**_fields_in(one, StageOptions)) for name, one in stages.items()
             }
+        inputs = known.get("by_input", {})
+        known["by_input"] = {name: cls.from_mapping(one) for name, one in inputs.items()}
         return cls(**known)
 
     def stage(self, name: str) -> StageOptions:

@@ -15,6 +15,8 @@ from contextlib import chdir, closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import IO, Any
 
+from msgspec.structs import replace
+
 from peerdisco import functions as ready
 from peerdisco.column_orders import order_warnings
 from peerdisco.dataflow.records import read_records
@@ -91,7 +93,7 @@ class LocalRunner:
             wire=WIRE,
         )
         staged = tuple(
-            self._staged(one, self._folder / f"{home}-input-{place}")
+            replace(self._staged(one, self._folder / f"{home}-input-{place}"), name=one.name)
             for place, one in enumerate(inputs)
         )
         work = self._folder / home / "work"

@@ -35,6 +35,7 @@ class LocalInput(Message, frozen=True, array_like=True):
         replicas: Further files with the same content, for when `path` cannot be opened.
         data: The content itself, of a small input that has no file.
         origin: Its display name, such as that of a file; empty if that is its URL.
+        name: Of the job's named input that it is a part of.
     """
 
     url: str
@@ -45,6 +46,7 @@ class LocalInput(Message, frozen=True, array_like=True):
     replicas: tuple[str, ...] = ()
     data: bytes = b""
     origin: str = ""
+    name: str = ""
 
 
 class RunTask(Message, frozen=True, array_like=True, tag="run"):

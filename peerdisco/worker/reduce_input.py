@@ -67,9 +67,10 @@ class ReduceInput:
         return next(self._pairs)
 
     def to_arrow(self, name: str = "") -> pa.Table:
-        """All rows as a table; if the map has named its `Columns`, those of one name.
+        """All rows as a table; if `Columns` or inputs have names, those of one name.
 
-        Pairs have the columns `key` and `value`. Raises BadRecord.
+        Pairs have the columns `key` and `value`. In a first stage, the reader may also yield
+        tables, or rows as dictionaries. Raises BadRecord.
         """
         tables = self._tables
         if not name and len(tables) == 1:
@@ -78,8 +79,13 @@ class ReduceInput:
             return table_of(Batch([], [], None)).table
         if name not in tables:
             known = ", ".join(map(repr, tables)) or "none"
-            raise BadRecord(f"no table named {name!r}: this task reads {known}")
+            wanted = f"no table named {name!r}" if name else "pass the name of a table"
+            raise BadRecord(f"{wanted}: this task reads {known}")
         return tables[name]
+
+    def table_names(self) -> list[str]:
+        """The names that `to_arrow` and `to_pandas` take. It reads all rows, as they do."""
+        return list(self._tables)
 
     def to_pandas(self, name: str = "") -> pd.DataFrame:
         """The same as a DataFrame. Integers of which some are missing have a nullable type.

@@ -71,6 +71,7 @@ class StageTask(Task):
             yield from self._wait_for_all()
         while True:
             for label, inputs in self._calls(state):
+                self.named.enter(inputs)
                 records = partial(self._records, inputs)
                 given = RepeatedInput(records) if self._stage.repeats_input else records()
                 self._call("process", interface, state, label, given)
@@ -78,6 +79,7 @@ class StageTask(Task):
             if not self.lacks_inputs:
                 break
             yield from self._wait_for_more()
+        self.named.enter(self._request.inputs)
         self._call("done", interface, state)
         self._flush()
         return self._written.finish()

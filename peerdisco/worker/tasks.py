@@ -34,8 +34,9 @@ from peerdisco.functions.commands import ReduceCommand, line_keys, sortable_line
 from peerdisco.functions.ready import sum_combiner
 from peerdisco.util import takes_out
 from peerdisco.worker.entries import Entries, EntryCounter
-from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functions
+from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functions, StageOptions
 from peerdisco.worker.messages import InputsArrived, LocalInput, RunTask
+from peerdisco.worker.named_inputs import NamedInputs
 from peerdisco.worker.reduce_input import ReadContext, ReduceInput
 from peerdisco.worker.remote_inputs import RemoteInputs
 from peerdisco.worker.returned import USE_OUT, WITH_OUT, check_has_run, check_no_records
@@ -56,6 +57,7 @@ class Task:
         lacks_inputs: Whether more will arrive.
         is_waiting: Whether it pauses until they do.
         entries: Its input, with the current position.
+        named: The names of its inputs.
         chunk_records: Number of records in the next chunk.
         copier: Copies the parts of its records.
     """
@@ -73,11 +75,13 @@ class Task:
         self.lacks_inputs = bool(self._assignment.missing)
         self.is_waiting = False
         self._ticks = EntryCounter()
+        self.named = self._named_inputs()
+        self.named.enter(request.inputs)
         self.entries = self._read(request.inputs)
         self.entries.warnings.update(dict.fromkeys(self._options.warnings))
         self.records_out = 0
         self.chunk_records = 1
-        self._sorts = 0
+        self._sorts = self._groups = 0
         is_map = self._assignment.stage_name == MAP
         observers = (self._options.combiner, self._options.partition) if is_map else ()
         self.copier = RecordCopier(self._warn, observers)
@@ -121,17 +125,41 @@ class Task:
         while self.lacks_inputs:
             yield from self._wait_for_more()
 
+    def _named_inputs(self) -> NamedInputs:
+        names = dict.fromkeys(local.name for local in self._request.inputs if local.name)
+        return NamedInputs({name: self._reader_for(name) for name in names})
+
+    def _stage_for(self, name: str) -> StageOptions:
+        """The options of this stage for the input of that name."""
+        if not name:
+            return self._stage
+        return self._options.by_input[name].stage(self._assignment.stage_name)
+
+    def _reader_for(self, name: str) -> Function | None:
+        stage = self._stage_for(name)
+        return reader_of(stage.input_stream, stage.reader, self._options.encoding)
+
     def _read(self, inputs: Sequence[LocalInput]) -> Entries:
-        streams, encoding = self._stage.input_stream, self._options.encoding
-        reader = reader_of(streams, self._stage.reader, encoding)
-        if streams or has_own_format(self._options):
-            inputs = with_unknown_format(inputs)
+        encoding, reader = self._options.encoding, None
+        if self.named.readers:
+            inputs = [
+                with_unknown_format([one])[0]
+                if one.name and self._stage_for(one.name).input_stream
+                else one
+                for one in inputs
+            ]
+        else:
+            reader = self._reader_for("")
+            if self._stage.input_stream or has_own_format(self._options):
+                inputs = with_unknown_format(inputs)
         schemes = self._options.schemes
         remote = RemoteInputs(self._files, self._request.output_directory, schemes)
-        return Entries(self._files, inputs, reader, self._params, encoding, self._ticks, remote)
+        return Entries(
+            self._files, inputs, reader, self._params, encoding, self._ticks, remote, self.named
+        )
 
     def _map(self) -> Generator[None, None, list[Segment]]:
-        function = _required(MAP, self._options.map)
+        function = _required(MAP, self._options.by_input.get(self.named.current, self._options).map)
         collector = self._map_collector()
         self._initialize(self._options.map_init, self.entries.stream)
         results = EntryCounter()
@@ -170,7 +198,9 @@ class Task:
 
     def _grouped(self) -> ReduceInput:
         """The current entries as a reduce or a `process` function gets them."""
-        directory, memory = self._request.output_directory, self._request.memory_bytes_max
+        self._groups += 1  # a stage may read the parts of several calls side by side
+        directory = f"{self._request.output_directory}/input-{self._groups}"
+        memory = self._request.memory_bytes_max
         ordered = self._sorted if self._stage.sort else None
         reading = ReadContext(
             self._read, ordered, self._files, directory, memory, lambda: self._categories
@@ -196,7 +226,7 @@ class Task:
     def _collect(self, records: Iterator[Any], collector: Collector) -> Generator[None, None, None]:
         copy_key = self.copier.key if self._groups_keys else None
         while pairs := take_chunk(records, self.chunk_records, self.copier.value, copy_key):
-            self.collect(pairs, collector)
+            self.collect(self.named.named(pairs), collector)
             yield
 
     def collect(self, pairs: Sequence[Any], collector: Collector) -> None:

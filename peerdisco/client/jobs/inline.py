@@ -195,9 +195,12 @@ def _task_inputs(
 def _first_inputs(cluster: Cluster, spec: JobSpec) -> Iterator[Input]:
     """The inputs of the first stage, with tags expanded."""
     origins = spec.origins or [""] * len(spec.inputs)
-    for urls, origin in zip(spec.inputs, origins, strict=True):
+    names = spec.input_names or [""] * len(spec.inputs)
+    for urls, origin, name in zip(spec.inputs, origins, names, strict=True):
         for replicas in expand(cluster, [urls], token=default_token(write=False)):
-            yield Input(readable(replicas), origin=origin or str(file_name(replicas) or ""))
+            yield Input(
+                readable(replicas), origin=origin or str(file_name(replicas) or ""), name=name
+            )
 
 
 def _loaded(data: bytes, pack: Pack) -> dict[str, Any]:

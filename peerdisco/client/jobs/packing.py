@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import chain, tee
 from pathlib import Path
 from typing import Any
@@ -18,7 +19,15 @@ import msgspec
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.calls import CALLS_WIRE, reads_partitions, wire_of_calls
-from peerdisco.client.jobs.inputs import count_inputs, find_inputs, push_inputs, stored_names
+from peerdisco.client.jobs.inputs import (
+    Location,
+    OnProtectedTag,
+    PackInputs,
+    count_inputs,
+    find_inputs,
+    push_inputs,
+    stored_names,
+)
 from peerdisco.client.jobs.planning import Plan
 from peerdisco.client.names import input_tag, owner
 from peerdisco.client.results import ResultUrls
@@ -54,39 +63,18 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
         raise BadJob("temporary results cannot be saved under a tag: choose one of the two")
     protected: list[str] = []
     warnings: list[str] = []
-    inputs: Any = plan.values.get("input")
-    in_tables: set[str] = set()
-    schemes = plan.values.get("schemes", ())
-    found = find_inputs(cluster, inputs, schemes, protected.append, in_tables.add)
-    reader = plan.functions.get("map_reader")
-    given = (str(entry if isinstance(entry, Path) else entry[0]) for entry in found)
-    names = [name_in_table(one) if one in in_tables else one for one in given]
-    stored, stored_again = tee(stored_names(cluster, found))  # only Parquet jobs take them
-    if (typed := with_partition_types(reader, chain(names, stored))) is not reader:
-        plan.functions["map_reader"] = typed  # an inline job runs these, not the pack's
-    if reads_partitions(plan.functions, names, stored_again):
-        spec = msgspec.structs.replace(spec, wire=max(CALLS_WIRE, spec.wire))
+    plans = plan.by_input or {"": plan}
+    sources = [_find(cluster, key, one, protected.append) for key, one in plans.items()]
+    spec = msgspec.structs.replace(spec, wire=max(spec.wire, *(one.wire for one in sources)))
     try:
-        if any(isinstance(entry, Path) for entry in found):
-            pack = _build(spec, plan.functions, [])
-            _check(cluster, pack, count_inputs(found, split=plan.splits))
-        pushed = push_inputs(
-            cluster,
-            name,
-            found,
-            split=plan.splits,
-            rows=plan.rows,
-            encoding=plan.values.get("encoding"),
-            in_tables=in_tables,
-        )
-        has_foreign_input = any(is_foreign(url) for urls in pushed.inputs for url in urls)
+        if any(isinstance(entry, Path) for one in sources for entry in one.found):
+            count = sum(count_inputs(one.found, split=one.plan.splits) for one in sources)
+            _check(cluster, _build(spec, plan.functions, []), count)
+        pushed = [(one, _push(cluster, name, one)) for one in sources]
+        files = tuple(file for _, some in pushed for file in some.pushed)
         spec = msgspec.structs.replace(
-            spec,
-            inputs=pushed.inputs,
-            wire=max(2, spec.wire) if has_foreign_input else spec.wire,
-            origins=pushed.origins,
-            labels=_labels(pushed.inputs) if "pipeline" in plan.values else (),
-            temporary_tag=input_tag(name) if pushed.pushed else "",
+            _with_inputs(spec, plan, pushed),
+            temporary_tag=input_tag(name) if files else "",
             protected_tags=tuple(dict.fromkeys(protected)),
         )
         pack = _build(spec, plan.functions, warnings)
@@ -95,9 +83,71 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     for message in warnings:
         warn(message)
     is_read = plan.stages[0].grouping is Grouping.SPLIT  # a task of `group_all` runs without input
-    if is_read and not found and not isinstance(inputs, ResultUrls):
-        warn("the job has no input")
-    return pack, pushed.pushed
+    for one in sources:
+        if is_read and not one.found and not isinstance(one.plan.values.get("input"), ResultUrls):
+            warn(f"the input {one.name!r} is empty" if one.name else "the job has no input")
+    return pack, files
+
+
+@dataclass(frozen=True, slots=True)
+class _Source:
+    """A named input, or all inputs of a job without names.
+
+    Attributes:
+        plan: That of a job with only this input.
+        in_tables: Its files that were found in the folder of a table.
+        wire: The lowest wire version whose nodes read it correctly.
+    """
+
+    name: str
+    plan: Plan
+    found: list[Location]
+    in_tables: set[str]
+    wire: int
+
+
+def _find(cluster: Cluster, name: str, plan: Plan, protected: OnProtectedTag) -> _Source:
+    """Look for the files of an input, and tell its reader the types of their partition columns."""
+    inputs: Any = plan.values.get("input")
+    in_tables: set[str] = set()
+    found = find_inputs(cluster, inputs, plan.values.get("schemes", ()), protected, in_tables.add)
+    given = (str(entry if isinstance(entry, Path) else entry[0]) for entry in found)
+    names = [name_in_table(one) if one in in_tables else one for one in given]
+    stored, stored_again = tee(stored_names(cluster, found))  # only Parquet jobs take them
+    if (typed := with_partition_types(plan.reader, chain(names, stored))) is not plan.reader:
+        plan.set_reader(typed)  # an inline job runs these functions, not the pack's
+    wire = CALLS_WIRE if reads_partitions(plan.functions, names, stored_again) else 1
+    return _Source(name, plan, found, in_tables, wire)
+
+
+def _push(cluster: Cluster, job: str, source: _Source) -> PackInputs:
+    plan = source.plan
+    return push_inputs(
+        cluster,
+        job,
+        source.found,
+        split=plan.splits,
+        rows=plan.rows,
+        encoding=plan.values.get("encoding"),
+        in_tables=source.in_tables,
+    )
+
+
+def _with_inputs(
+    spec: JobSpec, plan: Plan, pushed: Sequence[tuple[_Source, PackInputs]]
+) -> JobSpec:
+    inputs = tuple(urls for _, some in pushed for urls in some.inputs)
+    origins = [one for _, some in pushed for one in some.origins or [""] * len(some.inputs)]
+    names = [source.name for source, some in pushed for _ in some.inputs]
+    has_foreign_input = any(is_foreign(url) for urls in inputs for url in urls)
+    return msgspec.structs.replace(
+        spec,
+        inputs=inputs,
+        wire=max(2, spec.wire) if has_foreign_input else spec.wire,
+        origins=tuple(origins) if any(origins) else (),
+        input_names=tuple(names) if any(names) else (),
+        labels=_labels(inputs) if "pipeline" in plan.values else (),
+    )
 
 
 def _labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:

@@ -6,13 +6,14 @@ Nothing here talks to a cluster. Next: `packing.py`, which adds the inputs.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sized
+from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
 from functools import wraps
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, TypeVar
 
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.calls import bind_options
+from peerdisco.client.submitting.named_inputs import arguments_by_input
 from peerdisco.client.submitting.stages import accepts, described_stages, has_stages
 from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.foreign import DISCO_PACK
@@ -45,6 +46,7 @@ class Plan(NamedTuple):
         splits: Whether the first stage reads lines or rows, so that files may be split.
         rows: The dialect of the tables, if the first stage reads rows.
         worker: The display name of the program, if a worker in another language runs the tasks.
+        by_input: For each named input the plan of a job that reads only that.
     """
 
     stages: tuple[Stage, ...]
@@ -53,6 +55,24 @@ class Plan(NamedTuple):
     splits: bool
     rows: Dialect | None = None
     worker: str = ""
+    by_input: Mapping[str, Plan] = {}
+
+    @property
+    def reader(self) -> Any:
+        """The reader of the inputs, or None."""
+        holder, key = self._place_of_reader()
+        return holder.get(key)
+
+    def set_reader(self, reader: Any) -> None:
+        """Replace it in `functions`."""
+        holder, key = self._place_of_reader()
+        holder[key] = reader
+
+    def _place_of_reader(self) -> tuple[dict[str, Any], str]:
+        first = self.stages[0].name
+        if "stages" in self.functions:
+            return self.functions["stages"][first], "reader"
+        return self.functions, f"{first}_reader"
 
     @property
     def partitions(self) -> int:
@@ -137,14 +157,29 @@ def _check_attribute(name: str, value: Any) -> None:
 def planned(arguments: Mapping[str, Any]) -> Plan:
     """The plan of a job with these arguments; missing ones are not set. Raises BadJob."""
     try:
-        if arguments.get(DISCO_PACK) is not None:
-            plan = _plan_foreign(arguments)
-        elif arguments.get("pipeline") is not None:
-            plan = _plan_pipeline(arguments)
-        else:
-            plan = _plan_classic(arguments)
+        named = arguments_by_input(arguments)
+        return _plan_named(named) if named else _plan(arguments)
     except BadOption as error:
         raise BadJob(str(error)) from error.__cause__
+
+
+def _plan_named(named: Mapping[str, Mapping[str, Any]]) -> Plan:
+    plans = {name: _plan(arguments) for name, arguments in named.items()}
+    first = next(iter(plans.values()))
+    functions = {**first.functions, "by_input": {n: one.functions for n, one in plans.items()}}
+    for one in plans.values():  # the job has these once
+        one.functions.pop("params", None)
+        one.functions.pop("required_files", None)
+    return first._replace(functions=functions, by_input=plans)
+
+
+def _plan(arguments: Mapping[str, Any]) -> Plan:
+    if arguments.get(DISCO_PACK) is not None:
+        plan = _plan_foreign(arguments)
+    elif arguments.get("pipeline") is not None:
+        plan = _plan_pipeline(arguments)
+    else:
+        plan = _plan_classic(arguments)
     if plan.options.max_failed_inputs and plan.stages[0].grouping is not Grouping.SPLIT:
         raise BadJob(
             "max_failed_inputs needs a map, or a first stage with the grouping 'split': other "
@@ -172,7 +207,27 @@ def _plan_pipeline(arguments: Mapping[str, Any]) -> Plan:
     values = checked(arguments)
     stages, by_stage = described_stages(values["pipeline"])
     functions = {**sent_to(Destination.WORKER, values), "stages": by_stage}
-    return Plan(stages, values, functions, splits="input_stream" not in by_stage[stages[0].name])
+    first = by_stage[stages[0].name]
+    if "inputs" in values and _is_ready_reader(first.get("input_stream", ())):
+        (first["reader"],) = first.pop("input_stream")
+        return Plan(
+            stages,
+            values,
+            functions,
+            *_splits({"map": first["process"], "map_reader": first["reader"]}),
+        )
+    return Plan(stages, values, functions, splits="input_stream" not in first)
+
+
+def _is_ready_reader(streams: Sequence[Any]) -> bool:
+    """Whether a chain is just one of our readers, of which it is known where files may be split."""
+    from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of  # its package loads zstandard
+    from peerdisco.functions.readers import parquet_reader
+
+    if len(streams) != 1:
+        return False
+    (only,) = streams
+    return kind_of(only) is not ReaderKind.FILES or getattr(only, "func", only) is parquet_reader
 
 
 def _plan_classic(arguments: Mapping[str, Any]) -> Plan:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from inspect import isgeneratorfunction, signature
 from typing import Any
@@ -36,7 +36,8 @@ class Stage:
         done: `done(interface, state)`, called at the end.
         input_hook: `input_hook(state, labels)` returns the labels of inputs in the order in which
             `process` shall get them; those that it leaves out are not read.
-        input_chain: Streams that make records of an input; `peerdisco.functions` has some.
+        input_chain: Streams that make records of an input; `peerdisco.functions` has some. In
+            a first stage, it may be a mapping by the names of the job's `inputs`.
         output_chain: Streams that write the records.
         combine: Whether `process` is called once for each label, with the records of all its
             inputs.
@@ -48,7 +49,7 @@ class Stage:
     process: Callable[[Any, Any, int, Any], None] | None = None
     done: Callable[[Any, Any], None] | None = None
     input_hook: Callable[[Any, Sequence[int]], Iterable[int]] | None = None
-    input_chain: Sequence[Callable[..., Any]] = ()
+    input_chain: Sequence[Callable[..., Any]] | Mapping[str, Any] = ()
     output_chain: Sequence[Callable[..., Any]] = ()
     combine: bool = False
     sort: bool = False
@@ -126,6 +127,11 @@ def _functions(name: str, stage: Stage) -> dict[str, Any]:
             )
     if stage.process is None:
         raise BadJob(f"stage {name!r} has no process function")
+    if isinstance(stage.input_chain, Mapping):
+        raise BadJob(
+            f"input_chain of stage {name!r} is a mapping: that is for the first stage of a job "
+            "with inputs={name: ...}"
+        )
     for key, sent in STREAMS.items():
         given[sent] = stream_chain(f"{key} of stage {name!r}", getattr(stage, key))
     return {key: value for key, value in given.items() if value}

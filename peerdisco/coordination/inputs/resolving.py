@@ -1,6 +1,7 @@
 """What a job reads: tags expanded to blobs, and the nodes that hold each input.
 
-A tag may name other tags; each is read once, so a cycle ends. Everything else passes unchanged.
+A tag may name other tags; each is read once for each named input, so a cycle ends. Everything else
+passes unchanged.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ LISTED_AT_A_TIME = 50_000
 GetTag = Callable[[str], Awaitable[Tag]]
 _Contents = Mapping[str, Sequence[Sequence[str]]]
 """What each of some tags lists."""
+_Level = Mapping[tuple[str, str], Sequence[Sequence[str]]]
+"""The same by the name of an input and a tag in it."""
 
 
 class Unresolvable(Exception):
@@ -46,10 +49,11 @@ def names_tag(urls: Sequence[str]) -> bool:
 def named_inputs(spec: JobSpec) -> list[Input]:
     """A job's inputs as submitted, with the names that users know as their origins."""
     origins, labels = chain(spec.origins, repeat("")), chain(spec.labels, repeat(0))
+    names = chain(spec.input_names, repeat(""))
     return _within_size_limit(
         [
-            Input(urls, label, origin=origin)
-            for urls, label, origin in zip(spec.inputs, labels, origins, strict=False)
+            Input(urls, label, origin=origin, name=name)
+            for urls, label, origin, name in zip(spec.inputs, labels, origins, names, strict=False)
         ]
     )
 
@@ -61,22 +65,23 @@ async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
     file, or else the tag, so that users recognise it. Raises Unresolvable when a tag is missing or
     there are too many, and a storage error when the tags cannot be read now.
     """
-    contents: list[_Contents] = []
-    seen: dict[str, None] = {}
-    tagged = [one.urls[0] for one in inputs if names_tag(one.urls)]
+    contents: list[_Level] = []
+    seen: dict[tuple[str, str], None] = {}
+    tagged = [(one.name, one.urls[0]) for one in inputs if names_tag(one.urls)]
     count = len(inputs)
     while tagged:
-        names = dict.fromkeys(url for url in tagged if url not in seen)
-        seen.update(names)
+        new = dict.fromkeys(tag for tag in tagged if tag not in seen)
+        seen.update(new)
         if len(seen) > TAGS_MAX:
             raise _unresolvable(f"too many tags in the inputs: at most {TAGS_MAX} are allowed", "")
-        contents.append(await _read(list(names), get_tag))
+        read = await _read(list(dict.fromkeys(url for _, url in new)), get_tag)
+        contents.append({(name, url): read[url] for name, url in new})
         tagged = []
-        for listed in contents[-1].values():
+        for (name, _), listed in contents[-1].items():
             count += len(listed)
             for start in range(0, len(listed), LISTED_AT_A_TIME):
                 some = listed[start : start + LISTED_AT_A_TIME]
-                tagged += [urls[0] for urls in some if names_tag(urls)]
+                tagged += [(name, urls[0]) for urls in some if names_tag(urls)]
                 await asyncio.sleep(0)  # a long tag must not block the event loop
         if count > RESOLVED_MAX:
             reason = f"too many inputs: a job can have at most {RESOLVED_MAX}"
@@ -84,24 +89,24 @@ async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
     return _expanded(inputs, contents)
 
 
-def _expanded(inputs: Iterable[Input], contents: Sequence[_Contents]) -> Iterator[Input]:
+def _expanded(inputs: Iterable[Input], contents: Sequence[_Level]) -> Iterator[Input]:
     """Inputs with what their tags list; `contents` has the tags of this level and the deeper ones.
 
     The second mention of a tag on one level counts; a deeper one is a repetition.
     """
     for one in inputs:
         if names_tag(one.urls):
-            origin, listed = one.origin or one.urls[0], contents[0].get(one.urls[0], ())
-            yield from _expanded((_listed(urls, origin) for urls in listed), contents[1:])
+            origin, listed = one.origin or one.urls[0], contents[0].get((one.name, one.urls[0]), ())
+            yield from _expanded((_listed(urls, origin, one.name) for urls in listed), contents[1:])
         else:
             yield one
 
 
-def _listed(urls: Sequence[str], tag: str) -> Input:
+def _listed(urls: Sequence[str], tag: str, name: str) -> Input:
     if len(urls) == 1 and urls[0].startswith(BLOB):
-        return Input(tuple(urls), origin=tag)
+        return Input(tuple(urls), origin=tag, name=name)
     file = file_name(urls)
-    return Input(readable(urls), origin=str(file) if file is not None else tag)
+    return Input(readable(urls), origin=str(file) if file is not None else tag, name=name)
 
 
 def in_one_entry(inputs: Sequence[Input]) -> list[Input]:
@@ -116,7 +121,7 @@ def _within_size_limit(inputs: list[Input]) -> list[Input]:
     return (
         inputs
         if _size(inputs) <= INPUTS_BYTES_MAX
-        else [Input(one.urls, one.label) for one in inputs]
+        else [Input(one.urls, one.label, name=one.name) for one in inputs]
     )
 
 
@@ -134,7 +139,7 @@ def check_limits(inputs: Sequence[Input]) -> None:
 
 
 def _size(inputs: Sequence[Input]) -> int:
-    names = chain.from_iterable((one.origin, *one.urls) for one in inputs)
+    names = chain.from_iterable((one.origin, one.name, *one.urls) for one in inputs)
     return sum(len(name.encode()) for name in names)
 
 

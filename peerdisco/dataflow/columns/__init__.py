@@ -25,9 +25,19 @@ class ManyRecords:
     """The base class of Columns, which can be tested for without importing Arrow."""
 
     __slots__ = ()
+    name: str
 
     def __len__(self) -> int:
         raise NotImplementedError
+
+    def renamed(self, name: str) -> ManyRecords:
+        """The same rows under another name."""
+        raise NotImplementedError
+
+
+def is_table(value: object) -> bool:
+    """Whether a value is a table of pyarrow, pandas, polars or the like."""
+    return any(hasattr(type(value), name) for name in ARROW)
 
 
 class EitherCollector:
@@ -44,7 +54,7 @@ class EitherCollector:
     def add(self, pairs: Sequence[Any]) -> int:
         if self._chosen is None:
             first = pairs[0]
-            if any(hasattr(type(first), name) for name in ARROW):
+            if is_table(first):
                 raise BadRecord(
                     f"a {type(first).__qualname__} is not a record: "
                     "yield peerdisco.Columns(table, keys=[...])"

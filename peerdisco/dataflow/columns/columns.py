@@ -24,6 +24,7 @@ class Columns(ManyRecords):
         keys: The names of the columns, or the one column, by which rows are grouped: rows with
             equal values there meet in one reduce task. Needed where there are several.
         name: Distinguishes tables if a reduce reads several, such as the two sides of a join.
+            Default: the name of the input that the task reads, if the job has named `inputs`.
 
     Where rows are read one by one, each is a (key, value) pair: the values of the key columns (else
     of the first column), and those of the others. One value is itself, several are a tuple.
@@ -47,6 +48,10 @@ class Columns(ManyRecords):
         for key in self.keys:
             if key not in names:
                 raise ValueError(f"no column {key!r}: the table has {', '.join(names)}")
+
+    def renamed(self, name: str) -> Columns:
+        """The same rows and keys under another name."""
+        return uncopied(self.table, self.keys, name)
 
     def __len__(self) -> int:
         return int(self.table.num_rows)

@@ -1,0 +1,96 @@
+"""A job with named inputs, as the jobs that would each read one of them alone.
+
+So each input is checked, split and read by the rules of any job. Next: `jobs/planning.py`, which
+joins their plans, and `worker/named_inputs.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from copy import copy
+from pathlib import Path
+from typing import Any
+
+from peerdisco.client.errors import BadJob
+from peerdisco.client.submitting.stages import Stage
+from peerdisco.client.warnings import did_you_mean, warn
+from peerdisco.job_options import OPTIONS
+
+BY_NAME = ("map", "map_reader", "reduce_reader")
+"""The options that may be mappings by the names of the inputs, as may the first `input_chain`."""
+
+
+def arguments_by_input(arguments: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
+    """The arguments for each named input; empty for a job without. Raises BadJob and BadOption."""
+    if arguments.get("inputs") is None:
+        _check_unnamed(arguments)
+        return {}
+    inputs = OPTIONS["inputs"].check("inputs", arguments["inputs"])
+    if arguments.get("input"):
+        raise BadJob("a job cannot have both input and inputs: give every input a name in inputs")
+    if _is_by_name(arguments.get("reduce_reader")) and arguments.get("map") is not None:
+        raise BadJob("the map reads the inputs of this job: pass their readers as map_reader")
+    if _is_by_name(arguments.get("map_reader")) and arguments.get("map") is None:
+        raise BadJob("the job has no map: pass the readers of its inputs as reduce_reader")
+    chosen = {option: _for_each(option, arguments.get(option), inputs) for option in BY_NAME}
+    for option in BY_NAME:
+        for name, one in chosen[option].items() if _is_by_name(arguments.get(option)) else ():
+            if not callable(one) and (one is not None or option == "map"):
+                raise BadJob(f"{option} of the input {name!r} must be a function; got {one!r:.100}")
+    chosen |= {"input": inputs, "pipeline": _pipelines(arguments.get("pipeline"), inputs)}
+    return {
+        name: {**arguments, **{option: values[name] for option, values in chosen.items()}}
+        for name in inputs
+    }
+
+
+def _check_unnamed(arguments: Mapping[str, Any]) -> None:
+    for option in BY_NAME:
+        if _is_by_name(arguments.get(option)):
+            raise BadJob(
+                f"{option} is a mapping, but the inputs have no names: pass inputs={{name: ...}} "
+                "in place of input"
+            )
+    # A mapping has always stood for its keys, as any iterable does for its items.
+    given = arguments.get("input")
+    if isinstance(given, Mapping) and given and all(map(_looks_named, given.items())):
+        warn("input is a mapping, so its keys are read: to name inputs, pass it as inputs")
+
+
+def _looks_named(item: tuple[object, object]) -> bool:
+    name, value = item
+    return isinstance(name, str) and name.isidentifier() and isinstance(value, str | Path | list)
+
+
+def _is_by_name(value: object) -> bool:
+    return isinstance(value, Mapping) and not callable(value)
+
+
+def _for_each(option: str, value: Any, inputs: Mapping[str, Any]) -> Mapping[str, Any]:
+    """The value of an option for each input. Raises BadJob."""
+    if not _is_by_name(value):
+        return dict.fromkeys(inputs, value)
+    for name in value:
+        if name not in inputs:
+            hint = did_you_mean(str(name), inputs) or f": they are {', '.join(inputs)}"
+            raise BadJob(f"{option} names {name!r}, which is not one of the inputs{hint}")
+    for name in inputs:
+        if name not in value:
+            lines = "" if option == "map" else ", or None to read it without a reader"
+            raise BadJob(f"{option} lacks the input {name!r}: add its function{lines}")
+    return dict(value)
+
+
+def _pipelines(pipeline: Any, inputs: Mapping[str, Any]) -> Mapping[str, Any]:
+    """For each input the pipeline whose first stage has its `input_chain`."""
+    entries = list(pipeline) if isinstance(pipeline, Iterable) else []
+    first = entries[0] if entries and isinstance(entries[0], Sequence) else ()
+    if len(first) < 2 or not isinstance(first[1], Stage):  # `described_stages` says what is wrong
+        return dict.fromkeys(inputs, entries or pipeline)
+    grouping, stage, *rest = first
+    pipelines = {}
+    for name, chain in _for_each("input_chain", stage.input_chain, inputs).items():
+        own = copy(stage)
+        own.input_chain = chain or ()
+        pipelines[name] = [(grouping, own, *rest), *entries[1:]]
+    return pipelines

@@ -1,0 +1,39 @@
+"""What the names of a job's inputs mean in a task: which reader, and which name for tables.
+
+Only the inputs of a first stage have names. Next: `entries.py`, which opens them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from peerdisco.dataflow.columns import ManyRecords
+from peerdisco.worker.messages import LocalInput
+
+
+class NamedInputs:
+    """The named inputs of one task.
+
+    Attributes:
+        readers: The reader of each name.
+        current: The name that a function's entries have now; empty if that is not one name.
+    """
+
+    def __init__(self, readers: Mapping[str, Any]) -> None:
+        self.readers = readers
+        self.current = ""
+
+    def enter(self, inputs: Sequence[LocalInput]) -> None:
+        """From now on, entries may come from any of these inputs."""
+        if self.readers and (names := {local.name for local in inputs if local.name}):
+            self.current = names.pop() if len(names) == 1 else ""
+
+    def named(self, records: Sequence[Any]) -> Sequence[Any]:
+        """A chunk of records, whose `Columns` get the current name unless they have one."""
+        if not self.current or not isinstance(records[0], ManyRecords):
+            return records
+        return [
+            one.renamed(one.name or self.current) if isinstance(one, ManyRecords) else one
+            for one in records
+        ]
