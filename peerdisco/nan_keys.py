@@ -14,6 +14,8 @@ from numbers import Number
 from operator import ne
 from typing import Any
 
+from peerdisco.native import types_of
+
 NAN_WARNING = (
     "some keys are or contain NaN, which equals no other key and has no order, so `sorted` may "
     "separate equal keys: filter or replace NaN before you yield it, or use sort=True"
@@ -25,7 +27,7 @@ _TIMES = ("NaTType", "datetime64", "timedelta64")
 
 def has_nan(keys: Sequence[Any]) -> bool:
     """Whether a key is NaN, or has one in its tuples, lists and ordered data classes."""
-    kinds = set(map(type, keys))
+    kinds = types_of(keys)
     if kinds <= _NEVER:
         return False
     for kind in sorted(kinds - _NEVER, key=repr):

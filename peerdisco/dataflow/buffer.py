@@ -10,6 +10,7 @@ import pickle
 from bisect import bisect_right
 from typing import Any
 
+from peerdisco import native
 from peerdisco.dataflow.errors import BadRecord, shown
 
 ROUND_TRIP_BYTES_MAX = 1 << 20
@@ -40,7 +41,7 @@ class RecordBuffer:
         self.keys += keys
         self.values += values
         for column in (keys, values):
-            if not self._checked_types.keys() >= set(map(type, column)):
+            if not self._checked_types.keys() >= native.types_of(column):
                 self._check_new_types(column)
 
     def _check_new_types(self, column: list[Any]) -> None:

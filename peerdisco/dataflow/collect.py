@@ -153,6 +153,8 @@ def columns(pairs: Pairs) -> tuple[list[Any], list[Any]]:
     """Keys and values of records. Raises BadRecord for what is not a pair."""
     if isinstance(pairs, PairColumns):
         return pairs.keys, pairs.values
+    if native.loops is not None and (unzipped := native.loops.unzip(pairs)) is not None:
+        return unzipped
     try:
         keys, values = list(map(_first, pairs)), list(map(_second, pairs))
         # Every record has an index 1, hence at least two fields, so the sum reveals a third.
@@ -216,7 +218,7 @@ def labeller(
         def labels(keys: Sequence[Any]) -> Sequence[int]:
             with partitioning_of(wire):
                 chosen = [partition(key, partitions, params) for key in keys]
-            if set(map(type, chosen)) <= {int}:
+            if native.types_of(chosen) <= {int}:
                 return chosen
             return list(map(_label, chosen, keys))
 

@@ -178,6 +178,10 @@ def batch_decoder(*, trusted: bool, placeholders: bool = False) -> Callable[[Fra
 def dumps_columns(batch: Batch) -> bytes:
     """Pickle columns; classes of the user's own program travel by value. Raises BadRecord."""
     columns = (batch.keys, batch.values, batch.counts)
+    if native.loops is not None and (
+        small := native.loops.dumps_small(columns, SMALL_CHARACTERS_MAX)
+    ):
+        return small
     if _is_small(batch.keys) and _is_small(batch.values):
         return _dumps_small(columns)
     try:
@@ -294,7 +298,9 @@ def _countable(batch: Batch) -> bool:
     if batch.counts is None:
         return True
     has_pairs = isinstance(batch.values, list)  # others have no counts, see `runs.bare`
-    return has_pairs and set(map(type, batch.counts)) <= {int} and min(batch.counts, default=0) >= 0
+    return (
+        has_pairs and native.types_of(batch.counts) <= {int} and min(batch.counts, default=0) >= 0
+    )
 
 
 def _explain_magic(magic: bytes) -> str:

@@ -61,6 +61,18 @@ class Loops(Protocol):
     def sort(self, *columns: list[Any]) -> Columns | None:
         """The columns in the order of the first; None if that has more than one simple type."""
 
+    def unzip(self, pairs: Sequence[Any], /) -> tuple[list[Any], list[Any]] | None:
+        """The keys and the values of a list of tuples of two; None for anything else."""
+
+    def types(self, column: Sequence[Any], /) -> set[type] | None:
+        """The classes of a list's items; None for anything else than a list."""
+
+    def dumps_small(self, columns: tuple[Any, Any, Any], characters_max: int) -> bytes | None:
+        """Keys, values and counts, pickled without a memo.
+
+        None unless they are small, and for lone surrogates and integers of more than 64 bits.
+        """
+
     def is_small(self, column: list[Any], characters_max: int) -> bool:
         """Whether a column has only texts of that length and numbers, or tuples of these."""
 
@@ -113,3 +125,9 @@ def _load() -> tuple[Loops | None, str]:
 
 
 loops, missing = _load()
+
+
+def types_of(column: Sequence[Any]) -> set[type]:
+    """The classes of a column's items."""
+    found = None if loops is None else loops.types(column)
+    return set(map(type, column)) if found is None else found

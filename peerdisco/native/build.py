@@ -25,6 +25,7 @@ LIBRARY, REASON = "loops.abi3.so", "missing.txt"
 FLAGS = (
     "-O2",
     "-fPIC",
+    "-fno-plt",  # the stable interface takes a call for each item of a list
     "-fvisibility=hidden",
     "-Wall",
     "-Wextra",

@@ -4,7 +4,7 @@
 
 enum { TEXT, INT, BOOL, FLOAT, TUPLE, OTHER };
 
-static int
+static inline int
 type_of(PyObject *part)
 {
     if (PyUnicode_CheckExact(part) || PyBytes_CheckExact(part) || part == Py_None)
@@ -19,12 +19,13 @@ type_of(PyObject *part)
 /* Which numbers a column has, if equal parts of it are the same; else -1. No code of a user's
    class runs when such parts are hashed and compared. */
 static int
-kind_of(PyObject *column)
+kind_of(PyObject **column, Py_ssize_t count)
 {
     int types = 0, fields = 0;
-    Py_ssize_t count = PyList_Size(column);
     for (Py_ssize_t index = 0; index < count; index++) {
-        PyObject *part = PyList_GetItem(column, index);
+        PyObject *part = column[index];
+        if (index > 0 && part == column[index - 1])
+            continue;
         int type = type_of(part);
         types |= 1 << type;
         for (Py_ssize_t field = 0; type == TUPLE && field < Py_SIZE(part); field++)
@@ -42,10 +43,16 @@ kind_of(PyObject *column)
 
 #define KINDS (2 * TUPLE) /* of a column */
 
+/* Short keys are also in their entry, where they are compared without a wait for memory. Their
+   `form` tells the type and the size that `bits` stand for. */
+enum { SHORT_BYTES_MAX = 16, LONG_FORM = 0, INT_FORM, STR_FORMS, BYTES_FORMS = 32 };
+
 typedef struct {
+    uint64_t bits[2];
     PyObject *key, *value;
     Py_ssize_t count;
-    uint32_t hash, kind;
+    uint32_t hash;
+    uint16_t kind, form;
 } Entry;
 
 /* `slots` is a hash table of positions in `entries`, where pairs stay in order. */
@@ -94,7 +101,7 @@ grow(Table *table)
     return DONE;
 }
 
-static int
+static inline int
 same(PyObject *one, PyObject *other)
 {
     if (one == other)
@@ -107,35 +114,85 @@ same(PyObject *one, PyObject *other)
 /* Numbers are their own hashes, and may differ in a few low or high bits only: those of the key
    and of the value must all reach the bits that choose a slot, and not make up for each other. */
 static uint32_t
-mixed(Py_hash_t key, Py_hash_t value)
+mixed(uint64_t key, uint64_t value)
 {
-    uint64_t bits = (uint64_t)key * 0x9E3779B97F4A7C15u;
-    bits = ((bits ^ bits >> 32) + (uint64_t)value) * 0xFF51AFD7ED558CCDu;
+    uint64_t bits = key * 0x9E3779B97F4A7C15u;
+    bits = ((bits ^ bits >> 32) + value) * 0xFF51AFD7ED558CCDu;
     return (uint32_t)((bits ^ bits >> 32) * 0xC4CEB9FE1A85EC53u >> 32);
 }
 
-static int
-count_pair(Table *table, PyObject *key, PyObject *value, Entry added)
+/* Both ends of a short text, which together cover all of it. */
+static inline void
+pack_text(Entry *entry, const unsigned char *data, Py_ssize_t size)
 {
-    size_t slot = added.hash & (table->size - 1);
-    for (; table->slots[slot] != EMPTY; slot = (slot + 1) & (table->size - 1)) {
-        Entry *entry = table->entries + table->slots[slot];
-        if (entry->hash != added.hash || entry->kind != added.kind)
-            continue;
-        int equal = same(entry->key, key);
-        if (equal > 0)
-            equal = same(entry->value, value);
-        if (equal < 0)
+    if (size >= 8) {
+        memcpy(entry->bits, data, 8);
+        memcpy(entry->bits + 1, data + size - 8, 8);
+    }
+    else if (size >= 4) {
+        uint32_t first, last;
+        memcpy(&first, data, 4);
+        memcpy(&last, data + size - 4, 4);
+        entry->bits[0] = (uint64_t)last << 32 | first;
+    }
+    else if (size > 0)
+        entry->bits[0] = data[0] | data[size / 2] << 8 | data[size - 1] << 16;
+}
+
+/* Fill `form` and `bits`; those of a long key are its hash. */
+static inline int
+pack_key(Entry *entry)
+{
+    PyObject *key = entry->key;
+    int is_bytes = PyBytes_CheckExact(key);
+    if (is_bytes || (PyUnicode_CheckExact(key) && PyUnicode_GetLength(key) <= SHORT_BYTES_MAX)) {
+        const char *data;
+        Py_ssize_t size;
+        int outcome = borrow(key, &data, &size);
+        if (outcome == FAILED)
             return FAILED;
-        if (equal) {
-            entry->count += added.count;
+        if (outcome == DONE && size <= SHORT_BYTES_MAX) {
+            entry->form = (uint16_t)((is_bytes ? BYTES_FORMS : STR_FORMS) + size);
+            pack_text(entry, (const unsigned char *)data, size);
             return DONE;
         }
     }
-    added.key = Py_NewRef(key);
-    added.value = Py_NewRef(value);
+    else if (PyLong_CheckExact(key)) {
+        int overflow;
+        entry->bits[0] = (uint64_t)PyLong_AsLongLongAndOverflow(key, &overflow);
+        if (!overflow) {
+            entry->form = INT_FORM;
+            return DONE;
+        }
+    }
+    Py_hash_t hash = PyObject_Hash(key);
+    entry->bits[0] = (uint64_t)hash;
+    return hash == -1 ? FAILED : DONE;
+}
+
+static inline int
+count_pair(Table *table, const Entry *added)
+{
+    size_t slot = added->hash & (table->size - 1);
+    for (; table->slots[slot] != EMPTY; slot = (slot + 1) & (table->size - 1)) {
+        Entry *entry = table->entries + table->slots[slot];
+        if (entry->hash != added->hash || entry->kind != added->kind || entry->form != added->form
+            || entry->bits[0] != added->bits[0] || entry->bits[1] != added->bits[1])
+            continue;
+        int equal = added->form == LONG_FORM ? same(entry->key, added->key) : 1;
+        if (equal > 0)
+            equal = same(entry->value, added->value);
+        if (equal < 0)
+            return FAILED;
+        if (equal) {
+            entry->count += added->count;
+            return DONE;
+        }
+    }
+    Py_INCREF(added->key);
+    Py_INCREF(added->value);
     table->slots[slot] = (uint32_t)table->used;
-    table->entries[table->used++] = added;
+    table->entries[table->used++] = *added;
     return DONE;
 }
 
@@ -144,54 +201,61 @@ count_pair(Table *table, PyObject *key, PyObject *value, Entry added)
 /* Most of the time would be spent waiting for memory. So each step of a search is taken for a whole
    block of pairs before the next step, which finds what it needs in the cache. */
 static int
-count_block(Table *table, PyObject **keys, PyObject **values, Entry *added, int count)
+count_block(Table *table, Entry *added, int count)
 {
     while (table->used + BLOCK > table->size / 2)
         if (grow(table) == FAILED)
             return FAILED;
     size_t mask = table->size - 1;
-    for (int index = 0; index < count; index++) {
-        Py_hash_t key = PyObject_Hash(keys[index]);
-        Py_hash_t value = key == -1 ? -1 : PyObject_Hash(values[index]);
-        if (value == -1)
+    Py_hash_t value = 0;
+    int has_long_keys = 0;
+    for (Entry *one = added; one < added + count; one++) {
+        if (one == added || one->value != one[-1].value)
+            value = PyObject_Hash(one->value);
+        if (value == -1 || pack_key(one) == FAILED)
             return FAILED;
-        added[index].hash = mixed(key, value);
-        __builtin_prefetch(table->slots + (added[index].hash & mask));
+        has_long_keys |= one->form == LONG_FORM;
+        uint64_t rest = (one->bits[1] + one->form) * 0xC4CEB9FE1A85EC53u;
+        one->hash = mixed(one->bits[0] ^ rest ^ rest >> 29, (uint64_t)value);
+        __builtin_prefetch(table->slots + (one->hash & mask));
     }
     for (int index = 0; index < count; index++) {
         uint32_t position = table->slots[added[index].hash & mask];
-        if (position != EMPTY)
-            __builtin_prefetch(table->entries + position);
+        Entry *entry = table->entries + (position == EMPTY ? 0 : position);
+        __builtin_prefetch(entry->bits);
+        __builtin_prefetch(&entry->form); /* which may be in the next line of the cache */
     }
-    for (int index = 0; index < count; index++) {
+    for (int index = 0; has_long_keys && index < count; index++) {
         uint32_t position = table->slots[added[index].hash & mask];
         if (position != EMPTY)
             __builtin_prefetch(table->entries[position].key);
     }
     for (int index = 0; index < count; index++)
-        if (count_pair(table, keys[index], values[index], added[index]) == FAILED)
+        if (count_pair(table, added + index) == FAILED)
             return FAILED;
     return DONE;
 }
 
-/* `counts` says how often each pair occurs; NULL if that is once. */
+/* The items of the lists that are added. `counts` is NULL if each pair occurs once. */
+typedef struct {
+    PyObject **keys, **values;
+    Py_ssize_t *counts, size;
+} Columns;
+
 static int
-count_columns(Table *table, PyObject *keys, PyObject *values, PyObject *counts, uint32_t kind)
+count_columns(Table *table, const Columns *columns, uint16_t kind)
 {
-    PyObject *block_keys[BLOCK], *block_values[BLOCK];
     Entry added[BLOCK];
-    Py_ssize_t count = PyList_Size(keys);
-    for (Py_ssize_t start = 0; start < count; start += BLOCK) {
-        int size = count - start < BLOCK ? (int)(count - start) : BLOCK;
-        for (int index = 0; index < size; index++) {
-            block_keys[index] = PyList_GetItem(keys, start + index);
-            block_values[index] = PyList_GetItem(values, start + index);
-            added[index].kind = kind;
-            added[index].count = 1;
-            if (counts != NULL)
-                added[index].count = PyLong_AsSsize_t(PyList_GetItem(counts, start + index));
-        }
-        if (count_block(table, block_keys, block_values, added, size) == FAILED)
+    for (Py_ssize_t start = 0; start < columns->size; start += BLOCK) {
+        int size = columns->size - start < BLOCK ? (int)(columns->size - start) : BLOCK;
+        for (int index = 0; index < size; index++)
+            added[index] = (Entry){
+                .key = columns->keys[start + index],
+                .value = columns->values[start + index],
+                .count = columns->counts == NULL ? 1 : columns->counts[start + index],
+                .kind = kind,
+            };
+        if (count_block(table, added, size) == FAILED)
             return FAILED;
     }
     return DONE;
@@ -199,12 +263,12 @@ count_columns(Table *table, PyObject *keys, PyObject *values, PyObject *counts, 
 
 #define TOTAL_MAX ((uint64_t)1 << 62)
 
-/* Whether a column has only integers, and no sum can overflow. */
+/* Whether a column has only integers, and no sum can overflow. It is read into `numbers`. */
 static int
-can_add_up(Table *table, PyObject *counts)
+can_add_up(Table *table, PyObject *counts, Py_ssize_t *numbers)
 {
     uint64_t total = table->total;
-    for (Py_ssize_t index = 0; index < PyList_Size(counts); index++) {
+    for (Py_ssize_t index = 0; index < Py_SIZE(counts); index++) {
         int overflow;
         PyObject *count = PyList_GetItem(counts, index);
         if (!PyLong_CheckExact(count))
@@ -213,6 +277,7 @@ can_add_up(Table *table, PyObject *counts)
         uint64_t size = number < 0 ? 0 - (uint64_t)number : (uint64_t)number;
         if (overflow || size > TOTAL_MAX || (total += size) > TOTAL_MAX)
             return 0;
+        numbers[index] = number;
     }
     table->total = total;
     return 1;
@@ -230,13 +295,22 @@ counts_add(Counts *self, PyObject *arguments)
         PyErr_SetString(PyExc_ValueError, "the columns have different lengths");
         return NULL;
     }
-    int key_kind = kind_of(keys), value_kind = kind_of(values);
-    if (key_kind < 0 || value_kind < 0 || (counts != NULL && !can_add_up(&self->table, counts)))
-        return Py_NewRef(Py_False);
-    uint32_t kind = key_kind * KINDS + value_kind;
-    if (count_columns(&self->table, keys, values, counts, kind) == FAILED)
-        return NULL;
-    return Py_NewRef(Py_True);
+    PyObject **parts = PyMem_Malloc((size_t)count * (2 * sizeof(PyObject *) + sizeof(Py_ssize_t)));
+    if (parts == NULL)
+        return PyErr_NoMemory();
+    Py_ssize_t *numbers = counts == NULL ? NULL : (Py_ssize_t *)(parts + 2 * count);
+    Columns columns = {parts, parts + count, numbers, count};
+    for (Py_ssize_t index = 0; index < count; index++) {
+        columns.keys[index] = PyList_GetItem(keys, index);
+        columns.values[index] = PyList_GetItem(values, index);
+    }
+    int key_kind = kind_of(columns.keys, count), value_kind = kind_of(columns.values, count);
+    int outcome = UNKNOWN;
+    if (key_kind >= 0 && value_kind >= 0
+        && (counts == NULL || can_add_up(&self->table, counts, numbers)))
+        outcome = count_columns(&self->table, &columns, (uint16_t)(key_kind * KINDS + value_kind));
+    PyMem_Free(parts);
+    return outcome == FAILED ? NULL : PyBool_FromLong(outcome == DONE);
 }
 
 /* The columns of one kind of pairs. */

@@ -22,6 +22,9 @@ enum { FAILED = -1, DONE, UNKNOWN, UNEXPECTED };
 PyObject *labels(PyObject *module, PyObject *arguments);
 PyObject *take(PyObject *module, PyObject *arguments);
 PyObject *snapshot(PyObject *module, PyObject *const *arguments, Py_ssize_t count);
+PyObject *unzip(PyObject *module, PyObject *pairs);
+PyObject *types(PyObject *module, PyObject *column);
+PyObject *dumps_small(PyObject *module, PyObject *arguments);
 PyObject *is_small(PyObject *module, PyObject *arguments);
 PyObject *sort(PyObject *module, PyObject *columns);
 PyObject *split(PyObject *module, PyObject *arguments);
@@ -53,7 +56,7 @@ borrow(PyObject *key, const char **data, Py_ssize_t *size)
     }
     if (PyBytes_CheckExact(key)) {
         *data = PyBytes_AsString(key);
-        *size = PyBytes_Size(key);
+        *size = Py_SIZE(key);
         return DONE;
     }
     return UNKNOWN;

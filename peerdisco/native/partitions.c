@@ -34,9 +34,10 @@ crc32(const char *data, Py_ssize_t size)
             ^ crc_table[3][byte[4]] ^ crc_table[2][byte[5]]
             ^ crc_table[1][byte[6]] ^ crc_table[0][byte[7]];
     }
-    while (size-- > 0)
-        crc = crc >> 8 ^ crc_table[0][(crc ^ *byte++) & 255];
-    return ~crc;
+    uint32_t last = size < 4 ? crc >> 8 * size : 0; /* no step waits for the one before it */
+    for (; size-- > 0; crc >>= 8)
+        last ^= crc_table[size][(crc ^ *byte++) & 255];
+    return ~last;
 }
 
 typedef struct {
@@ -66,6 +67,16 @@ append(Buffer *buffer, const char *data, Py_ssize_t size)
     return DONE;
 }
 
+/* Write a number so that it ends at `end`; where it begins. */
+static char *
+digits_before(char *end, uint64_t number)
+{
+    do
+        *--end = '0' + number % 10;
+    while (number /= 10);
+    return end;
+}
+
 static int
 append_number(Buffer *buffer, PyObject *key)
 {
@@ -77,11 +88,8 @@ append_number(Buffer *buffer, PyObject *key)
         if (hash == -1)
             return FAILED;
     }
-    char *end = text + sizeof text, *start = end;
-    unsigned long long rest = hash < 0 ? 0 - (unsigned long long)hash : (unsigned long long)hash;
-    do
-        *--start = '0' + rest % 10;
-    while (rest /= 10);
+    char *end = text + sizeof text;
+    char *start = digits_before(end, hash < 0 ? 0 - (uint64_t)hash : (uint64_t)hash);
     if (hash < 0)
         *--start = '-';
     *--start = 'n';
@@ -125,10 +133,13 @@ append_tuple(Buffer *buffer, PyObject *key)
         outcome = append_key(buffer, part);
         if (outcome != DONE)
             break;
-        char head[32];
-        int kind = PyUnicode_CheckExact(part) ? 1 : PyBytes_CheckExact(part) ? 2 : 0;
+        char text[32], *end = text + sizeof text;
         Py_ssize_t size = buffer->size - start;
-        int head_size = PyOS_snprintf(head, sizeof head, "%d:%zd:", kind, size);
+        end[-1] = ':';
+        char *head = digits_before(end - 1, (uint64_t)size);
+        *--head = ':';
+        *--head = PyUnicode_CheckExact(part) ? '1' : PyBytes_CheckExact(part) ? '2' : '0';
+        Py_ssize_t head_size = end - head;
         outcome = append(buffer, head, head_size); /* makes room */
         if (outcome == DONE) {
             memmove(buffer->data + start + head_size, buffer->data + start, size);
@@ -153,9 +164,11 @@ find_label(Buffer *buffer, PyObject *key, unsigned long long partitions, unsigne
         data = buffer->data;
         size = buffer->size;
     }
-    if (outcome == DONE)
-        *label = crc32(data, size) % partitions;
-    return outcome;
+    if (outcome != DONE)
+        return outcome;
+    uint32_t check = crc32(data, size);
+    *label = partitions > UINT32_MAX ? check : check % (uint32_t)partitions; /* a faster division */
+    return DONE;
 }
 
 PyObject *

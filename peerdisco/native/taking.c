@@ -40,6 +40,15 @@ has_immutable_keys(PyObject *part, const Copying *with)
     return immutable;
 }
 
+static int
+has_plain_fields(PyObject *tuple)
+{
+    for (Py_ssize_t index = 0; index < Py_SIZE(tuple); index++)
+        if (!is_plain(PyTuple_GetItem(tuple, index)))
+            return 0;
+    return 1;
+}
+
 /* The tuple itself, if nothing in it had to be copied. */
 static PyObject *
 settled_tuple(PyObject *part, int is_shared, Copying *with)
@@ -152,6 +161,10 @@ settled(PyObject *part, int is_shared, Copying *with)
     if (is_immutable(part, with))
         return Py_NewRef(part);
     int is_tuple = PyTuple_CheckExact(part);
+    if (is_tuple && has_plain_fields(part)) {
+        PyObject_GC_UnTrack(part); /* as the garbage collector would, after a slower search */
+        return Py_NewRef(part);
+    }
     if (!is_tuple && !PyList_CheckExact(part)
         && !(PyDict_CheckExact(part) && has_immutable_keys(part, with))) {
         if (memo_of(with) == NULL)
@@ -256,6 +269,50 @@ take(PyObject *Py_UNUSED(module), PyObject *arguments)
     if (rest == NULL)
         return Py_BuildValue("NN()", keys, values);
     return Py_BuildValue("NN(N)", keys, values, rest);
+}
+
+PyObject *
+unzip(PyObject *Py_UNUSED(module), PyObject *pairs)
+{
+    if (!PyList_CheckExact(pairs))
+        return Py_NewRef(Py_None);
+    Py_ssize_t count = Py_SIZE(pairs);
+    PyObject *keys = PyList_New(count), *values = keys == NULL ? NULL : PyList_New(count);
+    /* A collection, and so a finalizer that changes the list, may have run. */
+    int outcome = values == NULL ? FAILED : Py_SIZE(pairs) == count ? DONE : UNKNOWN;
+    for (Py_ssize_t index = 0; outcome == DONE && index < count; index++) {
+        PyObject *pair = PyList_GetItem(pairs, index);
+        if (!PyTuple_CheckExact(pair) || Py_SIZE(pair) != 2)
+            outcome = UNKNOWN;
+        else {
+            PyList_SetItem(keys, index, Py_NewRef(PyTuple_GetItem(pair, 0)));
+            PyList_SetItem(values, index, Py_NewRef(PyTuple_GetItem(pair, 1)));
+        }
+    }
+    if (outcome == DONE)
+        return Py_BuildValue("NN", keys, values);
+    Py_XDECREF(keys);
+    Py_XDECREF(values);
+    return outcome == UNKNOWN ? Py_NewRef(Py_None) : NULL;
+}
+
+PyObject *
+types(PyObject *Py_UNUSED(module), PyObject *column)
+{
+    if (!PyList_CheckExact(column))
+        return Py_NewRef(Py_None);
+    PyObject *found = PySet_New(NULL), *last = NULL;
+    for (Py_ssize_t index = 0; found != NULL && index < Py_SIZE(column); index++) {
+        PyObject *type = (PyObject *)Py_TYPE(PyList_GetItem(column, index));
+        if (type == last)
+            continue;
+        Py_INCREF(type); /* a metaclass may hash by code that changes the column */
+        Py_XDECREF(last);
+        if (PySet_Add(found, last = type) < 0)
+            Py_CLEAR(found);
+    }
+    Py_XDECREF(last);
+    return found;
 }
 
 static int

@@ -195,7 +195,8 @@ def splitting(source):
 
 def measuring(source):
     column = source.column(source.size())
-    return lambda: record_stream._is_small(column)
+    batch = record_stream.Batch(column, column[::-1], None)
+    return lambda: record_stream._is_small(column) and record_stream.dumps_columns(batch)
 
 
 def combining(source):

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import gc
+import pickle
 import sys
 import time
+import weakref
 from collections import UserString
 from typing import Any, NamedTuple
 
@@ -12,10 +15,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco import native
-from peerdisco.dataflow.collect import RunCollector, labeller, split
+from peerdisco.dataflow.collect import RunCollector, columns, labeller, split
 from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.keys import labels_of
-from peerdisco.dataflow.record_stream import Batch
+from peerdisco.dataflow.record_stream import Batch, dumps_columns
 from peerdisco.dataflow.runs import RunLengths, sorted_columns
 from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.dataflow.snapshot_records import take_chunk
@@ -119,6 +122,63 @@ def test_the_same_records_are_counted_in_the_same_order(chunks):
         return counted, runs.entries, list(runs.drain()), runs.entries
 
     in_both(count_all)
+
+
+def test_keys_that_differ_in_one_place_are_counted_apart():
+    """Short ones are compared by copies of their bytes, the others by Python."""
+    texts = [
+        "a" * before + odd + "a" * after
+        for before in range(18)
+        for after in range(18 - before)
+        for odd in ("", "b", "\0", "\xe9", "\ud800")
+    ]
+    numbers = [sign * 2**bits + 1 for sign in (1, -1) for bits in (0, 32, 61, 63, 64, 65)]
+    keys = [*texts, *(text.encode(errors="replace") for text in texts), *numbers, None]
+
+    def count_all():
+        runs = RunLengths()
+        for _ in range(2):
+            assert runs.add(pickle.loads(pickle.dumps(keys)), [1] * len(keys))
+        return list(runs.drain())
+
+    assert "Batch" in in_both(count_all)
+
+
+@given(st.one_of(COLUMNS, st.lists(PLAIN), st.lists(st.lists(PLAIN, max_size=5).map(tuple))))
+def test_columns_are_pickled_alike(column):
+    for counts in (None, [2] * len(column)):
+        in_both(dumps_columns, Batch(column, column[::-1], counts))
+
+
+def test_pickles_are_alike_where_an_opcode_or_a_frame_changes():
+    numbers = [s * 2**bits + step for s in (1, -1) for bits in range(63) for step in (-1, 0, 1)]
+    texts = [one * size for one in ("a", b"a", "\u20ac") for size in (0, 85, 86, 255, 256)]
+    some = [[*numbers, -(2**63), 2**63 - 1], texts, *([7] * size for size in (1, 1000, 1001))]
+    some += [[(0.5, "a" * 200)] * 2000, *(["a" * 253] * 256 + [b"a" * n] for n in range(240, 256))]
+    for column in some:
+        batch = Batch(column, [None], None)
+        assert native.loops.dumps_small(tuple(batch), 256) is not None
+        in_both(dumps_columns, batch)
+    in_both(dumps_columns, Batch(["a" * 257] * 2, [1, 1], None))
+
+
+@given(st.lists(RECORDS))
+def test_records_have_the_same_columns_and_types(records):
+    in_both(columns, records)
+    assert set(map(type, records)) == native.types_of(records)
+
+
+def test_a_cycle_through_a_yielded_tuple_is_still_collected():
+    def function():
+        yield "key", (held := {1}, cycle := [])
+        cycle.append(tuple_ := (held, cycle))
+        yield "key", tuple_
+        references.append(weakref.ref(held))
+
+    references: list[Any] = []
+    take_chunk(function(), 9)
+    gc.collect()
+    assert references[0]() is None
 
 
 @given(COLUMNS)
@@ -225,6 +285,10 @@ def test_no_reference_is_kept_or_lost():
     loops.split([1, 0], ([part, other], None))
     loops.labels([part, (other, part), parts[2]], 3)
     loops.is_small([(part, other)], 3)
+    for rest in ((part, other), part):
+        loops.unzip([(part, other), rest])
+        loops.types([part, rest])
+        loops.dumps_small(([part, other], [(part, other), rest], None), 99)
     loops.combine(lambda *_: part, {}, [1], [part], [other], part, lambda *_: other)
     counts.drain()
     for function, *arguments in (
