@@ -37,6 +37,7 @@ RETRIES_MAX = 100
 PRIORITY_MAX = 1000
 MEMORY_BYTES_MIN = 64 << 20
 """Python and its libraries alone need about this much."""
+SPLIT_BYTES_MIN = 1 << 10
 
 Check = Callable[[str, Any], Any]
 """Takes an option's name and a value other than None. Returns the value in its canonical form, or
@@ -326,6 +327,16 @@ def _memory(name: str, value: Any) -> Any:
     return size
 
 
+def _split_size(name: str, value: Any) -> Any:
+    size: Any = parse_size(value) if isinstance(value, str) else value
+    if not _is_integer(size) or size < 0 or 0 < size < SPLIT_BYTES_MIN:
+        raise BadOption(
+            f"{name} must be 0, a number of bytes or a size such as '64M', at least "
+            f"{SPLIT_BYTES_MIN >> 10}K; got {value!r:.100}"
+        )
+    return size
+
+
 def _is_integer(value: object) -> bool:
     return isinstance(value, int) and not isinstance(value, bool)
 
@@ -404,7 +415,7 @@ _TABLE = (
     ),
     _function_option(
         "map_reader",
-        "`map_reader(file, size, url, params)` yields entries; files are not split.",
+        "`map_reader(file, size, url, params)` yields entries; with your own, files are not split.",
         stage="map",
     ),
     Option(
@@ -515,6 +526,14 @@ _TABLE = (
         Destination.WORKER,
         _unless_empty(_schemes),
         wire=2,
+    ),
+    Option(
+        "split_size",
+        "With `parquet_reader`, a larger file becomes a task for about so many bytes of it, such "
+        "as `'64M'`; 0 keeps each file one task. Default: 16M to 128M, to fill the slots.",
+        Destination.CLIENT,
+        _split_size,
+        flag=Flag("Bytes of a Parquet file for each task, such as 64M.", metavar="SIZE"),
     ),
     Option(
         "save_results",

@@ -30,6 +30,7 @@ from peerdisco.program.files import Package, needed_packages, source_lines
 from peerdisco.program.modules import own_modules_by_value
 from peerdisco.program.pickling import Contents, pickled
 from peerdisco.program.pickling import Unpicklable as Unpicklable
+from peerdisco.splits import SPLITS_MAX
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.urls import split_token
 
@@ -223,6 +224,9 @@ def check_new(spec: JobSpec) -> None:
     Jobs that earlier releases have accepted are not checked, so that they can still be read.
     """
     check_no_tokens(spec.inputs)
+    counts = [split.count for _, _, split in spec.splits]
+    if min(counts, default=1) < 1 or sum(counts) > SPLITS_MAX:
+        raise BadPack(f"a job's files can have 1 to {SPLITS_MAX} splits: raise split_size")
     try:
         limits.check_stages([stage.name for stage in spec.stages])
         limits.check_partitions(spec.partitions)

@@ -67,6 +67,22 @@ class RunOptions(Message, frozen=True, array_like=True):
     priority: int = 0
 
 
+class Split(Message, frozen=True, array_like=True):
+    """One of the parts of a file that several tasks read; see `splits.py`.
+
+    Attributes:
+        count: How many parts the file has.
+        checksum: Of the version that all tasks must read; empty for a blob.
+        stamp: What its server calls that version, such as an ETag; may be empty.
+        number: Which part this is, from 0.
+    """
+
+    count: int
+    checksum: str = ""
+    stamp: str = ""
+    number: int = 0
+
+
 class JobSpec(Message, frozen=True, array_like=True):
     """What the cluster must know of a job without unpickling anything.
 
@@ -89,6 +105,8 @@ class JobSpec(Message, frozen=True, array_like=True):
         worker: The program in another language that runs the tasks, for display.
         protected_tags: Tags that were read with a token, and whose entries are among the inputs.
         input_names: For each input its name in `Job.run(inputs=...)`; empty without names.
+        splits: The files that become several inputs, also if a tag lists them, each with the name
+            of its input and its URL. Below wire 3 this is ignored, and each file is one input.
     """
 
     name: str
@@ -110,6 +128,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     worker: str = ""
     protected_tags: tuple[str, ...] = ()
     input_names: tuple[str, ...] = ()
+    splits: tuple[tuple[str, str, Split], ...] = ()
 
 
 class Input(Message, frozen=True, array_like=True):
@@ -124,6 +143,7 @@ class Input(Message, frozen=True, array_like=True):
         origin: Its display name, for messages; empty when its URLs are enough.
         digest: As its producer reported it; empty when it has no index.
         name: Of the job's named input that it is a part of.
+        split: The part to read; None for all.
     """
 
     urls: tuple[str, ...]
@@ -134,6 +154,7 @@ class Input(Message, frozen=True, array_like=True):
     origin: str = ""
     digest: str = ""
     name: str = ""
+    split: Split | None = None
 
     @property
     def described(self) -> str:

@@ -137,6 +137,7 @@ class Job(Future):
         status_interval: int = 0,
         temporary: bool = False,
         schemes: Mapping[str, Callable[[str], BinaryIO]] | None = None,
+        split_size: int | str | None = None,
         runner: Literal["inline"] | None = None,
         retries: int | None = None,
         retry_on: Iterable[type[Exception]] = (),

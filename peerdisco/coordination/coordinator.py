@@ -131,7 +131,8 @@ class Coordinator:
         if not core.submitted:
             spec, wall = request.spec, self._ports.wall_time()
             core.start(spec, request.pack, wall, wire=self._wire, logged_pack=request.logged_pack)
-            if len(spec.inputs) <= PIECE_INPUTS and not any(map(names_tag, spec.inputs)):
+            is_short = len(spec.inputs) <= PIECE_INPUTS and not spec.splits
+            if is_short and not any(map(names_tag, spec.inputs)):
                 self._lister.list_some(core, named_inputs(spec), is_last=True)
             self._changed.ring()
             await self._offer_own(core)

@@ -31,6 +31,7 @@ class ReaderKind(enum.StrEnum):
             chunk by itself; for other readers it is repeated at the start of each chunk.
         STORED: Whole files as they are stored, neither decompressed nor transcoded.
         TABLES: Whole files like FILES, and also the record streams of the previous stage.
+        ROW_GROUPS: Parquet files, or with the keyword `split` some of their row groups.
     """
 
     FILES = "files"
@@ -38,6 +39,7 @@ class ReaderKind(enum.StrEnum):
     ROWS = "rows"
     STORED = "stored"
     TABLES = "tables"
+    ROW_GROUPS = "row groups"
 
 
 @dataclass(frozen=True, slots=True)

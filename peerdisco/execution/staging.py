@@ -119,8 +119,10 @@ class Stager:
                 small = await self._stage_small(node, inputs) if node else [None] * len(inputs)
                 for number, one, found in zip(numbers, inputs, small, strict=True):
                     here = found or await self._stage(one, spool, f"in-{first + number}")
-                    if (one.origin or one.name) and isinstance(here, LocalInput):
-                        here = msgspec.structs.replace(here, origin=one.origin, name=one.name)
+                    if (one.origin or one.name or one.split) and isinstance(here, LocalInput):
+                        here = msgspec.structs.replace(
+                            here, origin=one.origin, name=one.name, split=one.split
+                        )
                     staged[number] = here
 
         try:

@@ -69,6 +69,7 @@ def file_reader(
     yield url, fd.read()
 
 
+@reads(ReaderKind.ROW_GROUPS)
 def parquet_reader(
     fd: BinaryIO,
     size: int = 0,  # noqa: ARG001 - the signature of a reader
@@ -78,11 +79,15 @@ def parquet_reader(
     columns: Sequence[str] | None = None,
     batch_rows: int = BATCH_ROWS,
     text_partitions: Sequence[str] = (),
+    split: tuple[int, int] = (0, 1),
 ) -> Iterator[pa.RecordBatch]:
     """Parquet files: each entry is a `pyarrow.RecordBatch` of at most `batch_rows` rows.
 
     A file without rows gives one empty batch. `columns` names those to read; an unknown one raises
     BadRow. pyarrow must be installed on the nodes.
+
+    A job makes several tasks of a large file, and sets `split`: which part of its row groups to
+    read, from 0, and of how many parts.
 
     If the input is a folder, those in it such as `year=2026` are columns too: of integers if the
     values are digits, unless `text_partitions` names them. `_SUCCESS` and checksums are skipped.
@@ -92,7 +97,7 @@ def parquet_reader(
     if not is_marker(url):
         constants = partition_values(url, _names(text_partitions))
         wanted = None if columns is None else _names(columns)
-        yield from read_parquet(fd, url or "a file", wanted, constants, batch_rows)
+        yield from read_parquet(fd, url or "a file", wanted, constants, batch_rows, split)
 
 
 def _names(names: Sequence[str]) -> list[str]:

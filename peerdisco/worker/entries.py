@@ -51,13 +51,14 @@ from peerdisco.dataflow.texts.compression import is_damage, wants_compressed
 from peerdisco.dataflow.texts.csv_parts import header_of
 from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.streams import READ_BYTES, measured
-from peerdisco.disk_space import NO_SPACE
 from peerdisco.file_versions import FileChanged, unchanged
 from peerdisco.functions.commands import feeds_command
 from peerdisco.job_options import BYTES
+from peerdisco.splits import CHANGED, checksum, reading_at
 from peerdisco.util import call_reader
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.named_inputs import NamedInputs
+from peerdisco.worker.ranged_file import InputError, check_whole, failures_naming
 from peerdisco.worker.remote_inputs import RemoteInputs
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import FILE
@@ -75,10 +76,6 @@ if TYPE_CHECKING:
 
 Reader = Callable[..., Any]
 Read = Callable[[LocalInput, FileFormat, BinaryIO], Iterator[Any]]
-
-
-class InputError(OSError):
-    """An input could not be opened, or it changed while it was read."""
 
 
 class EntryCounter:
@@ -180,6 +177,10 @@ class Entries:
         """The size of all inputs, as far as it is known."""
         return sum(local.size for local in self._inputs)
 
+    @property
+    def _reads_row_groups(self) -> bool:
+        return kind_of(self._reader) is ReaderKind.ROW_GROUPS
+
     def _opened(self, read: Read) -> Generator[Iterator[Any], None, None]:
         """The contents of each input in turn; each is closed when the next is opened."""
         for local in self._inputs:
@@ -187,11 +188,13 @@ class Entries:
             self.url = local.url
             self._reader = self._named.readers.get(local.name, self._reader)
             self._named.enter([local])
+            if local.split and local.split.number and not self._reads_row_groups:
+                continue  # the first split stands for the whole file
             with (
                 open_input(self._files, local, self._remote) as raw,
                 _one_version(local, raw) as file,
             ):
-                self.bytes_in += _size(local, file)
+                self.bytes_in += _size(local, file) // (local.split.count if local.split else 1)
                 yield read(local, *identify(file, _name(local)))
         self.url = ""
         self._named.enter(self._inputs)
@@ -252,6 +255,8 @@ class Entries:
         self, reader: Reader, local: LocalInput, form: FileFormat, file: BinaryIO
     ) -> Iterator[Any]:
         name, kind = _name(local), kind_of(reader)
+        if local.split and kind is ReaderKind.ROW_GROUPS:
+            reader = partial(reader, split=(local.split.number, local.split.count))
 
         def read(file: IO[Any], size: int) -> Iterator[Any]:
             return iter(call_reader(reader, file, size, name, self._params))
@@ -319,13 +324,8 @@ def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = No
     if not local.path:
         if remote is None:
             raise InputError(f"cannot read {local.url}: unsupported URL scheme for an input")
-        try:
-            return remote.open(local.url)
-        except Exception as error:  # the opener is the job's, or that of a library
-            if isinstance(error, OSError) and error.errno in NO_SPACE:
-                raise  # it is the copy that fails
-            reason = f"{type(error).__name__}: {error}"
-            raise InputError(f"cannot read {local.url}: {reason}") from error
+        with failures_naming(local.url):
+            return remote.open(local.url, local.split.stamp if local.split else "")
     failures: list[OSError] = []
     for path in (local.path, *local.replicas):
         try:
@@ -338,11 +338,17 @@ def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = No
 
 @contextmanager
 def _one_version(local: LocalInput, file: BinaryIO) -> Iterator[BinaryIO]:
-    """The file to read. Raises InputError after the block if one of the node was rewritten."""
+    """The file to read. Raises InputError, also after the block, if it has changed."""
     try:
         is_local = local.url.startswith(FILE)
         with unchanged(file, _name(local)) if is_local else nullcontext(file) as checked:
+            if local.split and local.split.checksum:
+                found = checksum(reading_at(checked), _length(checked), local.split.stamp)
+                if found != local.split.checksum:
+                    raise InputError(f"cannot read {_name(local)}: {CHANGED}")
+                checked.seek(0)
             yield checked
+        check_whole(file)
     except FileChanged as error:
         raise InputError(str(error)) from None
 

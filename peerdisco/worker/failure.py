@@ -17,10 +17,10 @@ from peerdisco.jobpack import BadPack, PythonMismatch
 from peerdisco.limits import OverLimit
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.program.files import sources_shown
-from peerdisco.worker.entries import InputError
 from peerdisco.worker.failed_record import describe_record
 from peerdisco.worker.loading import BadFunctions, Functions, MissingHere, WorkerFailed
 from peerdisco.worker.messages import escape_surrogates
+from peerdisco.worker.ranged_file import InputError
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer as Buffer

@@ -149,14 +149,15 @@ class LocalRunner:
         if url.startswith(RAW):
             return LocalInput(url, InputKind.TEXT, text=raw_text(url), origin=one.origin)
         if is_foreign(url):
-            return LocalInput(url, InputKind.LINES, origin=one.origin)
+            return LocalInput(url, InputKind.LINES, origin=one.origin, split=one.split)
         kind = InputKind.RECORDS if one.producer >= 0 else InputKind.LINES
         if not (url.startswith(FILE) and (path := Path(file_path(url))).exists()):
             assert self._fetch is not None
             path = copy_path
             with self._fetch(one.urls) as source, path.open("wb") as target:
                 shutil.copyfileobj(source, target)
-        return LocalInput(url, kind, str(path), size=path.stat().st_size, origin=one.origin)
+        size = path.stat().st_size
+        return LocalInput(url, kind, str(path), size=size, origin=one.origin, split=one.split)
 
 
 def live_functions(functions: Mapping[str, Any]) -> Functions:

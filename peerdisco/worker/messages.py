@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco.messages import Assignment, Failed, Finished
+from peerdisco.messages import Assignment, Failed, Finished, Split
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 
@@ -36,6 +36,7 @@ class LocalInput(Message, frozen=True, array_like=True):
         data: The content itself, of a small input that has no file.
         origin: Its display name, such as that of a file; empty if that is its URL.
         name: Of the job's named input that it is a part of.
+        split: The part to read; None for all.
     """
 
     url: str
@@ -47,6 +48,7 @@ class LocalInput(Message, frozen=True, array_like=True):
     data: bytes = b""
     origin: str = ""
     name: str = ""
+    split: Split | None = None
 
 
 class RunTask(Message, frozen=True, array_like=True, tag="run"):

@@ -1,18 +1,21 @@
 """Opens the inputs that a node leaves to its worker: by the job's functions, or by fsspec.
 
-Each is first copied, so that readers can seek. A copy made by fsspec is checked against the
-file's metadata, since most file systems read in ranges and do not notice a change between two.
+A large file of fsspec is read in ranges as its reader asks for them (`ranged_file.py`). Any other
+is first copied, so that readers can seek. Each range and each copy is checked against the file's
+metadata before it is used, since most file systems do not notice a change between two ranges.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.texts.streams import READ_BYTES
 from peerdisco.file_versions import FileChanged
+from peerdisco.splits import CHANGED, stamp_of_info
+from peerdisco.worker.ranged_file import STREAMED_BYTES_MIN, open_ranged
 
 Schemes = Mapping[str, Callable[[str], BinaryIO]]
 """For each scheme a function that gets a URL and returns an open binary file."""
@@ -30,44 +33,89 @@ class RemoteInputs:
         self._schemes = schemes
         self._copies = 0
 
-    def open(self, url: str) -> BinaryIO:
-        """A copy of what is at a URL. Raises what its opener raises, OSError and ImportError."""
+    def open(self, url: str, stamp: str = "") -> BinaryIO:
+        """What is at a URL, in the version with this stamp if there is one.
+
+        Raises what its opener raises, OSError and ImportError.
+        """
         self._copies += 1
         copy = f"{self._directory}/remote-{self._copies}"
         if (opener := self._schemes.get(url.partition(":")[0])) is not None:
-            self._copy(opener(url), copy)
-        else:
-            self._copy_by_fsspec(url, copy)
-        return self._files.open_read(copy)
+            _copy(opener(url), self._files, copy)
+            return self._files.open_read(copy)
+        source = _Source(url, stamp, self._files, copy)
+        if source.size >= STREAMED_BYTES_MIN and source.open():
+            return open_ranged(source, url)
+        return source.copy()
 
-    def _copy(self, source: BinaryIO, copy: str) -> int:
-        size = 0
-        with closing(source), self._files.open_write(copy) as target:
-            while block := source.read(READ_BYTES):
-                target.write(block)
-                size += len(block)
-        return size
 
-    def _copy_by_fsspec(self, url: str, copy: str) -> None:
+class _Source:
+    """A file of fsspec, as a `RangeSource`."""
+
+    def __init__(self, url: str, stamp: str, files: Files, copy: str) -> None:
         from fsspec.core import url_to_fs  # the node may do without
 
-        system, path = url_to_fs(url)  # an archive closes when its file system is collected
-        before = _info(system, path)
-        if before.get("type") == "directory":  # s3fs would open it as an empty file
+        self._system, self._path = url_to_fs(url)  # an archive closes when its system is collected
+        self._files = files
+        self._copy = copy
+        self._opened = ExitStack()
+        self._before = current_info(self._system, self._path)
+        if self._before.get("type") == "directory":  # s3fs would open it as an empty file
             raise IsADirectoryError("it is a folder; pass the files in it, as in FOLDER/*")
-        size = self._copy(system.open(path, "rb"), copy)
-        after = _info(system, path)
-        is_changed = after and any(before.get(key) != after.get(key) for key in VERSION_KEYS)
-        if before and is_changed:
-            has_grown = (before.get("size") or 0) < (after.get("size") or 0) >= size
-            if not (has_grown and self._begins(copy, system, path)):
-                raise FileChanged("it", "changed")
-        if size < (before.get("size") or 0):
-            raise OSError(f"it ended after {size} of {before['size']} bytes")
+        if stamp and self._before and stamp != stamp_of_info(self._before):
+            raise OSError(CHANGED)
+        self._has_stamp = bool(stamp)
+        self.size: int = self._before.get("size") or 0
 
-    def _begins(self, copy: str, system: Any, path: str) -> bool:
-        """Whether a copy is the beginning of a remote file."""
-        with self._files.open_read(copy) as ours, closing(system.open(path, "rb")) as theirs:
+    def open(self) -> bool:
+        """Prepare for `fetch`; False if the file system cannot seek."""
+        self._file = self._opened.enter_context(open_exact(self._system, self._path))
+        with suppress(AttributeError, OSError, ValueError):
+            if self._file.seekable():
+                return True
+        self.close()
+        return False
+
+    def fetch(self, offset: int, size: int) -> bytes | None:
+        if self._file.tell() != offset:
+            self._file.seek(offset)
+        parts: list[bytes] = []
+        end = offset
+        while end < offset + size and (part := self._file.read(offset + size - end)):
+            parts.append(part)
+            end += len(part)
+        if self._has_changed(now := current_info(self._system, self._path)):
+            if (now.get("size") or 0) <= self.size:
+                raise FileChanged("it", "changed")
+            return None  # whether it has only grown is seen in a copy
+        if end < min(offset + size, self.size):
+            raise OSError(f"it ended after {end} of {self.size} bytes")
+        return b"".join(parts)
+
+    def copy(self) -> BinaryIO:
+        size = _copy(self._system.open(self._path, "rb"), self._files, self._copy)
+        after = current_info(self._system, self._path)
+        if self._has_changed(after):
+            has_grown = self.size < (after.get("size") or 0) >= size
+            if self._has_stamp or not (has_grown and self._begins()):
+                raise FileChanged("it", "changed")
+        if size < self.size:
+            raise OSError(f"it ended after {size} of {self.size} bytes")
+        return self._files.open_read(self._copy)
+
+    def close(self) -> None:
+        self._opened.close()
+
+    def _has_changed(self, now: Mapping[str, Any]) -> bool:
+        differs = any(self._before.get(key) != now.get(key) for key in VERSION_KEYS)
+        return bool(self._before and now and differs)
+
+    def _begins(self) -> bool:
+        """Whether the copy is the beginning of the remote file."""
+        with (
+            self._files.open_read(self._copy) as ours,
+            closing(self._system.open(self._path, "rb")) as theirs,
+        ):
             while block := theirs.read(READ_BYTES):
                 known = ours.read(len(block))
                 if not block.startswith(known):
@@ -77,9 +125,28 @@ class RemoteInputs:
             return not ours.read(1)
 
 
-def _info(system: Any, path: str) -> Mapping[str, Any]:
+def open_exact(system: Any, path: str) -> closing[Any]:
+    """A file of fsspec that does not read ahead. Not all systems take `cache_type` in `open`."""
+    from fsspec.caching import BaseCache
+
+    file = system.open(path, "rb")
+    if isinstance(cache := getattr(file, "cache", None), BaseCache) and cache.name == "readahead":
+        file.cache = BaseCache(cache.blocksize, cache.fetcher, cache.size)
+    return closing(file)
+
+
+def current_info(system: Any, path: str) -> Mapping[str, Any]:
     """The current metadata of a file; empty if there is none. Opening the file says why."""
     system.invalidate_cache()
     with suppress(Exception):  # the errors of fsspec's file systems have no common base
         return dict(system.info(path))
     return {}
+
+
+def _copy(source: BinaryIO, files: Files, copy: str) -> int:
+    size = 0
+    with closing(source), files.open_write(copy) as target:
+        while block := source.read(READ_BYTES):
+            target.write(block)
+            size += len(block)
+    return size

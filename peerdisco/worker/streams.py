@@ -37,7 +37,8 @@ def reader_of(
     own = [stream for stream in (*streams, reader) if stream not in (None, task_input_stream)]
     if not own:
         return None
-    if len(own) == 1 and (own[0] is reader or kind_of(own[0]) is ReaderKind.STORED):
+    is_whole = kind_of(own[0]) in (ReaderKind.STORED, ReaderKind.ROW_GROUPS)
+    if len(own) == 1 and (own[0] is reader or is_whole):
         return own[0]
 
     def read(file: Any, size: int, url: str, params: Any) -> Iterable[Any]:

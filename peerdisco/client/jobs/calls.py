@@ -81,6 +81,16 @@ def reads_partitions(
     return any(map(_may_be_folder, inputs)) or any(is_in_folder)
 
 
+def reads_row_groups(functions: Mapping[str, Any], stage: str) -> bool:
+    """Whether `parquet_reader` alone reads the inputs of a stage."""
+    streams = functions.get("stages", {}).get(stage, {}).get("input_stream") or (
+        *functions.get(f"{stage}_input_stream", ()),
+        functions.get(f"{stage}_reader"),
+    )
+    names = [_name(one) for one in streams if one is not None]
+    return [name for name in names if name != "task_input_stream"] == ["parquet_reader"]
+
+
 def _may_be_folder(url: str) -> bool:
     """Whether only the nodes will know which files a URL stands for."""
     return is_foreign(url) and ("*" in url or not url.endswith(PARQUET))

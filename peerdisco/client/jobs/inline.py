@@ -37,6 +37,7 @@ from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import Input, JobSpec
+from peerdisco.splits import split_inputs
 from peerdisco.worker.loading import PlainLoader
 from peerdisco.worker.local import LocalRunner, live_functions
 from peerdisco_common.plural import plural
@@ -96,7 +97,7 @@ class InlineJob:
     def _run(self, spec: JobSpec, functions: dict[str, Any]) -> JobView:
         began = time.time_ns() / 1e9
         runner = self.cluster.runner(spec, functions)
-        inputs = list(_first_inputs(self.cluster, spec))
+        inputs = list(split_inputs(_first_inputs(self.cluster, spec), spec))
         parts = [Part(number, 0) for number in range(len(inputs))]
         before, made = 1, {(number, 0): [one] for number, one in enumerate(inputs)}
         stages = []
@@ -161,13 +162,13 @@ def run_again(
     pack = parse(data)
     functions = _loaded(data, pack) if arguments is None else planned(arguments).functions
     index, workspace = names.index(stage), _Workspace(cluster)
-    label, inputs = _task_inputs(cluster, pack.spec, index, int(number))
+    label, inputs = _task_inputs(cluster, pack.spec, view, index, int(number))
     outputs = workspace.runner(pack.spec, functions).run(index, int(number), label, inputs)
     return ResultUrls([one.urls for one in outputs], workspace)
 
 
 def _task_inputs(
-    cluster: Cluster, spec: JobSpec, stage: int, number: int
+    cluster: Cluster, spec: JobSpec, view: JobView, stage: int, number: int
 ) -> tuple[int, list[Input]]:
     """The label and the inputs that a task had in the cluster. Raises NotFound and BadJob."""
     if stage:
@@ -176,6 +177,8 @@ def _task_inputs(
         read = [Input((url,), one.label, producer=one.task) for one, url in places]
     else:
         read = list(_first_inputs(cluster, spec))
+        if len(read) != view.inputs:  # nodes of earlier releases do not split
+            read = list(split_inputs(read, spec))
         parts = [Part(place, 0) for place in range(len(read))]
     step = spec.stages[stage]
     groups = group(step.grouping, parts, predecessors=1)

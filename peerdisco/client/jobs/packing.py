@@ -18,7 +18,12 @@ import msgspec
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
-from peerdisco.client.jobs.calls import CALLS_WIRE, reads_partitions, wire_of_calls
+from peerdisco.client.jobs.calls import (
+    CALLS_WIRE,
+    reads_partitions,
+    reads_row_groups,
+    wire_of_calls,
+)
 from peerdisco.client.jobs.inputs import (
     Location,
     OnProtectedTag,
@@ -34,7 +39,7 @@ from peerdisco.client.results import ResultUrls
 from peerdisco.client.storage.folders import with_partition_types
 from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.client.warnings import warn
-from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec
+from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec, Split
 from peerdisco.table_folders import name_in_table
 from peerdisco_common.urls import JOB, is_foreign
 
@@ -76,6 +81,7 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
             _with_inputs(spec, plan, pushed),
             temporary_tag=input_tag(name) if files else "",
             protected_tags=tuple(dict.fromkeys(protected)),
+            splits=tuple(chain.from_iterable(_splits(cluster, *one) for one in pushed)),
         )
         pack = _build(spec, plan.functions, warnings)
     except (jobpack.Unpicklable, jobpack.BadPack) as error:
@@ -148,6 +154,19 @@ def _with_inputs(
         input_names=tuple(names) if any(names) else (),
         labels=_labels(inputs) if "pipeline" in plan.values else (),
     )
+
+
+def _splits(cluster: Cluster, source: _Source, pushed: PackInputs) -> list[tuple[str, str, Split]]:
+    """The files that become several tasks, if the first stage reads row groups."""
+    plan = source.plan
+    size, first = plan.values.get("split_size"), plan.stages[0]
+    may_split = size != 0 and first.grouping is Grouping.SPLIT
+    if not may_split or not reads_row_groups(plan.functions, first.name):
+        return []
+    from peerdisco.client.jobs.splitting import choose_splits  # slow to import
+
+    chosen = choose_splits(cluster, pushed.inputs, size, plan.values.get("schemes", ()))
+    return [(source.name, url, split) for url, split in chosen.items()]
 
 
 def _labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import urllib.error
 import urllib.request
+from collections.abc import Mapping
 from http.client import HTTPException, HTTPResponse
 from typing import IO, TYPE_CHECKING, Any, cast
 
@@ -26,10 +27,11 @@ def download(url: str, timeout_s: float) -> tuple[IO[bytes], int]:
     return io.BufferedReader(_Download(response, url), BUFFER_BYTES), size
 
 
-def open_web(url: str, timeout_s: float) -> HTTPResponse:
+def open_web(url: str, timeout_s: float, headers: Mapping[str, str] = {}) -> HTTPResponse:
     """The response from an `http(s)://` URL. Raises OSError and ValueError."""
     target = parsed(url)
     opener = urllib.request.build_opener(_Proxies)
+    opener.addheaders += headers.items()
     try:
         return cast("HTTPResponse", opener.open(str(target), timeout=timeout_s))
     except urllib.error.URLError as error:

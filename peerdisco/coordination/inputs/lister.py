@@ -21,8 +21,9 @@ from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.core import CoordinatorCore
 from peerdisco.coordination.state.input_list import PIECE_INPUTS
-from peerdisco.coordination.state.wire_versions import LISTING_WIRE
+from peerdisco.coordination.state.wire_versions import LISTING_WIRE, SPLITTING_WIRE
 from peerdisco.messages import ErrorKind, Input, JobSpec, TaskError
+from peerdisco.splits import split_inputs
 
 logger = logging.getLogger(__name__)
 
@@ -59,6 +60,8 @@ class InputLister:
                 inputs = await resolve(named_inputs(spec), self._ports.tags.get)
                 if self._wire < LISTING_WIRE:
                     inputs = iter(in_one_entry(list(inputs)))
+                if self._wire >= SPLITTING_WIRE and spec.splits:
+                    inputs = split_inputs(inputs, spec)
                 break
             except Unresolvable as unresolvable:
                 return unresolvable.error

@@ -38,6 +38,9 @@ SMALL_JOBS_WIRE = 2
 EXACT_WIRE = 3
 """From this version on, all results of a job come from one version of each task's outputs."""
 
+SPLITTING_WIRE = 3
+"""From this version on, a task may read a part of a file."""
+
 Wires = Mapping[str, tuple[int, int]]
 """The lowest and the highest version of each node that has announced them."""
 

@@ -1,4 +1,7 @@
-"""Reads a Parquet file in batches, with the columns that its folders add; for `parquet_reader`."""
+"""Reads a Parquet file in batches, with the columns that its folders add; for `parquet_reader`.
+
+Of its file it reads the footer, and the wanted columns of the row groups in its split.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +17,9 @@ from peerdisco.dataflow.errors import BadRow
 pa: Any = import_module("pyarrow")
 parquet: Any = import_module("pyarrow.parquet")
 
+BUFFERED_BYTES_MAX = 64 << 20
+"""Row groups are read together up to this size, so that small ones need few requests."""
+
 
 def read_parquet(
     fd: BinaryIO,
@@ -21,13 +27,15 @@ def read_parquet(
     columns: Sequence[str] | None,
     constants: Mapping[str, object],
     batch_rows: int,
+    split: tuple[int, int] = (0, 1),
 ) -> Iterator[Any]:
-    """At least one batch, with these columns or all. Raises BadRow for an unknown column.
+    """The batches of a split, with these columns or all. Raises BadRow for an unknown column.
 
-    `constants` are further columns with one value each; those that the file has too are ignored.
+    The first split has at least one batch. `constants` are further columns with one value
+    each; those that the file has too are ignored.
     """
     try:
-        file = parquet.ParquetFile(fd)
+        file = parquet.ParquetFile(fd, pre_buffer=True)
     except pa.ArrowInvalid as error:
         raise BadRow(f"{name} is not a whole Parquet file: {error}") from None
     index = range_index(file.schema_arrow, lambda: file.metadata.num_rows)
@@ -41,11 +49,15 @@ def read_parquet(
         if unknown := [column for column in stored if column not in known]:
             every = ", ".join(dict.fromkeys([*own, *constants]))
             raise BadRow(f"{name} has no column {unknown[0]!r}: it has {every}")
+    first_row, groups = _row_groups(file.metadata, *split)
+    if not groups and split[0]:
+        return
     if index and (stored is None or index.name in stored):
         stored = stored and [column for column in stored if column != index.name]
-        batches = with_index(_batches(file, stored, batch_rows), index)
+        index = index._replace(values=index.values[first_row:])
+        batches = with_index(_batches(file, groups, stored, batch_rows), index)
     else:
-        batches = _batches(file, stored, batch_rows)
+        batches = _batches(file, groups, stored, batch_rows)
     for batch in typed_batches(batches):
         yield _extended(batch, added, columns) if added or index else batch
 
@@ -56,9 +68,43 @@ def _nested_names(file: Any) -> Iterator[str]:
         yield from accumulate(column.path.split("."), "{}.{}".format)
 
 
-def _batches(file: Any, columns: Sequence[str] | None, batch_rows: int) -> Iterator[Any]:
-    if file.metadata.num_rows:
-        yield from file.iter_batches(batch_rows, columns=columns)
+def _row_groups(metadata: Any, number: int, count: int) -> tuple[int, list[int]]:
+    """The first row of a split, and its row groups: those that begin in its share of the rows.
+
+    Unlike the offsets of row groups, their numbers of rows are right in the files of all writers.
+    """
+    if not 0 <= number < count:
+        raise ValueError(f"split must be (number, count), from (0, count); got {(number, count)}")
+    rows = [metadata.row_group(group).num_rows for group in range(metadata.num_row_groups)]
+    *starts, total = accumulate(rows, initial=0)
+    groups = [
+        group
+        for group, start in enumerate(starts)
+        if rows[group] and start * count // total == number
+    ]
+    return starts[groups[0]] if groups else 0, groups
+
+
+def _runs(metadata: Any, groups: Sequence[int]) -> Iterator[list[int]]:
+    """Row groups to read together: Arrow holds all that it has read of them until their end."""
+    run: list[int] = []
+    held = 0
+    for group in groups:
+        size = metadata.row_group(group).total_byte_size
+        if run and held + size > BUFFERED_BYTES_MAX:
+            yield run
+            run, held = [], 0
+        run.append(group)
+        held += size
+    yield run
+
+
+def _batches(
+    file: Any, groups: Sequence[int], columns: Sequence[str] | None, batch_rows: int
+) -> Iterator[Any]:
+    if groups:
+        for run in _runs(file.metadata, groups):
+            yield from file.iter_batches(batch_rows, run, columns)
     else:
         schema = file.read(columns).schema
         yield pa.record_batch([pa.nulls(0, kind) for kind in schema.types], schema=schema)

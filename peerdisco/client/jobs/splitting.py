@@ -1,0 +1,139 @@
+"""Chooses the Parquet files of a job that become several tasks; see `peerdisco/splits.py`.
+
+A file that this machine cannot read in ranges stays one task, which reports what is wrong with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from itertools import islice
+from pathlib import Path
+from typing import NamedTuple
+from urllib.error import HTTPError
+
+from peerdisco import splits
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import PeerdiscoError
+from peerdisco.client.tagging.walking import expand
+from peerdisco.client.transport.web import open_web
+from peerdisco.messages import Split
+from peerdisco.splits import ReadAt
+from peerdisco.worker.remote_inputs import current_info, open_exact
+from peerdisco_common.urls import BLOB, FILE, WEB, blob_id, file_path, is_foreign
+from peerdisco_webui.rest.file_names import readable
+
+SPLIT_BYTES_MIN, SPLIT_BYTES_MAX = 16 << 20, 128 << 20
+"""Between these, the default size of a split gives each slot one."""
+FILES_MAX = 10_000
+"""Only so many files of a job are looked at: with more, it has enough tasks."""
+FILES_AT_ONCE = 16
+TIMEOUT_S = 10.0
+PARTIAL_CONTENT = 206
+
+
+class _File(NamedTuple):
+    size: int
+    stamp: str
+    read_at: ReadAt
+
+
+def choose_splits(
+    cluster: Cluster, inputs: Sequence[Sequence[str]], size: int | None, schemes: Container[str]
+) -> dict[str, Split]:
+    """The first splits by URL, for the option `split_size`. The job's functions open `schemes`."""
+    urls: dict[str, None] = {}
+    with suppress(PeerdiscoError):  # the coordinator reports a tag that cannot be read
+        for entry in map(readable, islice(expand(cluster, inputs, ignore_missing=True), FILES_MAX)):
+            # Replicas elsewhere than in DDFS have different stamps.
+            is_one = len(entry) == 1 or (entry and entry[0].startswith(BLOB))
+            if is_one and entry[0].partition(":")[0] not in schemes:
+                urls[entry[0]] = None
+    survey = _Survey(cluster, size or SPLIT_BYTES_MIN)
+    with ThreadPoolExecutor(FILES_AT_ONCE) as pool:
+        found = dict(zip(urls, pool.map(survey.look_at, urls), strict=True))
+    if not any(version for _, version in found.values()):
+        return {}
+    share = sum(length for length, _ in found.values()) // max(1, cluster.slots())
+    size = size or max(SPLIT_BYTES_MIN, min(SPLIT_BYTES_MAX, share + 1))
+    return {
+        url: Split(-(-length // size), *version)
+        for url, (length, version) in found.items()
+        if version and length > size
+    }
+
+
+class _Survey:
+    """Finds the sizes of files, and the versions of Parquet files above `small_bytes`."""
+
+    def __init__(self, cluster: Cluster, small_bytes: int) -> None:
+        self._cluster = cluster
+        self._small_bytes = small_bytes
+        self._unreachable: set[str] = set()
+        """Servers that only the nodes may reach: each file there could cost a timeout."""
+
+    def look_at(self, url: str) -> tuple[int, tuple[str, str] | None]:
+        """The size, 0 if unknown, and the checksum and the stamp of a file that can be split."""
+        server = "/".join(url.split("/")[:3])
+        if server in self._unreachable:
+            return 0, None
+        try:
+            with self._opened(url) as (size, stamp, read_at):
+                if size <= self._small_bytes or not splits.footer_size(read_at, size):
+                    return size, None
+                is_blob = url.startswith(BLOB)  # which never changes
+                return size, ("" if is_blob else splits.checksum(read_at, size, stamp), stamp)
+        except Exception as error:  # the errors of fsspec's file systems have no common base
+            is_answer = isinstance(error.__cause__ or error, FileNotFoundError | HTTPError)
+            if not is_answer and not url.startswith(FILE):
+                self._unreachable.add(server)
+            return 0, None
+
+    @contextmanager
+    def _opened(self, url: str) -> Iterator[_File]:
+        if url.startswith(BLOB):
+            yield _blob(self._cluster, blob_id(url))
+        elif url.startswith(WEB):
+            yield _document(url)
+        elif url.startswith(FILE) and (path := Path(file_path(url))).is_file():
+            with path.open("rb") as file:
+                yield _File(path.stat().st_size, "", splits.reading_at(file))
+        elif is_foreign(url):
+            from fsspec.core import url_to_fs
+
+            system, name = url_to_fs(url)
+            if (size := system.size(name) or 0) <= self._small_bytes:  # from a pattern's listing
+                yield _File(size, "", _nothing)
+                return
+            info = current_info(system, name)
+            with open_exact(system, name) as file:
+                yield _File(info["size"], splits.stamp_of_info(info), splits.reading_at(file))
+        else:
+            yield _File(0, "", _nothing)
+
+
+def _blob(cluster: Cluster, blob: str) -> _File:
+    def read_at(offset: int, size: int) -> bytes:
+        with cluster.open_blob(blob, start=offset, stop=offset + size) as file:
+            return file.read()
+
+    return _File(cluster.blob_size(blob), "", read_at)
+
+
+def _document(url: str) -> _File:
+    """Of size 0 unless its server has ranges and a validator: each task would fetch all of it."""
+
+    def read_at(offset: int, size: int) -> bytes:
+        with open_web(url, TIMEOUT_S, {"Range": f"bytes={offset}-{offset + size - 1}"}) as response:
+            return response.read(size) if response.status == PARTIAL_CONTENT else b""
+
+    with open_web(url, TIMEOUT_S, {"Range": "bytes=0-0"}) as response:
+        stamp = splits.stamp_of_headers(response.headers.get)
+        size = response.headers.get("Content-Range", "").rpartition("/")[2]
+        has_ranges = response.status == PARTIAL_CONTENT and size.isdecimal()
+    return _File(int(size) if has_ranges and stamp else 0, stamp, read_at)
+
+
+def _nothing(_offset: int, _size: int) -> bytes:
+    return b""

@@ -1,0 +1,98 @@
+"""Large inputs on real daemons: split into tasks, and read in ranges."""
+
+import random
+import re
+import threading
+from contextlib import suppress
+from functools import partial
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from peerdisco import DDFS, Job
+from peerdisco.functions import Task, parquet_reader
+
+pytestmark = pytest.mark.slow
+
+ROWS = 8000
+
+
+class Handler(BaseHTTPRequestHandler):
+    """Serves `data` of its server, and counts the bytes."""
+
+    def do_GET(self):
+        server = self.server
+        data = whole = server.data
+        wanted = re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers.get("Range", ""))
+        is_partial = wanted and server.has_ranges
+        self.send_response(206 if is_partial else 200)
+        if is_partial:
+            start = int(wanted[1])
+            data = whole[start : int(wanted[2] or len(whole)) + 1]
+            self.send_header("Content-Range", f"bytes {start}-{start + len(data) - 1}/{len(whole)}")
+        if server.has_ranges:
+            self.send_header("Accept-Ranges", "bytes")
+        if server.has_etag:
+            self.send_header("ETag", f'"{hash(whole)}"')
+        self.send_header("Content-Length", str(len(data)))
+        self.end_headers()
+        server.sent += len(data)
+        with suppress(ConnectionError):
+            self.wfile.write(data)
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture
+def web():
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.url = f"http://127.0.0.1:{server.server_port}/a"
+        server.sent, server.has_ranges, server.has_etag = 0, True, True
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        yield server
+        server.shutdown()
+        thread.join()
+
+
+@pytest.fixture(scope="module")
+def table(tmp_path_factory):
+    pa, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
+    path, rng = tmp_path_factory.mktemp("table") / "a.parquet", random.Random(0)
+    rows = pa.table({"id": range(ROWS), "wide": [rng.randbytes(1000) for _ in range(ROWS)]})
+    parquet.write_table(rows, path, row_group_size=700)
+    return path
+
+
+def run(cluster, source, **more):
+    return Job(peer=cluster).run(
+        input=[source],
+        map_reader=partial(parquet_reader, columns=["id"]),
+        map=lambda batch, _: [(number, Task.taskid) for number in batch["id"].to_pylist()],
+        split_size="4M",
+        **more,
+    )
+
+
+def tasks_of(job):
+    found = sorted(job.result())
+    assert list(range(ROWS)) == [number for number, _ in found]
+    return len({task for _, task in found})
+
+
+@pytest.mark.parametrize("way", ["{path}", "file://{path}", "local://{path}", "tag://big", "{url}"])
+def test_a_parquet_file_is_split_however_it_is_named(cluster, table, web, way):
+    web.data = table.read_bytes()
+    if way.startswith("tag"):
+        DDFS(cluster).push("big", [table])
+    job = run(cluster, way.format(path=table, url=web.url))
+    assert tasks_of(job) == 2
+    assert [pair for pair in job.result() if pair[1] == 1] == list(job.debug("map:1"))
+
+
+@pytest.mark.parametrize("lacks", ["has_ranges", "has_etag"])
+def test_a_file_of_a_plain_server_is_one_task(cluster, table, web, lacks):
+    web.data = table.read_bytes()
+    setattr(web, lacks, False)
+    assert tasks_of(run(cluster, web.url)) == 1
