@@ -33,6 +33,15 @@ class Loops(Protocol):
 
     Counts: type[Counts]
 
+    def mix_words(self, hashes: Any, words: Any, /) -> None:
+        """Mix a word into each hash, in place. Both are arrays of uint64."""
+
+    def byte_words(self, words: Any, places: Any, data: Any, /) -> None:
+        """Fill `words` (uint64) with those of the bytes between each two `places` (int64)."""
+
+    def group_rows(self, order: Any, ends: Any, labels: Any, /) -> None:
+        """Fill `order` with the rows by label, and `ends` with each label's end; all uint32."""
+
     def take(
         self,
         records: Iterable[Any],

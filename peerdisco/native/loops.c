@@ -88,6 +88,9 @@ prepare(PyObject *module)
 }
 
 static PyMethodDef methods[] = {
+    {"mix_words", mix_words, METH_VARARGS, NULL},
+    {"byte_words", byte_words, METH_VARARGS, NULL},
+    {"group_rows", group_rows, METH_VARARGS, NULL},
     {"labels", labels, METH_VARARGS, NULL},
     {"take", take, METH_VARARGS, NULL},
     {"snapshot", (PyCFunction)(void (*)(void))snapshot, METH_FASTCALL, NULL},

@@ -19,6 +19,10 @@ _Static_assert(sizeof(Py_ssize_t) == 8, "the module needs a machine of 64 bits")
 /* FAILED leaves an exception, UNKNOWN is for Python to do. */
 enum { FAILED = -1, DONE, UNKNOWN, UNEXPECTED };
 
+PyObject *mix_words(PyObject *module, PyObject *arguments);
+PyObject *byte_words(PyObject *module, PyObject *arguments);
+PyObject *group_rows(PyObject *module, PyObject *arguments);
+
 PyObject *labels(PyObject *module, PyObject *arguments);
 PyObject *take(PyObject *module, PyObject *arguments);
 PyObject *snapshot(PyObject *module, PyObject *const *arguments, Py_ssize_t count);

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Any
 
 from peerdisco.column_orders import ORDERS_MAX, order_of
 from peerdisco.dataflow.collect import CHUNK_BYTES
 from peerdisco.dataflow.columns.categories import KeyCategories, is_ordered
 from peerdisco.dataflow.columns.columns import Columns, uncopied
-from peerdisco.dataflow.columns.hashing import np, partitions_of
+from peerdisco.dataflow.columns.hashing import grouped, np, partitions_of
 from peerdisco.dataflow.columns.stored import encoded
 from peerdisco.dataflow.columns.tables import pa
 from peerdisco.dataflow.errors import BadRecord, shown
@@ -135,7 +136,7 @@ class TableCollector:
         self._gathered, self._gathered_bytes = [], 0
         written = set()
         for label, part in self._parts(first.keys, table):
-            self._keep(label, _with(first, part))
+            self._keep(label, encoded(_with(first, part)))
             written.add(label)
         shapes = self._shapes.setdefault(first.name, [])
         if len(shapes) < SHAPES_MAX and (shape := _shape(first)) not in shapes:
@@ -146,9 +147,10 @@ class TableCollector:
 
     def _announce(self, empty: Columns, written: Container[int]) -> None:
         """Give a table without rows to the labels that have got none of its rows."""
+        frame = encoded(empty)
         for label in self._target.labels():
             if label not in written:
-                self._keep(label, empty)
+                self._keep(label, frame)
 
     def _parts(self, keys: Sequence[str], table: Any) -> Iterator[tuple[int, Any]]:
         """The rows of each label, in their order."""
@@ -157,15 +159,13 @@ class TableCollector:
             yield self._target.label, table
             return
         labels = partitions_of(table, keys, count, self._target.salt)
-        sizes = np.bincount(labels, minlength=count).tolist()
-        table, start = table.take(np.argsort(labels, kind="stable")), 0
-        for label, size in enumerate(sizes):
-            if size:
-                yield label, table.slice(start, size)
-                start += size
+        order, ends = grouped(labels, count)
+        table = table.take(order)
+        for label, (start, end) in enumerate(pairwise([0, *ends])):
+            if start < end:
+                yield label, table.slice(start, end - start)
 
-    def _keep(self, label: int, part: Columns) -> None:
-        frame = encoded(part)
+    def _keep(self, label: int, frame: Framed) -> None:
         self._frames.setdefault(label, []).append(frame)
         self._frames_bytes += len(frame.data)
         if self._frames_bytes > self._memory_bytes_max:

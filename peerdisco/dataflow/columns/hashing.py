@@ -22,6 +22,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import Any
 
+from peerdisco import native
 from peerdisco.dataflow.errors import BadRecord
 
 pa: Any = import_module("pyarrow")
@@ -42,7 +43,7 @@ ROWS = 1 << 14
 
 def partitions_of(table: Any, keys: Sequence[str], partitions: int, salt: int = 0) -> Any:
     """The partition of each row, as an array. Raises BadRecord for keys that have no hash."""
-    found = np.empty(table.num_rows, np.min_scalar_type(partitions - 1))
+    found = np.empty(table.num_rows, np.uint32)
     for start in range(0, table.num_rows, ROWS):
         hashes = _hashes(table.slice(start, ROWS), keys, salt)
         hashes >>= np.uint64(32)
@@ -52,21 +53,39 @@ def partitions_of(table: Any, keys: Sequence[str], partitions: int, salt: int = 
     return found
 
 
+def grouped(labels: Any, count: int) -> tuple[Any, list[int]]:
+    """The numbers of the rows in the order of their labels, and where those of each label end."""
+    if native.loops is None:
+        short = labels.astype(np.min_scalar_type(count - 1))  # numpy sorts these by radix
+        ends = np.cumsum(np.bincount(labels, minlength=count))
+        return np.argsort(short, kind="stable"), ends.tolist()
+    order, ends = np.empty(len(labels), np.uint32), np.empty(count, np.uint32)
+    native.loops.group_rows(order, ends, np.ascontiguousarray(labels, np.uint32))
+    return order, ends.tolist()
+
+
 def _hashes(table: Any, keys: Sequence[str], salt: int) -> Any:
     hashes = np.full(table.num_rows, salt, np.uint64)
     for key in keys:
-        column = table[key].combine_chunks()
+        column = table[key].chunk(0) if table[key].num_chunks == 1 else table[key].combine_chunks()
         try:
-            hashes ^= _words(column)
+            _mix(hashes, _words(column))
         except (pa.ArrowNotImplementedError, pa.ArrowInvalid) as error:
             raise BadRecord(
                 f"rows cannot be grouped by the column {key!r} of type {column.type}: use columns "
                 "of numbers, text, bytes or times"
             ) from error
-        for factor in FACTORS:
-            _step(hashes, factor)
-        hashes ^= hashes >> np.uint64(SHIFT)
     return hashes
+
+
+def _mix(hashes: Any, words: Any) -> None:
+    if native.loops is not None:
+        native.loops.mix_words(hashes, words)
+        return
+    hashes ^= words
+    for factor in FACTORS:
+        _step(hashes, factor)
+    hashes ^= hashes >> np.uint64(SHIFT)
 
 
 def _step(words: Any, factor: int = FACTORS[0]) -> None:
@@ -95,6 +114,8 @@ def _words(column: Any) -> Any:
 
 
 def _number_words(column: Any) -> Any:
+    if pa.types.is_integer(column.type) and not column.null_count:
+        return column.to_numpy().astype(np.float64).view(np.uint64)
     numbers = column.cast(pa.float64(), safe=False).fill_null(np.nan).to_numpy() + 0.0
     words = numbers.view(np.uint64)
     words[numbers != numbers] = MISSING  # there are many kinds of nan
@@ -117,6 +138,17 @@ def _byte_words(column: Any) -> Any:
         return np.empty(0, np.uint64)
     _, offsets, data = column.buffers()
     places = np.frombuffer(offsets, np.int64)[column.offset :][: len(column) + 1]
+    if native.loops is None:
+        words = _words_between(places, data)
+    else:
+        words = np.empty(len(column), np.uint64)
+        native.loops.byte_words(words, places, data or b"")
+    if column.null_count:
+        words[column.is_null().to_numpy(zero_copy_only=False)] = MISSING
+    return words
+
+
+def _words_between(places: Any, data: Any) -> Any:
     first, last = int(places[0]), int(places[-1])
     padded = np.zeros(last - first + _WORD, np.uint8)
     if last > first:
@@ -133,6 +165,4 @@ def _byte_words(column: Any) -> Any:
         words[rows] = mixed
         more = left > _WORD
         rows, at, left = rows[more], at[more] + _WORD, left[more] - _WORD
-    if column.null_count:
-        words[column.is_null().to_numpy(zero_copy_only=False)] = MISSING
     return words

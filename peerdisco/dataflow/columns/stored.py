@@ -7,6 +7,8 @@ The names of the table and of its key columns are in the metadata of its schema.
 from __future__ import annotations
 
 import json
+from copy import copy
+from functools import lru_cache
 from importlib import import_module
 from typing import Any
 
@@ -26,6 +28,11 @@ from peerdisco.dataflow.record_stream import (
 ipc: Any = import_module("pyarrow.ipc")
 
 NAMES = b"peerdisco"
+EMPTY_TABLES_MAX, EMPTY_BYTES_MAX = 64, 1 << 16
+"""How many tables without rows are remembered, of up to which stored size."""
+
+_RATIO_MAX = 256
+"""LZ4 compresses nothing better."""
 _WRITING = ipc.IpcWriteOptions(compression="lz4", use_threads=False)
 _READING = ipc.IpcReadOptions(use_threads=False)
 
@@ -39,7 +46,7 @@ def encoded(columns: Columns) -> Framed:
         for batch in batches_of(table):
             stream.write_batch(batch)
     stored = buffer.getvalue()
-    is_large = table.nbytes > BATCH_BYTES_MAX // 2  # padding alone makes no other too large
+    is_large = len(stored) * _RATIO_MAX > BATCH_BYTES_MAX
     if is_large and (size := decompressed_bytes(stored)) > BATCH_BYTES_MAX:
         raise BadRecord(
             f"{table.num_rows} rows of a table take {size} bytes; the limit is {BATCH_BYTES_MAX}: "
@@ -50,6 +57,18 @@ def encoded(columns: Columns) -> Framed:
 
 def decoded(frame: Frame, *, trusted: bool) -> Columns:
     """The table in a frame. Without trust, Arrow's claims about its memory are checked."""
+    if frame.records or not trusted or len(frame.stored) > EMPTY_BYTES_MAX:
+        return _decoded(frame, trusted=trusted)
+    return copy(_empty(bytes(frame.stored)))
+
+
+@lru_cache(EMPTY_TABLES_MAX)
+def _empty(stored: bytes) -> Columns:
+    """A reduce may get the same one from every map, for each of its labels."""
+    return _decoded(Frame(TABLE, stored, 0), trusted=True)
+
+
+def _decoded(frame: Frame, *, trusted: bool) -> Columns:
     try:
         if not trusted and decompressed_bytes(frame.stored) > BATCH_BYTES_MAX:
             raise CorruptRecords("the record stream is damaged: a table has an invalid size")

@@ -32,6 +32,15 @@ ROWS = 1 << 13
 """Rows converted to Python objects at a time."""
 
 _TEXTS = (pa.string(), pa.large_string())
+_PLAIN_TYPES = frozenset(
+    getattr(pa.lib, f"Type_{name}")
+    for names in (
+        "BOOL INT8 INT16 INT32 INT64 UINT8 UINT16 UINT32 UINT64 FLOAT DOUBLE DECIMAL128",
+        "STRING LARGE_STRING BINARY LARGE_BINARY DATE32 DATE64 TIMESTAMP DURATION",
+    )
+    for name in names.split()
+)
+_PLAIN_METADATA = (None, {NULLABLE: b""})
 _LOSSY = ({"decimals", "floats"}, {"text", "bytes"})
 """Arrow would join these by converting the first to the second."""
 
@@ -47,6 +56,8 @@ def as_table(data: Any) -> Any:
         raise ValueError("the table has no columns")
     if twice := [name for name in names if names.count(name) > 1]:
         raise ValueError(f"the table has several columns named {twice[0]!r}")
+    if _is_plain(table.schema):
+        return table.replace_schema_metadata()
     nullable = nullable_columns(table.schema)
     table = with_pandas_types(table)
     plain = list(map(_plain, names, table.columns))
@@ -57,6 +68,14 @@ def as_table(data: Any) -> Any:
         mark = {NULLABLE: b""} if field.name in nullable else {}
         fields.append(pa.field(field.name, column.type, metadata=notes | mark or None))
     return pa.Table.from_arrays(plain, schema=pa.schema(fields))
+
+
+def _is_plain(schema: Any) -> bool:
+    """Whether a table needs no conversion, like most of the many that a reduce reads."""
+    return b"pandas" not in (schema.metadata or ()) and all(
+        field.type.id in _PLAIN_TYPES and field.nullable and field.metadata in _PLAIN_METADATA
+        for field in schema
+    )
 
 
 def copied(table: Any) -> Any:
@@ -157,6 +176,9 @@ def joined(tables: Iterable[Any]) -> Any:
     Types may differ as far as one of them holds the values of both.
     """
     every = list(tables)
+    schema = every[0].schema
+    if _is_plain(schema) and all(schema.equals(one.schema, check_metadata=True) for one in every):
+        return pa.concat_tables(every).replace_schema_metadata()
     names = every[0].column_names
     for one in every:
         if sorted(one.column_names) != sorted(names):

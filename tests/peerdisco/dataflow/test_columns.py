@@ -4,6 +4,7 @@ import datetime as dt
 import gc
 import io
 import math
+import random
 import struct
 from decimal import Decimal
 
@@ -75,11 +76,13 @@ def described(row, partitions):
 
 
 @pytest.mark.parametrize("kind", EQUAL)
+@pytest.mark.usefixtures("both_loops")
 def test_equal_keys_have_one_partition_whatever_their_types(kind):
     first, *others = map(partitions_of, EQUAL[kind])
     assert [first] * len(others) == others
 
 
+@pytest.mark.usefixtures("both_loops")
 def test_partitions_are_those_that_the_documentation_describes():
     rows = [(number, f"user {number}" * (number % 4)) for number in range(200)] + [(None, None)]
     numbers, names = zip(*rows, strict=True)
@@ -114,6 +117,23 @@ def test_rows_come_back_as_pairs_from_memory_and_from_spills(files, store):
         found = [record for part in store(*tables, memory=memory) for record in files.records(part)]
         assert sorted(expected, key=str) == sorted(found, key=str)
     assert "out/spill-1" in files.written
+
+
+@pytest.mark.usefixtures("both_loops")
+@pytest.mark.parametrize("partitions", [2, 300])
+def test_each_label_has_its_rows_in_their_order(files, store, partitions):
+    draw = random.Random(partitions)
+    rows = [
+        (draw.getrandbits(64) - (1 << 63), "é" * draw.randrange(3) + "x" * draw.randrange(20))
+        for _ in range(500)
+    ]
+    table = pa.table(list(map(list, zip(*rows, strict=True))), ["number", "text"])
+    pieces = (Columns(one, ["number", "text"]) for one in (table[:123], table[123:]))
+    expected = {label: [] for label in range(partitions)}
+    for row in rows:
+        expected[described(row, partitions)].append(row)
+    segments = store(*pieces, partitions=partitions)
+    assert expected == {one.label: [key for key, _ in files.records(one)] for one in segments}
 
 
 def test_every_partition_knows_the_columns_of_every_table(files, store):
