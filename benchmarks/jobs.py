@@ -24,12 +24,8 @@ network:
 
 from __future__ import annotations
 
-import argparse
 import json
-import os
-import platform
 import statistics
-import sys
 import tempfile
 from collections import defaultdict
 from collections.abc import Sequence
@@ -38,11 +34,14 @@ from math import isclose
 from pathlib import Path
 from typing import Any
 
-from common_parts.reference import reference_s
-from jobs_parts import columns, data, peers, worker_memory
-from jobs_parts.system import WORK_S_MAX, System, SystemFailed
+from common_parts import peers
+from common_parts.options import comparison_parser
+from common_parts.reference import print_machine, reference_s
+from common_parts.system import WORK_S_MAX, System, SystemFailed
+from jobs_parts import columns, data, worker_memory
 
 OURS, LOOP = "peerdisco", "loop"
+PEERS = ("ray", "dask", "spark")
 WORKS = {
     "wordcount": "wordcount",
     "wordcount_combiner": "wordcount",
@@ -69,7 +68,7 @@ def compare(
     failed: set[tuple[str, str]] = set()
     with ExitStack() as stack:
         systems = [
-            stack.enter_context(closing(System(name, folder, limit_s)))
+            stack.enter_context(closing(System("jobs_parts", name, folder, limit_s)))
             for name in (LOOP, OURS, *others)
         ]
         for work in [*works] * rounds:
@@ -123,34 +122,13 @@ def ratios(costs: Costs) -> dict[str, float | None]:
 
 def main() -> None:
     """Measure and print the results."""
-    parts = [*WORKS, MEMORY, COLUMNS]
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--only", default=",".join(parts), help="comma-separated: %(default)s")
-    parser.add_argument("--peers", default=",".join(peers.PACKAGES), help="default: %(default)s")
-    parser.add_argument("--size", type=float, default=1.0, help="of the inputs, times the usual")
+    parser = comparison_parser(__doc__, [*WORKS, MEMORY, COLUMNS], PEERS, WORK_S_MAX)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument(
-        "--limit", type=float, default=WORK_S_MAX, help="seconds for one work: %(default)s"
-    )
     parser.add_argument("--inputs", type=Path, help="a folder that keeps them for the next run")
     options = parser.parse_args()
-    chosen = options.only.split(",")
-    if unknown := set(chosen) - set(parts):
-        sys.exit(f"no such work: {', '.join(sorted(unknown))}; there are {', '.join(parts)}")
-    before = reference_s()
-    print(
-        f"load {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores, "
-        f"Python {platform.python_version()}, reference {before} s",
-        flush=True,
-    )
-    others = []
-    for name in filter(None, options.peers.split(",")):
-        if reason := peers.why_not(name):
-            print(f"without {name}: {reason}", flush=True)
-        else:
-            others.append(name)
+    chosen = options.only
+    before = print_machine()
+    others = peers.available(options.peers)
     figures: dict[str, Any] = dict.fromkeys(("worker_mb_500", *columns.KEYS))
     with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         folder = (options.inputs or Path(directory)) / f"inputs-{options.size:g}"

@@ -14,14 +14,12 @@ import argparse
 import importlib
 import json
 import multiprocessing
-import os
-import platform
 import sys
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
-from common_parts.reference import reference_s
+from common_parts.reference import print_machine, reference_s
 
 PARTS = sorted(path.stem for path in (Path(__file__).parent / "scale_parts").glob("[a-z]*.py"))
 
@@ -44,12 +42,7 @@ def main() -> None:
     unknown = [part for part in parts if part not in PARTS]
     if unknown:
         sys.exit(f"no such part: {', '.join(unknown)}; there are {', '.join(PARTS)}")
-    before = reference_s()
-    print(
-        f"load {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores, "
-        f"Python {platform.python_version()}, reference {before} s",
-        flush=True,
-    )
+    before = print_machine()
     figures: dict[str, object] = {}
     for part in parts:
         with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as alone:

@@ -4,20 +4,38 @@ from __future__ import annotations
 
 import os
 from collections import defaultdict
+from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
 
 
+class _Process(NamedTuple):
+    parent: int
+    own_ticks: int
+    ended_children_ticks: int
+
+
 def tree_cpu_s(root: int) -> float:
     """CPU seconds so far of a process and its descendants, including those that have ended."""
-    ticks = _ticks_by_process()
-    return sum(ticks[process][1] for process in _tree(root, ticks)) / CLOCK_TICKS
+    every = _processes()
+    tree = [every[process] for process in _tree(root, every)]
+    return sum(one.own_ticks + one.ended_children_ticks for one in tree) / CLOCK_TICKS
+
+
+def own_cpu_s(root: int) -> list[tuple[int, int, float]]:
+    """A process and its living descendants, each with its depth and its own CPU seconds so far."""
+    every = _processes()
+    return [
+        (process, depth, every[process].own_ticks / CLOCK_TICKS)
+        for process, depth in _tree(root, every).items()
+    ]
 
 
 def descendants(root: int) -> list[int]:
     """The descendants of a process."""
-    return _tree(root, _ticks_by_process())[1:]
+    return list(_tree(root, _processes()))[1:]
 
 
 def peak_mb(process: int) -> float:
@@ -30,8 +48,13 @@ def peak_mb(process: int) -> float:
     return int(peaks[0]) * 1024 / 1e6 if peaks else 0.0
 
 
-def _ticks_by_process() -> dict[int, tuple[int, int]]:
-    """The parent of each process, and the ticks that it and its ended children have used."""
+def reset_peak(process: int) -> None:
+    """Let the peak memory of a process begin again at what it has now."""
+    with suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # it has ended
+        Path(f"/proc/{process}/clear_refs").write_text("5")
+
+
+def _processes() -> dict[int, _Process]:
     found = {}
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -39,15 +62,17 @@ def _ticks_by_process() -> dict[int, tuple[int, int]]:
                 fields = (entry / "stat").read_text().rpartition(")")[2].split()
             except OSError:  # it has ended meanwhile; its parent has its time
                 continue
-            found[int(entry.name)] = int(fields[1]), sum(map(int, fields[11:15]))
+            own, children = sum(map(int, fields[11:13])), sum(map(int, fields[13:15]))
+            found[int(entry.name)] = _Process(int(fields[1]), own, children)
     return found
 
 
-def _tree(root: int, processes: dict[int, tuple[int, int]]) -> list[int]:
+def _tree(root: int, processes: dict[int, _Process]) -> dict[int, int]:
+    """A process and its descendants, each with its depth."""
     children: dict[int, list[int]] = defaultdict(list)
-    for process, (parent, _) in processes.items():
-        children[parent].append(process)
-    tree = [root]
-    for process in tree:
-        tree += children[process]
-    return [process for process in tree if process in processes]
+    for process, one in processes.items():
+        children[one.parent].append(process)
+    tree = [(root, 0)]
+    for process, depth in tree:
+        tree += [(child, depth + 1) for child in children[process]]
+    return {process: depth for process, depth in tree if process in processes}

@@ -7,6 +7,8 @@ day. CPU-seconds of two runs can be compared after each was divided by its `refe
 from __future__ import annotations
 
 import heapq
+import os
+import platform
 import statistics
 import time
 
@@ -45,3 +47,14 @@ def _round() -> float:
 def reference_s() -> float:
     """CPU-seconds of the fixed workload: the median of a few rounds."""
     return round(statistics.median(_round() for _ in range(ROUNDS)), 3)
+
+
+def print_machine() -> float:
+    """Print the first line of a benchmark; returns the `reference_s` in it."""
+    reference = reference_s()
+    print(
+        f"load {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores, "
+        f"Python {platform.python_version()}, reference {reference} s",
+        flush=True,
+    )
+    return reference

@@ -13,8 +13,8 @@ from contextlib import closing
 from importlib.util import find_spec
 from pathlib import Path
 
+from common_parts.system import System, SystemFailed
 from jobs_parts.data import make_once
-from jobs_parts.system import System, SystemFailed
 
 ORDERS, CUSTOMERS, COUNTRIES = 80_000_000, 200_000, 200
 PARTS = 8
@@ -37,9 +37,9 @@ def measure(folder: Path, size: float, rounds: int, limit_s: float) -> dict[str,
     tables = folder.with_name(f"tables-{size:g}")
     make_once(tables, make, size)
     ratios: dict[str, float | None] = {}
-    with closing(System("polars", tables, limit_s)) as polars:
+    with closing(System("jobs_parts", "polars", tables, limit_s)) as polars:
         for name, key in JOBS.items():
-            with closing(System(name, tables, limit_s)) as ours:
+            with closing(System("jobs_parts", name, tables, limit_s)) as ours:
                 for work in WORKS:
                     ratios[f"{key}_{work}_x_polars"] = _ratio(ours, polars, work, rounds)
     return ratios

@@ -6,7 +6,6 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from typing import Any
-from zlib import crc32
 
 KEY_BYTES = 10
 SAMPLED_LINES = 500
@@ -111,22 +110,6 @@ def by_part(given: Mapping[int, float], count: int) -> list[dict[int, float]]:
 def ranked(pages: Iterable[int], given: Mapping[int, float]) -> dict[int, float]:
     """The rank of each page after a round."""
     return {page: 1 - DAMPING + DAMPING * given.get(page, 0.0) for page in pages}
-
-
-def summary(result: Mapping[Any, Any] | Iterable[bytes]) -> list[float]:
-    """A few numbers that distinguish results. Raises ValueError for lines that are not sorted."""
-    if isinstance(result, Mapping):
-        checks = (crc32(str(key).encode()) * value for key, value in result.items())
-        return [len(result), sum(result.values()), sum(checks)]
-    count = total = 0
-    last = b""
-    for line in result:
-        if line < last:
-            raise ValueError(f"{line!r} comes after {last!r}")
-        last = line
-        count += 1
-        total += crc32(line)
-    return [count, total]
 
 
 def read_all(paths: Iterable[str]) -> Iterator[str]:

@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Any, Protocol
 from zlib import crc32
 
+from common_parts.session import Work
 from jobs_parts import programs
 from jobs_parts.data import files
 from jobs_parts.programs import ROUNDS, add_up, hits, keyed, link, part_of, splitters, trade, words
-from jobs_parts.session import Work
 
 PARTS = 4
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from common_parts.clusters import peerdisco_cluster
 from common_parts.process_tree import descendants, peak_mb
+from common_parts.readme_program import map, reduce  # noqa: A004
 from jobs_parts.data import files
-from jobs_parts.systems.peerdisco import cluster, map, reduce  # noqa: A004 - the README's program
 
 from peerdisco import DDFS, Job, TimedOut
 
@@ -21,7 +22,7 @@ def measure(data: Path) -> float:
     """The largest peak of all worker processes, in MB."""
     text = "".join(Path(path).read_text() for path in files(data, "words"))
     peak = 0.0
-    with cluster() as nodes, TemporaryDirectory() as directory:
+    with peerdisco_cluster() as nodes, TemporaryDirectory() as directory:
         copy = Path(directory, "copy")
         peers = ",".join(node.http for node in nodes)
         for number in range(COPIES):

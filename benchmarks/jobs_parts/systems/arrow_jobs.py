@@ -9,7 +9,7 @@ from typing import Any, BinaryIO
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from jobs_parts.session import Work
+from common_parts.session import Work
 from jobs_parts.systems.peerdisco import table_jobs
 from pyarrow import parquet
 
@@ -18,7 +18,7 @@ from peerdisco import Columns
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `jobs_parts.session`."""
+    """The workloads of this system, for `common_parts.session`."""
     with table_jobs(data, table_in) as run:
         yield {
             "groupby": lambda: checks(run("orders", map=by_customer, reduce=add_up)),

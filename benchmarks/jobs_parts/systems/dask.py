@@ -6,7 +6,6 @@ as long.
 
 from __future__ import annotations
 
-import logging
 import pickle
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -15,8 +14,9 @@ from operator import getitem
 from pathlib import Path
 from typing import Any
 
-from distributed import Client, LocalCluster
-from jobs_parts.session import Work
+from common_parts.clusters import dask_cluster
+from common_parts.session import Work
+from distributed import Client
 from jobs_parts.task_graphs import PARTS, works
 
 
@@ -48,17 +48,6 @@ def _unpacked(function: Callable[..., Any], *arguments: Any) -> Any:
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `jobs_parts.session`."""
-    with (
-        tempfile.TemporaryDirectory() as directory,
-        LocalCluster(
-            n_workers=2,
-            threads_per_worker=1,
-            host="127.0.0.1",
-            dashboard_address=None,
-            local_directory=directory,
-            silence_logs=logging.ERROR,
-        ) as cluster,
-        Client(cluster) as client,
-    ):
+    """The workloads of this system, for `common_parts.session`."""
+    with tempfile.TemporaryDirectory() as directory, dask_cluster() as client:
         yield works(_Dask(client), data, Path(directory))

@@ -7,14 +7,14 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
+from common_parts.session import Work
 from jobs_parts.data import files
 from jobs_parts.programs import ROUNDS, gathered, hits, link, ranked, read_all, shares, words
-from jobs_parts.session import Work
 
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `jobs_parts.session`."""
+    """The workloads of this system, for `common_parts.session`."""
 
     def wordcount() -> dict[str, int]:
         counts: dict[str, int] = {}

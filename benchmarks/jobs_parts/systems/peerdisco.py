@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
@@ -10,45 +9,24 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
+from common_parts.clusters import peerdisco_cluster
+from common_parts.readme_program import map, reduce  # noqa: A004
+from common_parts.session import Work
 from jobs_parts import programs
 from jobs_parts.data import files
 from jobs_parts.programs import ROUNDS, add_up, hits, keyed, part_of, splitters, trade
-from jobs_parts.session import Work
 
 from peerdisco import DDFS, Job, Stage
-from peerdisco.demo.nodes import DaemonProcess, daemons
 from peerdisco.functions import sum_combiner
 
 PARTS = 4
 Links = dict[int, list[int]]
 
 
-def map(line, params):  # type: ignore[no-untyped-def]  # noqa: A001 - the README's program
-    for word in line.split():
-        yield word, 1
-
-
-def reduce(iter, params):  # type: ignore[no-untyped-def]  # noqa: A002 - the README's program
-    from peerdisco.util import kvgroup
-
-    for word, counts in kvgroup(sorted(iter)):
-        yield word, sum(counts)
-
-
-@contextmanager
-def cluster() -> Iterator[list[DaemonProcess]]:
-    """Three nodes."""
-    with (
-        tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory,
-        daemons(Path(directory), 3) as nodes,
-    ):
-        yield nodes
-
-
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `jobs_parts.session`."""
-    with cluster() as nodes:
+    """The workloads of this system, for `common_parts.session`."""
+    with peerdisco_cluster() as nodes:
         peers = ",".join(node.http for node in nodes)
         storage = DDFS(peers)
         for folder in sorted(data.iterdir()):
@@ -59,7 +37,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
 @contextmanager
 def table_jobs(data: Path, reader: Callable[..., Any]) -> Iterator[Callable[..., Any]]:
     """Yields what runs a job over some of the stored tables; its result is an Arrow table."""
-    with cluster() as nodes:
+    with peerdisco_cluster() as nodes:
         peers = ",".join(node.http for node in nodes)
         for name in ("orders", "customers"):
             DDFS(peers).push(f"bench:{name}", sorted((data / name).iterdir()))

@@ -7,12 +7,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import polars as pl
-from jobs_parts.session import Work
+from common_parts.session import Work
 
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `jobs_parts.session`."""
+    """The workloads of this system, for `common_parts.session`."""
     orders, customers = (pl.scan_parquet(data / name) for name in ("orders", "customers"))
 
     def groupby() -> dict[str, int]:

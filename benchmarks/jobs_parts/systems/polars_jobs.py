@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 import polars as pl
-from jobs_parts.session import Work
+from common_parts.session import Work
 from jobs_parts.systems.peerdisco import table_jobs
 from jobs_parts.systems.polars import checks, countries, sums
 
@@ -17,7 +17,7 @@ from peerdisco import Columns
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `jobs_parts.session`."""
+    """The workloads of this system, for `common_parts.session`."""
     with table_jobs(data, table_in) as run:
 
         def groupby() -> dict[str, int]:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -11,35 +9,20 @@ from itertools import chain
 from operator import add
 from pathlib import Path
 
+from common_parts.clusters import spark_cluster
+from common_parts.session import Work
 from jobs_parts.data import files
 from jobs_parts.programs import DAMPING, KEY_BYTES, ROUNDS, hits, link, words
-from jobs_parts.session import Work
-from pyspark import RDD, SparkConf, SparkContext
+from pyspark import RDD, SparkContext
 
 PARTS = 4
 
 
 @contextmanager
 def session(data: Path) -> Iterator[Mapping[str, Work]]:
-    """The workloads of this system, for `jobs_parts.session`."""
-    os.environ["PYSPARK_PYTHON"] = sys.executable
-    os.environ["SPARK_LOCAL_IP"] = "127.0.0.1"
-    with tempfile.TemporaryDirectory() as directory:
-        settings = {
-            "spark.driver.host": "127.0.0.1",
-            "spark.driver.bindAddress": "127.0.0.1",
-            "spark.driver.memory": "4g",
-            "spark.local.dir": directory,
-            "spark.ui.enabled": "false",
-            "spark.ui.showConsoleProgress": "false",
-        }
-        configuration = SparkConf().setAll(list(settings.items()))
-        context = SparkContext("local[2]", "jobs", conf=configuration)
-        context.setLogLevel("ERROR")
-        try:
-            yield _works(context, data, Path(directory))
-        finally:
-            context.stop()
+    """The workloads of this system, for `common_parts.session`."""
+    with tempfile.TemporaryDirectory() as directory, spark_cluster() as context:
+        yield _works(context, data, Path(directory))
 
 
 def _works(context: SparkContext, data: Path, target: Path) -> Mapping[str, Work]:

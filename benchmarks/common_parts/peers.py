@@ -7,12 +7,13 @@ import subprocess
 import sys
 import tomllib
 import venv
+from collections.abc import Iterable
 from pathlib import Path
 
 REPOSITORY = Path(__file__).parents[2]
 FOLDER = REPOSITORY / ".venv" / "peers"
 GROUP = "bench"
-PACKAGES = {"ray": "ray", "dask": "distributed", "spark": "pyspark"}
+PACKAGES = {"ray": "ray", "dask": "distributed", "spark": "pyspark", "polars": "polars"}
 """The modules of the systems."""
 
 
@@ -34,7 +35,18 @@ def python() -> Path:
     return program
 
 
-def why_not(system: str) -> str:
+def available(systems: Iterable[str]) -> list[str]:
+    """Those that can run; prints why the others cannot."""
+    found = []
+    for system in systems:
+        if reason := _why_not(system):
+            print(f"without {system}: {reason}", flush=True)
+        else:
+            found.append(system)
+    return found
+
+
+def _why_not(system: str) -> str:
     """Why a peer cannot run; empty if it can."""
     if system == "spark" and shutil.which("java") is None:
         return "there is no Java"

@@ -12,17 +12,20 @@ import select
 import signal
 import subprocess
 import sys
+import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from common_parts import peers
 from common_parts.process_tree import descendants
-from jobs_parts import peers
 
 START_S_MAX = 300.0
 WORK_S_MAX = 300.0
 END_S_MAX = 30.0
+WATCH_S = 0.1
 FAILED_STARTS_MAX = 3
 """A system is abandoned after this many consecutive failures to start."""
 
@@ -38,10 +41,13 @@ class SystemFailed(Exception):
 
 
 class System:
-    """One system, which starts when it is first needed."""
+    """One system, which starts when it is first needed. Its module is `package.systems.name`."""
 
-    def __init__(self, name: str, folder: Path, work_s_max: float = WORK_S_MAX) -> None:
+    def __init__(
+        self, package: str, name: str, folder: Path, work_s_max: float = WORK_S_MAX
+    ) -> None:
         self.name = name
+        self._module = f"{package}.systems.{name}"
         self._folder = folder
         self._work_s_max = work_s_max
         self._process: subprocess.Popen[str] | None = None
@@ -64,10 +70,19 @@ class System:
                 print(f"no start of {error}", flush=True)
         return self._works
 
-    def do(self, work: str) -> dict[str, Any]:
-        """The cost and the summary of a workload. Raises SystemFailed."""
+    def pid(self) -> int:
+        """The id of its process, as soon as it is ready. Raises SystemFailed."""
         self.works()
-        return self._ask(work, self._work_s_max)
+        assert self._process is not None
+        return self._process.pid
+
+    def do(self, work: str, watch: Callable[[], None] | None = None) -> dict[str, Any]:
+        """The cost and the summary of a workload. Raises SystemFailed.
+
+        `watch` is called meanwhile, and stops the system if it raises SystemFailed.
+        """
+        self.works()
+        return self._ask(work, self._work_s_max, watch)
 
     def close(self) -> None:
         """End it, and remove its files."""
@@ -75,9 +90,9 @@ class System:
         self._scratch.cleanup()
 
     def _start(self) -> None:
-        program = peers.python() if self.name in (*peers.PACKAGES, "polars") else sys.executable
+        program = peers.python() if self.name in peers.PACKAGES else sys.executable
         self._process = subprocess.Popen(
-            [program, "-m", "jobs_parts.session", self.name, str(self._folder)],
+            [program, "-m", "common_parts.session", self._module, str(self._folder)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -86,16 +101,25 @@ class System:
         self._works = self._ask("", START_S_MAX)["works"]
         self._failed_starts = 0
 
-    def _ask(self, work: str, limit_s: float) -> dict[str, Any]:
+    def _ask(
+        self, work: str, limit_s: float, watch: Callable[[], None] | None = None
+    ) -> dict[str, Any]:
         process = self._process
         assert process is not None
         assert process.stdin is not None
         assert process.stdout is not None
         with suppress(BrokenPipeError):
             os.write(process.stdin.fileno(), f"{work}\n".encode())
-        if not select.select([process.stdout], [], [], limit_s)[0]:
+        deadline = time.monotonic() + limit_s
+        try:
+            while not select.select([process.stdout], [], [], WATCH_S)[0]:
+                if time.monotonic() > deadline:
+                    raise SystemFailed(f"{self.name}: no answer within {limit_s:g} s")  # noqa: TRY301
+                if watch is not None:
+                    watch()
+        except SystemFailed:
             self._end(0)
-            raise SystemFailed(f"{self.name}: no answer within {limit_s:g} s")
+            raise
         answer: dict[str, Any] = json.loads(process.stdout.readline() or "{}")
         if "error" in answer or not answer:
             self._end(END_S_MAX)

@@ -1,0 +1,103 @@
+"""Each system as a cluster on this machine. Its library is imported only by whoever starts it."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from distributed import Client
+    from pyspark import SparkContext
+
+    from peerdisco.demo.nodes import DaemonProcess
+
+PROCESSORS = 2
+"""Of each peer."""
+
+
+@contextmanager
+def peerdisco_cluster(*options: str) -> Iterator[list[DaemonProcess]]:
+    """Three daemons."""
+    from peerdisco.demo.nodes import daemons
+
+    with (
+        TemporaryDirectory(prefix="peerdisco-bench-") as directory,
+        daemons(Path(directory), 3, options) as nodes,
+    ):
+        yield nodes
+
+
+@contextmanager
+def dask_cluster() -> Iterator[Client]:
+    """Dask's distributed scheduler, with a process for each processor."""
+    from distributed import Client, LocalCluster
+
+    with (
+        TemporaryDirectory() as directory,
+        LocalCluster(
+            n_workers=PROCESSORS,
+            threads_per_worker=1,
+            host="127.0.0.1",
+            dashboard_address=None,
+            local_directory=directory,
+            silence_logs=logging.ERROR,
+        ) as cluster,
+        Client(cluster) as client,
+    ):
+        yield client
+
+
+@contextmanager
+def ray_cluster(store_bytes: int | None = None) -> Iterator[None]:
+    """Ray, by default with an object store of the size that it chooses."""
+    import ray
+
+    with TemporaryDirectory(prefix="", ignore_cleanup_errors=True) as directory:
+        ray.init(
+            num_cpus=PROCESSORS,
+            include_dashboard=False,
+            object_store_memory=store_bytes,
+            logging_level=logging.ERROR,
+            log_to_driver=False,
+            _node_ip_address="127.0.0.1",
+            _temp_dir=directory,
+        )
+        try:
+            # Its worker processes exist only once they have run a task.
+            wait = ray.remote(lambda: time.sleep(0.5))
+            ray.get([wait.remote() for _ in range(2 * PROCESSORS)])
+            yield
+        finally:
+            ray.shutdown()
+
+
+@contextmanager
+def spark_cluster() -> Iterator[SparkContext]:
+    """Spark in one virtual machine of Java."""
+    from pyspark import SparkConf, SparkContext
+
+    os.environ["PYSPARK_PYTHON"] = sys.executable
+    os.environ["SPARK_LOCAL_IP"] = "127.0.0.1"
+    with TemporaryDirectory() as directory:
+        settings = {
+            "spark.driver.host": "127.0.0.1",
+            "spark.driver.bindAddress": "127.0.0.1",
+            "spark.driver.memory": "4g",
+            "spark.local.dir": directory,
+            "spark.ui.enabled": "false",
+            "spark.ui.showConsoleProgress": "false",
+        }
+        configuration = SparkConf().setAll(list(settings.items()))
+        context = SparkContext(f"local[{PROCESSORS}]", "bench", conf=configuration)
+        context.setLogLevel("ERROR")
+        try:
+            yield context
+        finally:
+            context.stop()
