@@ -3,8 +3,10 @@
 import json
 import subprocess
 import sys
+from collections import Counter
 from contextlib import suppress
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -29,6 +31,15 @@ PATIENCE_S = 280
             # With less, the loop may take under one tick of the CPU clock.
             "--only wordcount,sort,pagerank --peers= --size 0.05 --rounds 1",
             ("wordcount_x_loop", "sort_x_loop", "pagerank_x_loop"),
+        ),
+        pytest.param(
+            "volume",
+            "--only wide,save --peers= --size 0.0001",
+            ("wide_daemon_mb", "save_client_mb"),
+            marks=pytest.mark.skipif(
+                not all(map(find_spec, ("fsspec", "numpy", "pyarrow"))),
+                reason="needs fsspec, numpy and pyarrow",
+            ),
         ),
     ],
 )
@@ -79,3 +90,34 @@ def test_a_peer_that_hangs_ends_or_errs_loses_only_that_figure(tmp_path, monkeyp
     assert 1 == capsys.readouterr().out.count("dask: no answer within 3 s")
     with suppress(FileNotFoundError):
         assert ") Z " in Path(f"/proc/{(tmp_path / 'child').read_text()}/stat").read_text()
+
+
+def test_the_checks_of_volume_notice_wrong_results(tmp_path, monkeypatch):
+    pa = pytest.importorskip("pyarrow")
+    pytest.importorskip("numpy")
+    parquet = pytest.importorskip("pyarrow.parquet")
+    monkeypatch.syspath_prepend(BENCHMARKS)
+    lines, words = (import_module(f"volume_parts.{name}") for name in ("lines", "words"))
+    run = import_module("volume_parts.run").Run(tmp_path, [], [], 0.00001, 1.0, {})
+    run.output.mkdir()
+
+    def read(part, pairs):
+        for name, some in (("a", pairs[:5]), ("b", pairs[5:])):
+            table = pa.Table.from_pylist([{"key": key, "value": value} for key, value in some])
+            parquet.write_table(table, run.output / name)
+        return part._read(run.output)
+
+    [expected] = lines._write(run, 1)
+    text = sorted(run.new_input(0, ".txt").read_bytes().splitlines(keepends=True))
+    pairs = [(line[:10], line[10:]) for line in text]
+    assert (expected, True) == read(lines, pairs)
+    assert (expected, False) == read(lines, pairs[5:] + pairs[:5])
+    (one, first), (other, second), *rest = pairs
+    assert expected != read(lines, [(one, second), (other, first), *rest])[0]
+
+    expected = words._write(run)
+    counts = Counter(word for path in run.input.iterdir() for word in path.read_text().split())
+    assert (expected, True) == read(words, counts.most_common())
+    (word, count), (rarer, fewer), *rest = counts.most_common()
+    assert (expected, False) == read(words, [(word, count - 1), (word, 1), (rarer, fewer), *rest])
+    assert expected != read(words, [(word, fewer), (rarer, count), *rest])[0]

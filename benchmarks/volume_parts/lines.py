@@ -1,0 +1,97 @@
+"""Lines of 100 random letters, stored once: they are sorted, and saved by the client."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import numpy as np
+from common_parts.system import System
+from volume_parts.checks import ODD, Digest, batches, digest, matrix
+from volume_parts.run import Figures, Run, listed, ratio
+
+LINES, LINE_BYTES, KEY_BYTES = 1_000_000, 100, 10
+"""Of one file."""
+SMALL_FILES, LARGE_FILES, SAVED_FILES = 5, 50, 30
+WEIGHTS = np.cumprod(np.full(LINE_BYTES // 4, ODD))
+
+
+def measure(run: Run) -> Figures:
+    """The figures of the parts `sort` and `save`."""
+    digests = _write(run, LARGE_FILES if "sort" in run.parts else SAVED_FILES)
+    figures: Figures = {}
+    with run.system() as system:
+        stored = run.measure("store lines", system, "chunk")
+        shutil.rmtree(run.input)
+        if "sort" in run.parts:
+            figures |= _sort(run, system, digests, stored)
+        if "save" in run.parts:
+            expected = sum(digests[:SAVED_FILES], Digest())
+            system.do(f"pairs {SAVED_FILES}")
+            saved = run.measure("save", system, "save", lambda _: _read(run.output)[0] == expected)
+            figures["save_client_mb"] = saved["client_mb"]
+    return figures
+
+
+def _sort(run: Run, system: System, digests: list[Digest], stored: Figures) -> Figures:
+    """How the cost of a byte grows, and what it consists of in the large sort."""
+
+    def sort(label: str, files: int) -> Figures:
+        expected = sum(digests[:files], Digest()), True
+        return run.measure(label, system, f"sort {files}", lambda _: _read(run.output) == expected)
+
+    # What a cluster does only once would make the small sort dear, and so hide growth.
+    sort("sort first", 1)
+    system.do("purge")
+    small = sort("sort small", SMALL_FILES)
+    system.do("purge")
+    large = sort("sort large", LARGE_FILES)
+    stages = system.do("stages")["summary"]
+    system.do("purge")
+
+    input_mb = LARGE_FILES * run.scaled(LINES) * LINE_BYTES / 1e6
+    cpu_s = {name: used for name, used, _ in stages}
+    cpu_s |= {"daemons": large["daemon_cpu_s"], "client": large["client_cpu_s"]}
+    cpu_s |= {"other": large["cpu_s"] - sum(cpu_s.values()), "all": large["cpu_s"]}
+    disk_mb = {
+        "input_with_replicas": stored["disk_mb"],
+        **{f"{name}_output": written / 1e6 for name, _, written in stages[:-1]},
+        "output": large["output_mb"],
+        "job_peak": large["disk_mb"],
+    }
+    costs = {
+        "sort_cpu_s_per_gb": {key: ratio(used, input_mb / 1000) for key, used in cpu_s.items()},
+        "sort_disk_per_byte": {key: ratio(used, input_mb) for key, used in disk_mb.items()},
+    }
+    for key, figures in costs.items():
+        print(f"{key:22}{listed(figures)}", flush=True)
+    growth = ratio(large["cpu_s"] / LARGE_FILES, small["cpu_s"] / SMALL_FILES)
+    return {"sort_growth": growth, **costs}
+
+
+def _write(run: Run, files: int) -> list[Digest]:
+    """Write the input; returns the digest of each file."""
+    rng = np.random.default_rng(1)
+    digests = []
+    for number in range(files):
+        lines = rng.integers(ord("a"), ord("z") + 1, (run.scaled(LINES), LINE_BYTES), np.uint8)
+        lines[:, -1] = ord("\n")
+        lines.tofile(run.new_input(number, ".txt"))
+        digests.append(_digest(lines))
+    return digests
+
+
+def _read(folder: Path) -> tuple[Digest, bool]:
+    """The digest of the lines that were written as pairs, and whether their keys are in order."""
+    found, is_sorted, last = Digest(), True, b""
+    for keys, values in batches(folder, "key", "value"):
+        starts = matrix(keys, KEY_BYTES)
+        found += _digest(np.hstack([starts, matrix(values, LINE_BYTES - KEY_BYTES)]))
+        texts = starts.view(f"S{KEY_BYTES}").ravel()
+        is_sorted &= bool(last <= texts[0] and (texts[:-1] <= texts[1:]).all())
+        last = texts[-1]
+    return found, is_sorted
+
+
+def _digest(lines: np.ndarray) -> Digest:
+    return digest(np.einsum("ij,j->i", lines.view(np.uint32), WEIGHTS))

@@ -1,0 +1,143 @@
+"""Runs works on systems, and records what they use.
+
+The systems of a part share a folder: they read the files in `input`, and write to `output`.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from math import inf
+from pathlib import Path
+from typing import Any
+
+from common_parts.system import System, SystemFailed
+from common_parts.usage import Usage
+
+Figures = dict[str, Any]
+Check = Callable[[list[Any]], bool]
+"""Whether a work was done right; gets what the work has returned."""
+
+FAR_BEYOND = 1.5
+"""A peer is stopped at this multiple of the CPU seconds of the best one."""
+
+
+class Stopped(SystemFailed):
+    """A peer can no longer be the best."""
+
+
+@dataclass(frozen=True)
+class Run:
+    """The options and the folder of a part.
+
+    Attributes:
+        works: Gets the figures of each work, by its label and its system.
+    """
+
+    folder: Path
+    parts: Sequence[str]
+    peers: Sequence[str]
+    size: float
+    limit_s: float
+    works: dict[str, dict[str, Figures]]
+
+    @property
+    def input(self) -> Path:
+        return self.folder / "input"
+
+    @property
+    def output(self) -> Path:
+        return self.folder / "output"
+
+    def scaled(self, count: int) -> int:
+        """A number of records at the size of this run."""
+        return max(1, round(count * self.size))
+
+    def new_input(self, number: int, suffix: str) -> Path:
+        """Where to write a file of the input."""
+        self.input.mkdir(exist_ok=True)
+        return self.input / f"{number:03}{suffix}"
+
+    def system(self, name: str = "peerdisco") -> closing[System]:
+        """A new cluster, whose data is deleted when it is closed."""
+        return closing(System("volume_parts", name, self.folder, self.limit_s))
+
+    def measure(
+        self,
+        label: str,
+        system: System,
+        work: str,
+        check: Check | None = None,
+        cpu_s_max: float = inf,
+    ) -> Figures:
+        """What a work uses; its output is checked and deleted. Raises SystemFailed."""
+        self.output.mkdir()
+        usage = Usage(system.pid(), self.folder)
+
+        def watch() -> None:
+            usage.sample()
+            if usage.cpu_s().total() > cpu_s_max:
+                raise Stopped
+
+        try:
+            answer = system.do(work, watch)
+            usage.sample()
+            if check is not None:
+                _verify(check, answer["summary"], f"{system.name}: its result of {label}")
+            written = sum(path.stat().st_size for path in self.output.rglob("*"))
+        finally:
+            shutil.rmtree(self.output)
+        by_role = usage.cpu_s()
+        figures = {
+            # The first lacks processes that nobody waited for, the second the last moments of each.
+            "cpu_s": round(max(answer["cpu_s"], by_role.total()), 2),
+            "seconds": round(answer["seconds"], 2),
+            "disk_mb": round(usage.disk_mb),
+            "output_mb": round(written / 1e6, 1),
+        }
+        if system.name in self.peers:
+            figures["process_mb"] = round(max(usage.peak_mb.values()))
+        else:
+            figures |= {f"{role}_cpu_s": round(by_role[role], 2) for role in ("client", "daemon")}
+            figures |= {f"{role}_mb": round(peak) for role, peak in usage.peak_mb.items()}
+        self._record(label, system.name, figures)
+        return figures
+
+    def best_cpu_s(self, label: str, peers: Sequence[str], work: str, check: Check) -> float | None:
+        """The CPU seconds of the best of some peers; None if none of them does the work."""
+        best = inf
+        for name in (name for name in self.peers if name in peers):
+            cpu_s_max = round(FAR_BEYOND * best, 2)
+            with self.system(name) as system:
+                try:
+                    best = min(best, self.measure(label, system, work, check, cpu_s_max)["cpu_s"])
+                except Stopped:
+                    self._record(label, name, {"cpu_s_more_than": cpu_s_max})
+                except SystemFailed as error:
+                    print(f"{label:12}without {error}", flush=True)
+        return best if best < inf else None
+
+    def _record(self, label: str, system: str, figures: Figures) -> None:
+        self.works.setdefault(label, {})[system] = figures
+        print(f"{label:12}{system:10}{listed(figures)}", flush=True)
+
+
+def _verify(check: Check, returned: list[Any], subject: str) -> None:
+    try:
+        is_right = check(returned)
+    except (KeyError, OSError, ValueError) as error:
+        raise SystemFailed(f"{subject} cannot be read: {error!r}") from error
+    if not is_right:
+        raise SystemFailed(f"{subject} is wrong")
+
+
+def listed(figures: Figures) -> str:
+    """Figures as one line."""
+    return ", ".join(f"{key} {value}" for key, value in figures.items())
+
+
+def ratio(one: float, other: float | None) -> float | None:
+    """One cost over another, if that was measured."""
+    return round(one / other, 2) if other else None

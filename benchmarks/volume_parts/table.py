@@ -1,0 +1,52 @@
+"""A group-by whose keys have three rows each, so that adding up early saves next to nothing."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+from pyarrow import parquet
+from volume_parts.checks import Digest, batches, digest
+from volume_parts.run import Figures, Run, ratio
+
+FILES, FILE_ROWS, USERS = 30, 6_000_000, 60_000_000
+
+
+def measure(run: Run) -> Figures:
+    """Our CPU time over that of polars alone, and over that of the best cluster."""
+    expected = _write(run)
+
+    def check(_: list[Any]) -> bool:
+        return _read(run.output) == expected
+
+    with run.system() as system:
+        run.measure("store table", system, "push")
+        ours = run.measure("table", system, "table", check)["cpu_s"]
+    polars = run.best_cpu_s("table", ["polars"], "table", check)
+    peer = run.best_cpu_s("table", ["dask", "spark", "ray"], "table", check)
+    return {"table_x_polars": ratio(ours, polars), "table_x_peer": ratio(ours, peer)}
+
+
+def _write(run: Run) -> Digest:
+    """Write the input; returns the digest of the right result."""
+    rng = np.random.default_rng(3)
+    rows, users = run.scaled(FILE_ROWS), run.scaled(USERS)
+    sums, maxima = np.zeros(users, np.int64), np.full(users, -1.0)
+    for number in range(FILES):
+        user, amount = rng.integers(0, users, rows), rng.integers(0, 1 << 30, rows)
+        score = rng.random(rows)
+        table = pa.table({"user": user, "amount": amount, "score": score})
+        parquet.write_table(table, run.new_input(number, ".parquet"))
+        np.add.at(sums, user, amount)
+        np.maximum.at(maxima, user, score)
+    present = np.flatnonzero(maxima >= 0)
+    return digest(present, sums[present], maxima[present])
+
+
+def _read(folder: Path) -> Digest:
+    found = Digest()
+    for columns in batches(folder, "user", "amount_sum", "score_max"):
+        found += digest(*(column.to_numpy() for column in columns))
+    return found

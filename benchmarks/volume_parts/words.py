@@ -1,0 +1,52 @@
+"""Words of eight letters by Zipf's law: more than a sixth of all are the most frequent one."""
+
+from __future__ import annotations
+
+from itertools import product
+from pathlib import Path
+from string import ascii_lowercase
+
+import numpy as np
+from volume_parts.checks import Digest, batches, digest, matrix
+from volume_parts.run import Figures, Run
+
+FILES, LINES, LINE_WORDS, LETTERS = 50, 1_100_000, 10, 8
+EXPONENT = 1.2
+SCATTER = 2654435761
+"""Spreads the frequent words over the alphabet."""
+
+
+def measure(run: Run) -> Figures:
+    """The memory of the largest worker. The files are sent with the job, as in the README."""
+    expected = _write(run)
+    with run.system() as system:
+        counted = run.measure("words", system, "words")
+        run.measure("save words", system, "save", lambda _: _read(run.output) == (expected, True))
+    return {"words_5gb_worker_mb": counted["worker_mb"]}
+
+
+def _write(run: Run) -> Digest:
+    rng = np.random.default_rng(2)
+    spelled = "".join("".join(half)[::-1] for half in product(ascii_lowercase, repeat=LETTERS // 2))
+    halves = np.frombuffer(spelled.encode(), np.uint32)
+    written = Digest()
+    for number in range(FILES):
+        ranks = rng.zipf(EXPONENT, run.scaled(LINES) * LINE_WORDS)
+        second, first = np.divmod(ranks * SCATTER % len(halves) ** 2, len(halves))
+        words = np.column_stack([halves[first], halves[second]]).view(np.uint64).ravel()
+        text = np.empty(len(words), [("word", np.uint64), ("end", "S1")])
+        text["word"], text["end"] = words, b" "
+        text["end"][LINE_WORDS - 1 :: LINE_WORDS] = b"\n"
+        run.new_input(number, ".txt").write_bytes(text.view(np.uint8))
+        written += digest(words)
+    return written
+
+
+def _read(folder: Path) -> tuple[Digest, bool]:
+    """The digest of the words that were counted, and whether each has only one count."""
+    found, seen = Digest(), [np.empty(0, np.uint64)]
+    for keys, counts in batches(folder, "key", "value"):
+        seen.append(matrix(keys, LETTERS).view(np.uint64).ravel())
+        found += digest(seen[-1], times=counts.to_numpy())
+    words = np.sort(np.concatenate(seen))
+    return found, bool((words[:-1] != words[1:]).all())
