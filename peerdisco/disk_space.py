@@ -25,6 +25,11 @@ NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 """The error numbers of a full disk and of an exhausted user quota."""
 
 
+def says_no_space(message: str) -> bool:
+    """Whether a message quotes one of these errors."""
+    return any(os.strerror(number) in message for number in NO_SPACE)
+
+
 def margin_of(total_bytes: int) -> int:
     """The bytes that bulk data leaves free on a file system of this size."""
     return min(MARGIN_BYTES_MAX, total_bytes // MARGIN_PART)

@@ -299,6 +299,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
         logged_results: The bytes of the outputs, if the coordinator is to make the blobs.
         digest: Of the index of the outputs, if the Assignment asks for one.
         column_orders: Of the tables among the job's results; see `column_orders.py`.
+        heavy_keys: The most frequent keys of a map, as texts, with their estimated records.
     """
 
     outputs: tuple[Output, ...]
@@ -312,6 +313,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     logged_results: tuple[bytes, ...] = ()
     digest: str = ""
     column_orders: tuple[tuple[str, int], ...] = ()
+    heavy_keys: tuple[tuple[str, int], ...] = ()
 
 
 class Failed(Message, frozen=True, array_like=True, tag="failed"):

@@ -257,6 +257,7 @@ class Node:
             wall_time=self._machine.wall_time,
             rng=self._machine.rng("coordination"),
             read_spec=read_spec,
+            room_bytes=self.storage.health.room_bytes,
         )
 
     def _weakest(self) -> Weakest:

@@ -88,6 +88,10 @@ class Health:
         """How full this node's disk is, as measured a moment ago."""
         return await self._disk_space.measure()
 
+    def room_bytes(self) -> int:
+        """How much more this node could store, as last measured; -1 before that."""
+        return self._disk_space.room_bytes
+
     async def conditions(self) -> Mapping[NodeId, Condition]:
         """The condition of each node of the layout that responds."""
         alive = self._site.members.alive()

@@ -21,7 +21,7 @@ from peerdisco.coordination import (
 )
 from peerdisco.coordination.errors import JobLost
 from peerdisco.coordination.jobs import Jobs
-from peerdisco.coordination.state.history import numbered
+from peerdisco.coordination.state.history import forecasts_in, numbered
 from peerdisco.messages import TaskError
 from peerdisco_common.urls import SEGMENT
 from peerdisco_webui.http.conditions import bytes_response
@@ -267,6 +267,7 @@ class JobsApi:
             results=job.results,
             error=_error(job.error) if job.error else None,
             side_results=tuple((key, one.url) for one in job.side_results for key in one.keys),
+            forecasts=forecasts_in(job.events),
         )
 
 

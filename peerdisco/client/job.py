@@ -31,7 +31,13 @@ from peerdisco.client.jobs.future import VERSION_NEVER, Future, JobHost
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.packing import packed, worker_pack
 from peerdisco.client.jobs.planning import planned, takes_job_options
-from peerdisco.client.jobs.progress import Show, display, show_printed, show_warnings
+from peerdisco.client.jobs.progress import (
+    Show,
+    display,
+    show_forecasts,
+    show_printed,
+    show_warnings,
+)
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.jobs.side_results import SideResults
 from peerdisco.client.names import input_tag, unique_job_name
@@ -82,6 +88,7 @@ class Job(Future):
     _run_arguments: dict[str, Any] | None = None
     """The arguments of `run`, if this object has submitted the job."""
     _has_shown_messages = False
+    _shown_forecasts: tuple[str, ...] = ()
     _known_side_results: SideResults | None = None
 
     def __init__(self, name: str | None = None, peer: Peer = None) -> None:
@@ -210,7 +217,7 @@ class Job(Future):
                     self.cluster.delete_tag(input_tag(name), now=True)
             raise
         self.name, self._run_arguments = name, arguments
-        self._has_shown_messages = False
+        self._has_shown_messages, self._shown_forecasts = False, ()
         _warn_within_task()
         return self
 
@@ -253,6 +260,9 @@ class Job(Future):
                     has_warned = True
                 if shown is not None and job is not None:
                     shown.update(job)
+                if job is not None and job.state is not JobState.READY:
+                    show_forecasts(job, self._shown_forecasts)
+                    self._shown_forecasts = job.forecasts
                 if job is not None and job.state.is_final:
                     return self._finish(job)
                 left = deadline - time.monotonic()

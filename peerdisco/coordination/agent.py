@@ -374,6 +374,7 @@ class Agent:
                 wire,
                 printed,
                 job.width,
+                self._ports.room_bytes(),
             )
 
         try:
@@ -407,6 +408,8 @@ class Agent:
         if response.over:
             self.over(job.name)
             return
+        for stage, last in response.released:
+            self._ports.execution.release(job.name, stage, last)
         for number in response.unwanted:
             if number in job.running:
                 job.running[number].cancel()

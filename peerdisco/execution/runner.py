@@ -227,6 +227,8 @@ class Runner:
         self._packs: dict[tuple[str, str], _Pack] = {}
         self._left: dict[str, None] = {}
         """Jobs that may have files on this node."""
+        self._kept: dict[str, dict[int, dict[str, int]]] = {}
+        """For each job and stage: the directories of its outputs, with their attempts."""
         self._garbage: list[str] = []
         self._garbage_came = asyncio.Event()
         self._removing = asyncio.Lock()
@@ -272,6 +274,9 @@ class Runner:
             if isinstance(outcome, Finished):
                 is_copied = assignment.final and bool(outcome.outputs)
                 garbage = [target] if is_copied or running.forgotten else []
+                if not garbage and not assignment.final:
+                    stages = self._kept.setdefault(job, {})
+                    stages.setdefault(assignment.stage, {})[target] = attempt
             self._count(outcome)
             return outcome
         finally:
@@ -313,6 +318,17 @@ class Runner:
         self._left.update(dict.fromkeys(found))
         return list(self._left)
 
+    def release(self, job: str, stage: int, last: int) -> None:
+        """Remove the outputs of a stage's attempts up to this number. Idempotent.
+
+        Those from before a restart of this node stay until the job is over.
+        """
+        kept = self._kept.get(job, {}).get(stage, {})
+        released = [directory for directory, attempt in kept.items() if attempt <= last]
+        for directory in released:
+            del kept[directory]
+        self._discard(released)
+
     async def forget(self, job: str) -> None:
         """Remove all files of a job, also those of attempts that still run.
 
@@ -320,6 +336,7 @@ class Runner:
         """
         for running in self._running.values():
             running.forgotten = running.forgotten or running.assignment.job == job
+        self._kept.pop(job, None)
         for pack in [pack for pack in self._packs if pack[0] == job]:
             del self._packs[pack]
             self._pool.forget(pack[1])

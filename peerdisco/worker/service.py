@@ -222,6 +222,7 @@ class _Attempt:
             bytes_in=self.task.entries.bytes_in,
             digest=digest,
             column_orders=self.task.column_orders,
+            heavy_keys=self.task.heavy_keys,
         )
 
     def failed(self, error: BaseException, worker: str, warnings: tuple[str, ...]) -> Failed:

@@ -26,6 +26,7 @@ from peerdisco.dataflow.columns import EitherCollector, record_count
 from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.heavy_keys import HeavyKeys
 from peerdisco.dataflow.ordering import sorted_records
 from peerdisco.dataflow.record_copier import RecordCopier
 from peerdisco.dataflow.segments import Segment, SegmentWriter
@@ -87,6 +88,8 @@ class Task:
         self.copier = RecordCopier(self._warn, observers)
         self._groups_keys = is_map and any((*observers, self._options.reduce))
         self._orders: dict[str, int] = {}
+        reaches_reduce = is_map and self._options.reduce and not self._options.combiner
+        self._heavy_keys = HeavyKeys() if reaches_reduce else None
 
     @property
     def records_in(self) -> int:
@@ -97,6 +100,11 @@ class Task:
     def column_orders(self) -> tuple[Order, ...]:
         """Those of the tables that it has written, if they are results of the job."""
         return tuple(self._orders.items()) if self._assignment.final else ()
+
+    @property
+    def heavy_keys(self) -> tuple[tuple[str, int], ...]:
+        """The most frequent keys that it has written for a reduce."""
+        return self._heavy_keys.heaviest() if self._heavy_keys else ()
 
     def run(self) -> Generator[None, None, list[Segment]]:
         """Run the task, with pauses; returns the segments in label order.
@@ -231,7 +239,10 @@ class Task:
 
     def collect(self, pairs: Sequence[Any], collector: Collector) -> None:
         """Write a chunk of records."""
-        fitting = CHUNK_BYTES // collector.add(pairs)
+        record_bytes = collector.add(pairs)
+        fitting = CHUNK_BYTES // record_bytes
+        if self._heavy_keys:
+            self._heavy_keys.add(pairs, record_bytes)
         if not self.records_out and isinstance(pairs[0], tuple):
             self._check_key(pairs[0][0])
         self.records_out += record_count(pairs)

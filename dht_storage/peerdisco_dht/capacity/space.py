@@ -64,9 +64,13 @@ def state_of(free: int, total: int, config: StorageConfig) -> SpaceState:
     """The state of a file system with this much free space."""
     if free < min(config.read_only_bytes, int(config.read_only_share * total)):
         return SpaceState.READ_ONLY
-    if free < min(config.low_bytes, int(config.low_share * total)):
+    if free < _low_mark(total, config):
         return SpaceState.LOW
     return SpaceState.OK
+
+
+def _low_mark(total: int, config: StorageConfig) -> int:
+    return min(config.low_bytes, int(config.low_share * total))
 
 
 class DiskSpace:
@@ -78,6 +82,12 @@ class DiskSpace:
         self._asked_at = -AGE_S
         self._where = ""
         self.space = Space()
+
+    @property
+    def room_bytes(self) -> int:
+        """The free space above the low mark, as last measured; -1 before that."""
+        free, total = self.space.free, self.space.total
+        return max(0, free - _low_mark(total, self._config)) if total else -1
 
     async def measure(self) -> Space:
         """The free space, measured at most AGE_S ago."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -67,6 +67,14 @@ def show_warnings(events: Iterable[EventView]) -> None:
     for event in events:
         if event.node and _TASK_WARNING.match(event.text):
             sys.stderr.write(for_stream(event.text, sys.stderr) + "\n")
+
+
+def show_forecasts(job: JobView, shown: Container[str]) -> None:
+    """Write the new warnings about a job's size, whether or not its progress is shown."""
+    for text in job.forecasts:
+        if text not in shown:
+            sys.stderr.write(f"peerdisco: job {job.name}: {escape_line(text)}\n")
+            sys.stderr.flush()
 
 
 class JsonLines:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, fields
 
 from msgspec.structs import replace
 
+from peerdisco.coordination.state.forecasts import SizeConfig
 from peerdisco.coordination.state.giving_up import RETRIES
 from peerdisco.coordination.state.scheduler import SchedulerConfig
 from peerdisco.messages import WIRE, RunOptions
@@ -63,6 +64,7 @@ class CoordinationConfig:
         scheduler: Settings of each job's scheduler.
         policy: Which job gets a free slot of this node.
         job: Defaults for jobs that this node accepts.
+        sizes: From which sizes on a job is warned.
         voters: Size of a job's group when the cluster is large enough.
         call_timeout_s: Timeout of one call to another node.
         commit_timeout_s: Timeout of one proposal, barrier or change of voters.
@@ -123,6 +125,7 @@ class CoordinationConfig:
     scheduler: SchedulerConfig = field(default_factory=SchedulerConfig)
     policy: Policy = Policy.PRIORITY
     job: JobDefaults = field(default_factory=JobDefaults)
+    sizes: SizeConfig = field(default_factory=SizeConfig)
     voters: int = 3
     call_timeout_s: float = 2.0
     commit_timeout_s: float = 5.0

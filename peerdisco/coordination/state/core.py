@@ -19,7 +19,9 @@ from msgspec.structs import replace
 
 from peerdisco.coordination.state.batching import CommitBatcher
 from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.state.disks import Disks
 from peerdisco.coordination.state.fitness import ALL_FIT, Fitness
+from peerdisco.coordination.state.forecasts import Forecasts
 from peerdisco.coordination.state.giving_up import (
     NodeFaults,
     is_fault_of_node,
@@ -31,6 +33,7 @@ from peerdisco.coordination.state.log_events import (
     AttemptEnded,
     AttemptLost,
     CoordinatorElected,
+    ForecastMade,
     InputsListed,
     InputsResolved,
     JobEnded,
@@ -65,6 +68,10 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco_common.codec import encode
+from peerdisco_common.urls import blob_url
+
+ANY_BLOB = Input((blob_url(f"b3-{0:064}"),))
+"""Results get as many replicas as this one would."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,6 +162,8 @@ class CoordinatorCore:
         self._scheduler = Scheduler(self._config.scheduler, self._locate)
         self._offers = Offers(self._job, self._draft, self._peers, self._scheduler, self._config)
         self._faults = NodeFaults()
+        self._forecasts = Forecasts(self._draft, self._config.sizes)
+        self._disks = Disks(self._draft, self._config.sizes)
         self._awaiting_inputs: dict[int, None] = {}
         """Stages with attempts that lack inputs."""
 
@@ -244,6 +253,7 @@ class CoordinatorCore:
 
         Lost outputs are recomputed; returns whether there are any.
         """
+        self._disks.wanted(stage)
         stages = self._draft.stages
         known = stages[stage].tasks if 0 <= stage < len(stages) else []
         done = {one: known[one] for one in tasks if 0 <= one < len(known) and known[one].done}
@@ -268,6 +278,7 @@ class CoordinatorCore:
             peer.unserved = 0
         self._heartbeats.pop(node, None)
         self._heartbeats[node] = request
+        self._disks.reported(node, request.room_bytes)
         return True
 
     # The turn.
@@ -285,8 +296,10 @@ class CoordinatorCore:
         self._check_faults(able, fitness, now)
         retry_at = self._check_stranded(fitness, now)
         self._advance(now)
+        to_delete = self._check_disks(now)
         self._assign([pull for pull in pulls if pull.node not in fitness.unfit], able, now)
         offers, again_at = self._offers.choose(alive, able, now)
+        offers += tuple(node for node in to_delete if node not in offers)
         events = self._batcher.take_due(now)
         if self._heartbeats:
             again_at = now
@@ -305,6 +318,23 @@ class CoordinatorCore:
         oldest = next(iter(self._draft.attempts.values()), None)
         if oldest is None or self._wall - oldest.at < self._config.rest_max_s:
             self.end(JobPhase.DEAD, error, self._wall)
+
+    def _check_disks(self, now: float) -> Collection[str]:
+        """Release outputs or warn if disks are short; the nodes to ask for a heartbeat then."""
+        draft = self._draft
+        if draft.ended or draft.wire < EXACT_WIRE or not self._disks.may_matter:
+            return ()
+        replicas = len(self._locate(ANY_BLOB)) or 1
+        if (release := self._disks.release(self._able, replicas, now, self._wall)) is not None:
+            self._record(release)
+            return draft.segments_on
+        if (room_bytes := self._disks.room_bytes(self._able, now)) is not None:
+            self._warn(self._forecasts.disks(room_bytes, replicas))
+        return ()
+
+    def _warn(self, forecasts: Sequence[str]) -> None:
+        for text in forecasts if self._draft.wire >= EXACT_WIRE else ():
+            self._record(ForecastMade(text, self._wall))
 
     def _check_stranded(self, fitness: Fitness, now: float) -> float | None:
         """If no node may take the job's tasks, restart it or say why not; when to check again."""
@@ -392,6 +422,8 @@ class CoordinatorCore:
                 stage, size = attempt.stage, outcome.bytes_in
                 self._compare(attempt)
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
+                if stage == 0 and not draft.ended:
+                    self._warn(self._forecasts.map_finished(outcome))
             elif attempt is not None:
                 outcome = self._without_doubtful(attempt, outcome)
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
@@ -400,6 +432,7 @@ class CoordinatorCore:
                     self._scheduler.failed(draft, (attempt.stage, attempt.task), now)
             if attempt is not None:
                 self._faults.note(pull.node, outcome, now)
+                self._disks.ended(attempt.stage, outcome)
             self._scheduler.ended(number, stage, now, size)
         known = dict.fromkeys(request.running)
         for number in list(draft.attempts_on.get(pull.node, ())):
@@ -560,7 +593,12 @@ class CoordinatorCore:
         ]
         keep = bool(self._batcher.events and (pull.request.reports or pull.request.printed))
         is_over = draft.ended and not draft.keeps_stages
-        response = HeartbeatResponse(tuple(pull.assignments), tuple(unwanted), is_over, keep)
+        released = tuple(
+            (n, stage.released) for n, stage in enumerate(draft.stages) if stage.released
+        )
+        response = HeartbeatResponse(
+            tuple(pull.assignments), tuple(unwanted), is_over, keep, released
+        )
         return DueResponse(pull.node, pull.request.session, pull.request.number, response)
 
 

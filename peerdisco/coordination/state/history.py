@@ -22,6 +22,8 @@ WARNINGS_MAX = 100
 """Maximum number of distinct warnings; repetitions do not count."""
 LINE = re.compile(r"\bline \d+")
 MORE_WARNINGS = "WARNING: too many different warnings; the others are omitted"
+FORECAST = "WARNING: forecast: "
+"""Begins the warnings of `forecasts.py`, which a waiting client shows at once."""
 
 
 @dataclass(slots=True)
@@ -87,6 +89,11 @@ class History:
             origin, text = ("", MORE_WARNINGS) if is_full else (node, message)
             self._keep(self.warnings, at, origin, text, WARNINGS_MAX + 1)
 
+    def add_forecast(self, at: float, text: str) -> None:
+        """Record a forecast. There are few, and other warnings do not keep them out."""
+        if not self.is_muted:
+            self._keep(self.warnings, at, "", FORECAST + text, WARNINGS_MAX + 1)
+
     def compare_orders(self, at: float, orders: Sequence[Order], node: str) -> None:
         """Warn if a task's tables have their columns in another order than those before."""
         if not self.is_muted:
@@ -97,6 +104,11 @@ class History:
         kind.append(Event(at, node, message, self.events_total))
         if len(kind) > most:
             del kind[0]
+
+
+def forecasts_in(events: Iterable[Event]) -> tuple[str, ...]:
+    """The texts of the forecasts among events."""
+    return tuple(one.message for one in events if not one.node and one.message.startswith(FORECAST))
 
 
 def numbered(status: JobStatus) -> list[tuple[int, Event]]:

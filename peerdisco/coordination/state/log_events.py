@@ -6,7 +6,8 @@ state, so that another version comes to the same state. Events that are committe
 
 A node cannot continue a job whose log has an event that it does not know. So a new kind of event
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
-`InputsListed` and `NodesPaused`: 2; `JobRestarted` and `ResultsWithheld`: 3).
+`InputsListed` and `NodesPaused`: 2; `JobRestarted`, `ResultsWithheld`, `OutputsReleased` and
+`ForecastMade`: 3).
 
 Next: `transitions.py`, which applies them.
 """
@@ -154,6 +155,26 @@ class OutputsLost(Message, frozen=True, array_like=True, tag="outputs_lost"):
     at: float
 
 
+class OutputsReleased(Message, frozen=True, array_like=True, tag="released"):
+    """Disks are short: the outputs of a stage's tasks from `start` to `stop` count as lost.
+
+    With its last task, nodes may delete what the stage's attempts up to `attempts` have written.
+    """
+
+    stage: int
+    start: int
+    stop: int
+    attempts: int
+    at: float
+
+
+class ForecastMade(Message, frozen=True, array_like=True, tag="forecast"):
+    """The job looks too large in some way; the text is for its user."""
+
+    text: str
+    at: float
+
+
 class NodeLost(Message, frozen=True, array_like=True, tag="node_lost"):
     """A node is dead: its attempts and the segments on it are lost."""
 
@@ -207,6 +228,8 @@ LogEvent = (
     | AttemptLost
     | LinesPrinted
     | OutputsLost
+    | OutputsReleased
+    | ForecastMade
     | NodeLost
     | NodesPaused
     | JobRestarted

@@ -342,6 +342,7 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
         wire: The highest wire version that the node supports.
         printed: Lines that attempts printed and that are not acknowledged yet.
         width: How many short assignments it takes for each free slot.
+        room_bytes: How much more it can store until its disk is low; -1 if unknown.
     """
 
     session: str
@@ -352,6 +353,7 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
     wire: int = 1
     printed: tuple[Printed, ...] = ()
     width: int = 1
+    room_bytes: int = -1
 
 
 class HeartbeatResponse(Message, frozen=True, array_like=True):
@@ -362,12 +364,14 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
         unwanted: Attempts of the node that can stop: their tasks are done.
         over: The job has ended, and the node can delete it.
         keep: Reports and lines are not committed yet, and the next heartbeat must repeat them.
+        released: Stages, each with the last of its attempts whose outputs the node can delete.
     """
 
     assignments: tuple[Assignment, ...] = ()
     unwanted: tuple[int, ...] = ()
     over: bool = False
     keep: bool = False
+    released: tuple[tuple[int, int], ...] = ()
 
 
 class JobSummary(Message, frozen=True, array_like=True):

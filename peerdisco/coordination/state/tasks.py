@@ -173,6 +173,7 @@ class Stage(msgspec.Struct, array_like=True):
             the stage before is complete, and this one revised (`revision.py`).
         runs_again: Whether all its tasks run again then: any may have read a changed side result.
         order: The numbers of its tasks in the order of their groups, once it was revised.
+        released: The outputs of its attempts up to this number may be deleted (`disks.py`).
     """
 
     tasks: list[Task]
@@ -183,6 +184,7 @@ class Stage(msgspec.Struct, array_like=True):
     is_outdated: bool = False
     runs_again: bool = False
     order: tuple[int, ...] = ()
+    released: int = 0
 
     @property
     def complete(self) -> bool:
@@ -202,12 +204,14 @@ class Totals:
     records_in: int = 0
     records_out: int = 0
     cpu_s: float = 0.0
+    bytes_out: int = 0
 
     def add(self, task: Task) -> None:
         """Another task is done."""
         self.records_in += task.records_in
         self.records_out += task.records_out
         self.cpu_s += task.cpu_s
+        self.bytes_out += task.bytes_out
 
 
 class Idle:

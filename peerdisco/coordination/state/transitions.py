@@ -15,6 +15,7 @@ from typing import assert_never
 
 import msgspec
 
+from peerdisco.coordination.state.disks import apply_release
 from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_permanent, lacks_too_many
 from peerdisco.coordination.state.grouping import InputGroup, Part, group, grow
 from peerdisco.coordination.state.input_list import InputList
@@ -23,6 +24,7 @@ from peerdisco.coordination.state.log_events import (
     AttemptEnded,
     AttemptLost,
     CoordinatorElected,
+    ForecastMade,
     InputsListed,
     InputsResolved,
     JobEnded,
@@ -34,6 +36,7 @@ from peerdisco.coordination.state.log_events import (
     NodeLost,
     NodesPaused,
     OutputsLost,
+    OutputsReleased,
     ResultsWithheld,
     StageOpened,
 )
@@ -115,6 +118,10 @@ def apply(state: JobState, event: LogEvent) -> None:
             _opened(state, event)
         case OutputsLost():
             _outputs_lost(state, event)
+        case OutputsReleased():
+            apply_release(state, event)
+        case ForecastMade():
+            state.history.add_forecast(event.at, event.text)
         case NodeLost():
             _node_lost(state, event)
         case NodesPaused():

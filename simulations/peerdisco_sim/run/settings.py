@@ -113,9 +113,11 @@ SIMULATOR_DEFAULTS: Mapping[str, Value] = {
     "storage.repair_interval_s": 20.0,
     "coordination.garbage_interval_s": 20.0,
     "storage.scrub_period_s": 20.0,
+    "coordination.sizes.disk_bytes_min": 1,
 }
 """Used unless a schedule overrides them: periodic tasks that normally run every ten minutes or
-every two weeks must run several times in a run of one or two minutes."""
+every two weeks must run several times in a run of one or two minutes, and the small outputs of its
+jobs must make way on a full disk."""
 
 
 def lookup_of(values: Mapping[str, Value]) -> SettingLookup:

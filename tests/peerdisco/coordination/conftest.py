@@ -501,6 +501,12 @@ class FakeExecution:
     async def jobs(self):
         return list(dict.fromkeys(job for job, _ in self.segments))
 
+    def release(self, job, stage, last):
+        for one in self.ran:
+            if (one.job, one.stage) == (job, stage) and one.attempt <= last:
+                for label in range(2):
+                    self.segments.pop((job, f"{job}/{one.attempt}/{label}"), None)
+
     async def forget(self, job):
         if self.refusals:
             self.refusals -= 1
@@ -577,6 +583,7 @@ class Node:
             wall_time=lambda: 1000.0 + asyncio.get_running_loop().time(),
             rng=random.Random(name),
             read_spec=_read_spec,
+            room_bytes=lambda: world.room_bytes,
         )
         self.room = Coordination(ports, replace(world.config, wire=world.wire(name)))
         self.task = asyncio.get_running_loop().create_task(self.room.run())
@@ -615,6 +622,7 @@ class World:
         self.misbehave: Callable[[str, Assignment], Outcome | None] | None = None
         self.effort: Callable[[], float] | None = None
         self.is_chatty = False
+        self.room_bytes = -1
         self.fault: Callable[[str], Fault | None] = lambda _method: None
         self.damaged: dict[tuple[str, str], Exception] = {}
         """What opening a group on a node raises."""

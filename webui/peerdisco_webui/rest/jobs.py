@@ -129,6 +129,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         results: Replica lists of the result URLs, once the job is ready.
         side_results: The keys that tasks stored, each with the URL of its blob; of equal keys the
             last counts.
+        forecasts: Those of its events that warn of its size.
     """
 
     version: int = 0
@@ -139,6 +140,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     results: tuple[tuple[str, ...], ...] = ()
     error: ErrorView | None = None
     side_results: tuple[tuple[str, str], ...] = ()
+    forecasts: tuple[str, ...] = ()
 
 
 class JobPage(View, frozen=True, kw_only=True):
