@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice, pairwise, repeat
+from itertools import chain, compress, islice, pairwise, repeat
 from operator import itemgetter
 from typing import Any
 
@@ -19,6 +19,7 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.runs import REPETITIONS_MIN, expand, new_counts, sorted_columns, sorted_runs
 from peerdisco.nan_keys import has_nan, nan_last
+from peerdisco.native import Counts
 
 Row = tuple[Any, Any, int]
 SortKey = Callable[[Row], Any]
@@ -29,6 +30,9 @@ _ORDERED = frozenset([str, bytes, int, bool])
 
 _BATCH_ROWS = 4096
 _BATCH_BYTES = 8 << 20
+
+HEAVY_RECORDS, HEAVY_MAX = 1 << 16, 16
+"""A record is heavy if it occurs so often, and at most so many of a run are."""
 
 RUNS_MAX = 64
 """The maximum number of files per merge: each takes a descriptor and memory for a batch."""
@@ -202,6 +206,18 @@ def _gathered_runs(batches: Iterable[Batch], memory_bytes_max: int) -> Iterator[
         else:
             yield expand(batch)
         if size > memory_bytes_max:
-            yield from map(expand, sorted_runs(held))
+            yield from (expand(_keep_heavy(run, held)) for run in list(sorted_runs(held)))
             size = 0
     yield from map(expand, sorted_runs(held))
+
+
+def _keep_heavy(run: Batch, held: Counts) -> Batch:
+    """The run without the repetitions of its heaviest records, which stay for the last run.
+
+    `sorted` copies the shorter of two runs that it merges, so only one of them should be long.
+    """
+    counts, least = list(run.counts or ()), max(HEAVY_RECORDS, run.records // HEAVY_MAX)
+    for place in compress(range(len(counts)), map(least.__le__, counts)):
+        if held.add([run.keys[place]], [run.values[place]], [counts[place] - 1]):
+            counts[place] = 1
+    return Batch(run.keys, run.values, counts)
