@@ -33,12 +33,12 @@ def make_tables(folder: Path, customers: int, orders: int) -> None:
 
 
 def by_name(table: Any, params: Any) -> Iterator[Columns]:
+    yield Columns(table, keys="name")
+
+
+def sums_by_name(table: Any, params: Any) -> Iterator[Columns]:
     """Orders are added up for each customer before they travel."""
-    if "price" in table.schema.names:
-        sums = pa.table(table).group_by("name").aggregate([("price", "sum")])
-        yield Columns(sums, keys="name", name="orders")
-    else:
-        yield Columns(table, keys="name", name="customers")
+    yield Columns(pa.table(table).group_by("name").aggregate([("price", "sum")]), keys="name")
 
 
 def by_city(records: Any, params: Any) -> Iterator[Columns]:
@@ -51,9 +51,9 @@ if __name__ == "__main__":
     with TemporaryDirectory() as folder:
         make_tables(Path(folder), 1000, 40_000)
         job = Job("cities").run(
-            input=[f"{folder}/*.parquet"],
+            inputs={"customers": f"{folder}/customers.parquet", "orders": f"{folder}/orders-*"},
             map_reader=parquet_reader,
-            map=by_name,
+            map={"customers": by_name, "orders": sums_by_name},
             reduce=by_city,
             partitions=4,
         )

@@ -25,7 +25,7 @@ from peerdisco import limits
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.job_options import Destination, sent_to, wire_version
 from peerdisco.messages import INPUTS_MAX, WIRE, Grouping, JobSpec, RunOptions, Stage
-from peerdisco.program.extras import pickled_with_extras
+from peerdisco.program.extras import STAGES, pickled_with_extras
 from peerdisco.program.files import Package, needed_packages, source_lines
 from peerdisco.program.modules import own_modules_by_value
 from peerdisco.program.pickling import Contents, pickled
@@ -59,6 +59,9 @@ PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 
 READY_MADE_MODULE = "peerdisco.functions"
 """Nodes of the first release do not have this module."""
+
+_TABLE_WRITERS = re.compile(rb"\x8c\x07Columns|\x8c\x12partitioned_output")
+"""Pickled names that the stages of a pipeline can use from wire version 3 on."""
 
 _HEAD = struct.Struct(">8sI")
 
@@ -167,6 +170,8 @@ def build(
             warn(contents.about_generators())
     if _is_named(READY_MADE_MODULE, pickles):
         spec = msgspec.structs.replace(spec, wire=max(2, spec.wire))
+    if STAGES in functions and any(map(_TABLE_WRITERS.search, pickles)):
+        spec = msgspec.structs.replace(spec, wire=max(3, spec.wire))
     header = encode(Header(spec, cloudpickle.__version__))
     return _HEAD.pack(MAGIC[:-1] + bytes([spec.wire]), len(header)) + header + encode(payload)
 

@@ -85,6 +85,7 @@ def submit(
 
     INPUT is a file on this machine, a tag or a URL. Default: the `input` of the job. Without
     that, or with `-`, standard input lists one input per line, with spaces between replicas.
+    `-P inputs "{'orders': 'orders.csv'}"` gives named inputs instead.
     `peerdisco job results NAME --records` prints the results.
     """
     from peerdisco.cli.program import load, load_pack

@@ -1,4 +1,4 @@
-"""What a reduce function gets: pairs to iterate over, or the same rows as tables.
+"""What a reduce or a `process` function gets: pairs to iterate over, or the same rows as tables.
 
 Next: `dataflow/columns/`, which cuts and stores the tables.
 """
@@ -118,6 +118,11 @@ class ReduceInput:
         segments = SegmentWriter(reading.files, f"{reading.directory}/parts")
         collector = TableCollector(segments, reading.memory_bytes_max, Target(count, salt=1))
         for table in self._entries.tables(counted=False):
+            if not table.keys:
+                raise BadRecord(
+                    f"parts() keeps rows with equal keys together, but {table!r} has no keys: "
+                    "write it as Columns(table, keys=[...]) in the stage before"
+                )
             collector.add([table])
         for part in collector.finish():
             stored = LocalInput(f"part {part.label}", InputKind.RECORDS, part.path, size=part.size)

@@ -6,8 +6,8 @@
 
 `process` is called for each input, or once for each label if the stage has `combine`. Inputs that
 arrive while the task runs are processed then, but with `combine` or `input_hook` after the last.
-`interface.output(label).add(key, value)` writes a record. The other tasks, map and reduce, are in
-`tasks.py`.
+`interface.output(label).add(key, value)` writes a record, and `add(columns)` a table. The other
+tasks, map and reduce, are in `tasks.py`.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import partial
 from itertools import chain
+from numbers import Integral
 from operator import index
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from peerdisco.dataflow.collect import (
     CHUNK_BYTES,
@@ -27,8 +28,10 @@ from peerdisco.dataflow.collect import (
     entry_bytes,
     is_long,
 )
+from peerdisco.dataflow.columns import ManyRecords, is_table
 from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.keys import default_partition
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import PLAIN, snapshot
 from peerdisco.worker.loading import BadFunctions, Functions
@@ -36,7 +39,16 @@ from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.returned import check_has_run, check_no_records
 from peerdisco.worker.tasks import Task
 
+if TYPE_CHECKING:
+    from peerdisco.dataflow.columns.collect import TableCollector
+
 TaskKind = Callable[[RunTask, Functions, Files], Task]
+
+EITHER = "a task writes either Columns or pairs, since they are partitioned differently"
+
+
+class _NoValue:
+    """The value of an `add` that gets only a table."""
 
 
 def task_for(request: RunTask, functions: Functions, files: Files, foreign: TaskKind) -> Task:
@@ -62,10 +74,11 @@ class StageTask(Task):
         self._written = LabelledRecords(self._segments(), memory, "a record")
         self._added: defaultdict[int, list[tuple[Any, Any]]] = defaultdict(list)
         self._added_count = 0
+        self._tables: TableCollector | None = None
 
     def run(self) -> Generator[None, None, list[Segment]]:
         """Pauses between inputs."""
-        interface = Interface(self._add)
+        interface = Interface(self._add, self._add_by_key)
         state = self._call("init", interface, self._params)
         if self._stage.combine or self._stage.input_hook:
             yield from self._wait_for_all()
@@ -82,7 +95,7 @@ class StageTask(Task):
         self.named.enter(self._request.inputs)
         self._call("done", interface, state)
         self._flush()
-        return self._written.finish()
+        return (self._tables or self._written).finish()
 
     def _call(self, name: str, *arguments: Any) -> Any:
         if (function := getattr(self._stage, name)) is None:
@@ -93,7 +106,7 @@ class StageTask(Task):
         if name == "init" or result is arguments[1]:  # the state
             check_has_run(described, result, remedy)
         else:
-            has_written = bool(self.records_out or self._added_count)
+            has_written = bool(self.records_out or self._added_count or self._tables)
             check_no_records(described, result, remedy, has_written=has_written)
         return result
 
@@ -118,11 +131,16 @@ class StageTask(Task):
             self.entries.close()
         before, self.entries = self.entries, self._read(inputs)
         self.entries.warnings, self.entries.bytes_in = before.warnings, before.bytes_in
+        if self._assignment.stage:  # the job's own inputs may be of any kinds
+            self.entries.shuffled = before.shuffled
         return self._grouped()
 
-    def _add(self, label: int, key: Any, value: Any) -> None:
+    def _add(self, label: int, key: Any, value: Any = _NoValue) -> None:
         if type(key) in PLAIN and type(value) in PLAIN:
             self._added[label].append((key, value))
+        elif value is _NoValue:
+            self._add_table(key, label=label)
+            return
         elif is_long(value):  # pickling it at once saves the copy
             self._added[label].append((key, value))
             self._flush()
@@ -134,9 +152,33 @@ class StageTask(Task):
         if self._added_count >= self.chunk_records:
             self._flush()
 
+    def _add_by_key(self, partitions: int, key: Any, value: Any = _NoValue) -> None:
+        if value is _NoValue:
+            self._add_table(key, partitions=partitions)
+        else:
+            self._add(default_partition(key, partitions), key, value)
+
+    def _add_table(self, table: Any, partitions: int = 0, label: int = 0) -> None:
+        if not isinstance(table, ManyRecords):
+            given = f"a {type(table).__qualname__}" if is_table(table) else shown(table)
+            raise BadRecord(
+                f"add takes a key and a value, or peerdisco.Columns(table, keys=[...]); got {given}"
+            )
+        from peerdisco.dataflow.columns.collect import Target
+
+        if self._tables is None:
+            if self.records_out or self._added:
+                raise BadRecord(f"{EITHER}; got {table!r} after pairs")
+            self._tables = self._table_collector()
+        self._tables.aim(Target(partitions, label))
+        self._tables.add(self.named.named([table]))
+        self.records_out += len(table)
+
     def _flush(self) -> None:
         if not self._added:
             return
+        if self._tables is not None:
+            raise BadRecord(f"{EITHER}; got a pair after Columns")
         added, self._added, self._added_count = self._added, defaultdict(list), 0
         for label, some in added.items():
             self._written.add(label, some)
@@ -174,8 +216,9 @@ class RepeatedInput:
 class Interface:
     """The outputs of a task, for the functions of its stage."""
 
-    def __init__(self, add: Callable[[int, Any, Any], None]) -> None:
+    def __init__(self, add: Callable[..., None], add_by_key: Callable[..., None]) -> None:
         self._add = add
+        self._add_by_key = add_by_key
         self._outputs: dict[int, LabelOutput] = {}
 
     def output(self, label: int) -> LabelOutput:
@@ -188,9 +231,15 @@ class Interface:
             output = self._outputs[label] = LabelOutput(partial(self._add, label))
         return output
 
+    def partitioned_output(self, partitions: int) -> LabelOutput:
+        """The labels from 0 to below `partitions`, among which keys choose as they do in a map."""
+        if not isinstance(partitions, Integral) or partitions < 1:
+            raise BadRecord(f"partitions must be an integer of 1 or more; got {shown(partitions)}")
+        return LabelOutput(partial(self._add_by_key, int(partitions)))
+
 
 class LabelOutput:
-    """The records of one label; `add(key, value)` writes one."""
+    """Where a task writes: `add(key, value)` takes a record, and `add(columns)` a table."""
 
-    def __init__(self, add: Callable[[Any, Any], None]) -> None:
+    def __init__(self, add: Callable[..., None]) -> None:
         self.add = add

@@ -45,6 +45,7 @@ from peerdisco.worker.streams import OwnSegments, has_own_format, reader_of, wit
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.categories import KeyCategories
+    from peerdisco.dataflow.columns.collect import TableCollector
 
 ENTRIES_PER_STEP = 1024
 """A map task pauses after this many entries, even if its function yields hardly anything."""
@@ -290,7 +291,7 @@ class Task:
                 raise BadRecord(f"a map that yields Columns cannot have a {name} function")
         return self._table_collector(partitions=self._assignment.partitions)
 
-    def _table_collector(self, partitions: int = 0, label: int = 0) -> Collector:
+    def _table_collector(self, partitions: int = 0, label: int = 0) -> TableCollector:
         from peerdisco.dataflow.columns.collect import TableCollector, Target
 
         target = Target(partitions, label)

@@ -50,6 +50,14 @@ def test_a_recipe_prints_what_the_guide_shows(run, folder, name):
     assert blocks(RECIPES[name], "text") == printed
 
 
+def test_the_pipeline_on_tables_prints_what_its_page_shows(run):
+    pytest.importorskip("pandas")
+    pytest.importorskip("pyarrow")
+    page = GUIDE.with_name("pipelines.md").read_text(encoding="utf-8")
+    (section,) = (one for one in page.split("\n## ") if one.startswith("Tables\n"))
+    assert blocks(section, "text") == run("-", stdin=blocks(section, "python"))
+
+
 def test_the_web_service_returns_results_by_the_name_of_the_job(environment, folder):
     (port,) = free_ports("127.0.0.1", 1)
     (folder / "service.py").write_text(blocks(SERVICE, "python"), encoding="utf-8")

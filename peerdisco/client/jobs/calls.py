@@ -83,9 +83,10 @@ def reads_partitions(
 
 def reads_row_groups(functions: Mapping[str, Any], stage: str) -> bool:
     """Whether `parquet_reader` alone reads the inputs of a stage."""
-    streams = functions.get("stages", {}).get(stage, {}).get("input_stream") or (
+    own = functions.get("stages", {}).get(stage, {})
+    streams = own.get("input_stream") or (
         *functions.get(f"{stage}_input_stream", ()),
-        functions.get(f"{stage}_reader"),
+        functions.get(f"{stage}_reader", own.get("reader")),
     )
     names = [_name(one) for one in streams if one is not None]
     return [name for name in names if name != "task_input_stream"] == ["parquet_reader"]

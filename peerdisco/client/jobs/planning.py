@@ -222,12 +222,8 @@ def _plan_pipeline(arguments: Mapping[str, Any]) -> Plan:
 def _is_ready_reader(streams: Sequence[Any]) -> bool:
     """Whether a chain is just one of our readers, of which it is known where files may be split."""
     from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of  # its package loads zstandard
-    from peerdisco.functions.readers import parquet_reader
 
-    if len(streams) != 1:
-        return False
-    (only,) = streams
-    return kind_of(only) is not ReaderKind.FILES or getattr(only, "func", only) is parquet_reader
+    return len(streams) == 1 and kind_of(streams[0]) is not ReaderKind.FILES
 
 
 def _plan_classic(arguments: Mapping[str, Any]) -> Plan:

@@ -32,7 +32,8 @@ class Stage:
         name: Display name, unique within the job.
         init: `init(interface, params)` returns the task's state, which the others get.
         process: `process(interface, state, label, records)`, called for each input. Like all of
-            them, it writes with `interface.output(label).add(key, value)`.
+            them, it writes with `interface.output(label).add(key, value)` or `add(columns)`; with
+            `interface.partitioned_output(partitions)`, the keys choose the labels.
         done: `done(interface, state)`, called at the end.
         input_hook: `input_hook(state, labels)` returns the labels of inputs in the order in which
             `process` shall get them; those that it leaves out are not read.

@@ -69,22 +69,28 @@ class TableCollector:
         target: Target,
         categories: KeyCategories | None = None,
     ) -> None:
-        check_outputs(target.partitions)
         self._segments = segments
         segments.magic = TABLES_MAGIC
         self._memory_bytes_max = memory_bytes_max
-        self._target = target
         self._categories = categories
-        self._gathered_max = min(
-            GATHERED_BYTES_MAX, max(CHUNK_BYTES, PART_BYTES * target.partitions)
-        )
         self._gathered: list[Columns] = []
         self._gathered_bytes = 0
         self._frames: dict[int, list[Framed]] = {}
         self._frames_bytes = 0
-        self._shapes: dict[str, list[_Shape]] = {}
-        self._without_rows: dict[str, Columns] = {}
+        self._shapes: dict[tuple[Target, str], list[_Shape]] = {}
+        self._without_rows: dict[tuple[Target, str], Columns] = {}
         self.orders: dict[str, int] = {}
+        self.aim(target)
+
+    def aim(self, target: Target) -> None:
+        """Send the rows of the following tables there. Raises OverLimit."""
+        check_outputs(target.partitions)
+        if self._gathered and target != self._target:
+            self._cut()
+        self._target: Target = target
+        self._gathered_max = min(
+            GATHERED_BYTES_MAX, max(CHUNK_BYTES, PART_BYTES * target.partitions)
+        )
 
     def add(self, pairs: Sequence[Any]) -> int:
         for one in pairs:
@@ -103,8 +109,10 @@ class TableCollector:
     def finish(self) -> list[Segment]:
         """Write what is left and merge."""
         self._cut()
-        for name, empty in self._without_rows.items():
-            if name not in self._shapes:  # else it adds nothing but types that pandas has guessed
+        for (target, name), empty in self._without_rows.items():
+            # After a table with rows, it would add nothing but types that pandas has guessed.
+            if (target, name) not in self._shapes:
+                self.aim(target)
                 self._announce(empty, ())
         return self._segments.finish(self._frames)
 
@@ -116,7 +124,7 @@ class TableCollector:
             self._cut()
         table = one.table
         if not table.num_rows:
-            self._without_rows.setdefault(one.name, one)
+            self._without_rows.setdefault((self._target, one.name), one)
         # A large table is taken in pieces.
         step = max(1, table.num_rows * self._gathered_max // max(1, table.nbytes))
         for start in range(0, table.num_rows, step):
@@ -138,7 +146,7 @@ class TableCollector:
         for label, part in self._parts(first.keys, table):
             self._keep(label, encoded(_with(first, part)))
             written.add(label)
-        shapes = self._shapes.setdefault(first.name, [])
+        shapes = self._shapes.setdefault((self._target, first.name), [])
         if len(shapes) < SHAPES_MAX and (shape := _shape(first)) not in shapes:
             shapes.append(shape)
             if len(self.orders) < ORDERS_MAX:

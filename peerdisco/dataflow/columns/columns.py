@@ -14,7 +14,7 @@ with suppress(ImportError):
 
 
 class Columns(ManyRecords):
-    """Many rows at once, which `map` and `reduce` may yield in place of (key, value) pairs.
+    """Many rows at once, which functions may yield or write in place of (key, value) pairs.
 
     Args:
         table: A table, record batch or DataFrame of pyarrow, pandas, polars or any other library

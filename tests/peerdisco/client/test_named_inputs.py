@@ -6,8 +6,10 @@ from collections import Counter
 from functools import partial
 
 import pytest
+from click.testing import CliRunner
 
 from peerdisco import BadInput, BadJob, Job, Stage, csv_reader
+from peerdisco.cli.start import peerdisco
 from peerdisco.functions import file_reader, json_reader, sum_reduce, this_input_name
 from peerdisco.jobpack import parse
 
@@ -111,6 +113,22 @@ def test_tags_and_results_keep_their_names_also_when_run_again(cluster, ddfs, in
     assert {"a"} == set(dict(job.debug("map:0")))
     assert {"b"} == set(dict(Job(job.name, cluster).debug("map:1", trusted=True)))
     assert 3 == parse(cluster.job_pack(job.name)).spec.wire
+
+
+PROGRAM = """
+from peerdisco.functions import json_reader
+
+map_reader = {"json": json_reader, "text": None}
+map = {name: lambda entry, params: [(entry, 1)] for name in map_reader}
+"""
+
+
+def test_the_command_line_takes_named_inputs(cluster, servers, tmp_path):
+    (tmp_path / "named_program.py").write_text(PROGRAM)
+    inputs = repr({"json": "raw://1", "text": "raw://1"})
+    words = ["job", "submit", str(tmp_path / "named_program.py"), "-P", "inputs", inputs]
+    done = CliRunner().invoke(peerdisco, words, env={"PEERDISCO": servers.addresses[0]})
+    assert {1: 1, "1": 1} == totals(Job(done.output.strip(), cluster))
 
 
 def test_a_failure_shows_the_record_of_the_inputs_own_map(cluster):
