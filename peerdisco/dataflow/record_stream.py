@@ -51,6 +51,9 @@ BATCH_BYTES_TARGET = 1 << 20
 SMALL_CHARACTERS_MAX = 256
 """Longer strings are memoised by pickle, so that records can share them."""
 
+_HAS_EMPTY_GROUPS = pickle.dumps(dict.fromkeys(range(1000)), 5).endswith(b"(u.")
+"""Whether this Python pickles an empty group of items after a dictionary's last full one."""
+
 _TEXTS = frozenset([str, bytes])
 _SIMPLE = _TEXTS | {int, float, bool, NoneType}
 _FRAME = struct.Struct("<B3xIIQ")
@@ -178,11 +181,11 @@ def batch_decoder(*, trusted: bool, placeholders: bool = False) -> Callable[[Fra
 def dumps_columns(batch: Batch) -> bytes:
     """Pickle columns; classes of the user's own program travel by value. Raises BadRecord."""
     columns = (batch.keys, batch.values, batch.counts)
-    if native.loops is not None and (
-        small := native.loops.dumps_small(columns, SMALL_CHARACTERS_MAX)
-    ):
-        return small
-    if _is_small(batch.keys) and _is_small(batch.values):
+    is_small = _is_small(batch.keys) and _is_small(batch.values)
+    loops = native.loops
+    if loops is not None and (data := loops.dumps(columns, not is_small, _HAS_EMPTY_GROUPS)):
+        return data
+    if is_small:
         return _dumps_small(columns)
     try:
         data = pickle.dumps(columns, 5)

@@ -76,10 +76,10 @@ class Loops(Protocol):
     def types(self, column: Sequence[Any], /) -> set[type] | None:
         """The classes of a list's items; None for anything else than a list."""
 
-    def dumps_small(self, columns: tuple[Any, Any, Any], characters_max: int) -> bytes | None:
-        """Keys, values and counts, pickled without a memo.
+    def dumps(self, whole: Any, has_memo: bool, has_empty_groups: bool, /) -> bytes | None:
+        """Texts, numbers, and tuples, lists and dictionaries of these, as `pickle` writes them.
 
-        None unless they are small, and for lone surrogates and integers of more than 64 bits.
+        None for anything else, and for rare ones such as very long texts and numbers.
         """
 
     def is_small(self, column: list[Any], characters_max: int) -> bool:

@@ -98,7 +98,7 @@ static PyMethodDef methods[] = {
     {"split", split, METH_VARARGS, NULL},
     {"unzip", unzip, METH_O, NULL},
     {"types", types, METH_O, NULL},
-    {"dumps_small", dumps_small, METH_VARARGS, NULL},
+    {"dumps", dumps, METH_VARARGS, NULL},
     {"is_small", is_small, METH_VARARGS, NULL},
     {"combine", combine, METH_VARARGS, NULL},
     {"line_ends", line_ends, METH_O, NULL},

@@ -28,7 +28,7 @@ PyObject *take(PyObject *module, PyObject *arguments);
 PyObject *snapshot(PyObject *module, PyObject *const *arguments, Py_ssize_t count);
 PyObject *unzip(PyObject *module, PyObject *pairs);
 PyObject *types(PyObject *module, PyObject *column);
-PyObject *dumps_small(PyObject *module, PyObject *arguments);
+PyObject *dumps(PyObject *module, PyObject *arguments);
 PyObject *is_small(PyObject *module, PyObject *arguments);
 PyObject *sort(PyObject *module, PyObject *columns);
 PyObject *split(PyObject *module, PyObject *arguments);

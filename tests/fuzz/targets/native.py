@@ -196,7 +196,7 @@ def splitting(source):
 def measuring(source):
     column = source.column(source.size())
     batch = record_stream.Batch(column, column[::-1], None)
-    return lambda: record_stream._is_small(column) and record_stream.dumps_columns(batch)
+    return lambda: record_stream.dumps_columns(batch)
 
 
 def combining(source):

@@ -153,13 +153,40 @@ def test_columns_are_pickled_alike(column):
 def test_pickles_are_alike_where_an_opcode_or_a_frame_changes():
     numbers = [s * 2**bits + step for s in (1, -1) for bits in range(63) for step in (-1, 0, 1)]
     texts = [one * size for one in ("a", b"a", "\u20ac") for size in (0, 85, 86, 255, 256)]
-    some = [[*numbers, -(2**63), 2**63 - 1], texts, *([7] * size for size in (1, 1000, 1001))]
+    some = [[*numbers, -(2**63), 2**63 - 1], texts, *([7] * size for size in (1, 1000, 1002))]
     some += [[(0.5, "a" * 200)] * 2000, *(["a" * 253] * 256 + [b"a" * n] for n in range(240, 256))]
     for column in some:
         batch = Batch(column, [None], None)
-        assert native.loops.dumps_small(tuple(batch), 256) is not None
+        assert pickle.dumps(column, 5) == native.loops.dumps(column, True, False)
         in_both(dumps_columns, batch)
-    in_both(dumps_columns, Batch(["a" * 257] * 2, [1, 1], None))
+    for size in (0, 1, 999, 1000, 1001, 1002, 2000, 65535, 65536):
+        for value in ([7] * size, dict.fromkeys(range(size)), "a" * size):
+            in_both(dumps_columns, Batch([1, 2], [value, value], None))
+
+
+def test_what_records_share_is_pickled_once():
+    """Also the name of a module of the program, and cycles through lists and through tuples."""
+    shared = [[str(number)] for number in range(3000)]
+    ring: list[Any] = ["__main__"]
+    ring.append(ring)
+    knot: tuple[Any, ...] = ([], {})
+    knot[0].append(knot)
+    deep: list[Any] = []
+    for _ in range(100):
+        deep = [(deep,)]
+    assert native.loops.dumps([shared, shared[::-1], ring], True, False) is not None
+    for values in ([shared, shared[::-1]], [ring, ring], [knot, 1], [knot[0], 1], [deep, 1]):
+        in_both(dumps_columns, Batch([1, 2], values, None))
+
+
+def test_names_of_attributes_are_pickled_once():
+    class Row:
+        pass
+
+    rows = [Row(), Row()]
+    for row in rows:
+        setattr(row, f"field {len(rows)}", 1)
+    in_both(dumps_columns, Batch([1, 2], [vars(row).copy() for row in rows], None))
 
 
 @given(st.lists(RECORDS))
@@ -288,7 +315,7 @@ def test_no_reference_is_kept_or_lost():
     for rest in ((part, other), part):
         loops.unzip([(part, other), rest])
         loops.types([part, rest])
-        loops.dumps_small(([part, other], [(part, other), rest], None), 99)
+        loops.dumps(([part, other], {part: (part, other)}, rest), True, False)
     loops.combine(lambda *_: part, {}, [1], [part], [other], part, lambda *_: other)
     counts.drain()
     for function, *arguments in (
