@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from peerdisco.dataflow.collect import CHUNK_BYTES
+from peerdisco.dataflow.collect import CHUNK_BYTES, columns
 from peerdisco.dataflow.columns import ManyRecords
 from peerdisco.dataflow.errors import SHOWN_CHARACTERS_MAX, shown
 from peerdisco.terminal import escape_line
@@ -41,10 +41,10 @@ class HeavyKeys:
     def add(self, records: Sequence[Any], record_bytes: int) -> None:
         """Sample a chunk of pairs of about this size each, or of Columns."""
         if isinstance(records[0], ManyRecords):
-            for columns in records:
-                self._add_rows(columns)
-        else:
-            keys = [records[place][0] for place in self._places(len(records))]
+            for rows in records:
+                self._add_rows(rows)
+        elif places := self._places(len(records)):
+            keys, _ = columns(records[places.start :: places.step])
             self._keep(keys, len(keys) * record_bytes)
 
     def heaviest(self) -> tuple[tuple[str, int], ...]:
@@ -52,14 +52,14 @@ class HeavyKeys:
         self._count_window()
         return tuple(self._counts.most_common(REPORTED_MAX))
 
-    def _add_rows(self, columns: Any) -> None:
-        if not columns.keys or not (places := self._places(len(columns))):
+    def _add_rows(self, rows: Any) -> None:
+        if not rows.keys or not (places := self._places(len(rows))):
             return
         with suppress(Exception):  # Arrow has values that Python lacks
-            fields = [columns.table[name] for name in columns.keys]
+            fields = [rows.table[name] for name in rows.keys]
             values = [[field[place].as_py() for place in places] for field in fields]
             keys = values[0] if len(values) == 1 else list(zip(*values, strict=True))
-            self._keep(keys, sum(field.nbytes for field in fields) * len(keys) // len(columns))
+            self._keep(keys, sum(field.nbytes for field in fields) * len(keys) // len(rows))
 
     def _places(self, count: int) -> range:
         """Which of the next records are sampled."""
