@@ -6,12 +6,13 @@ the memory limit goes through an external merge sort.
 
 from __future__ import annotations
 
-import heapq
-from collections.abc import Callable, Iterable, Iterator
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, compress, islice, pairwise, repeat
-from operator import itemgetter
+from operator import le
 from typing import Any
 
+from peerdisco import native
 from peerdisco.dataflow.batches import read_batches
 from peerdisco.dataflow.collect import entry_bytes
 from peerdisco.dataflow.errors import BadRecord
@@ -21,15 +22,12 @@ from peerdisco.dataflow.runs import REPETITIONS_MIN, expand, new_counts, sorted_
 from peerdisco.nan_keys import has_nan, nan_last
 from peerdisco.native import Counts
 
-Row = tuple[Any, Any, int]
-SortKey = Callable[[Row], Any]
+SortKey = Callable[[Any], Any] | None
 
-_key, _value, _count = itemgetter(0), itemgetter(1), itemgetter(2)
 _ORDERED = frozenset([str, bytes, int, bool])
 """Types of which any two values have an order, so that no check is needed."""
 
 _BATCH_ROWS = 4096
-_BATCH_BYTES = 8 << 20
 
 HEAVY_RECORDS, HEAVY_MAX = 1 << 16, 16
 """A record is heavy if it occurs so often, and at most so many of a run are."""
@@ -57,74 +55,122 @@ def sorted_records(
     last = held.sorted()
     if not runs:
         return expand(last)
-    key = _key_nan_last if held.has_nan else _key
+    key = nan_last if held.has_nan else None
     spilled = [_read_run(files, path) for path in _merge_surplus(runs, files, key)]
-    return _expand_lazily(_merge([*spilled, _rows(last)], key))
+    return chain.from_iterable(map(expand, _merge([*spilled, _pieces(last)], key)))
 
 
-def _key_nan_last(row: Row) -> Any:
-    return nan_last(row[0])
+def sorted_batch(batch: Batch) -> Batch:
+    """A batch in that order, and stable. Raises BadRecord."""
+    held = _SortBuffer()
+    held.extend(batch)
+    return held.sorted()
 
 
 class _SortBuffer:
     """The records in memory, as columns.
 
     Attributes:
-        bytes: An estimate of their size.
+        bytes: An estimate of the size of those that came by `add`.
         has_nan: Whether NaN was among the keys that this buffer or an earlier one has sorted.
     """
 
     def __init__(self, had_nan: bool = False) -> None:
         self.has_nan = had_nan
         self.bytes = 0
-        self._columns: tuple[list[Any], list[Any], list[int]] = ([], [], [])
-        self._is_counted = False
+        self._keys: list[Any] = []
+        self._values: list[Any] = []
+        self._counts: list[int] | None = None
 
     def add(self, batch: Batch) -> None:
-        """Take more records."""
-        keys, values, counts = self._columns
-        keys += batch.keys
-        values += batch.values
-        counts += repeat(1, len(batch.keys)) if batch.counts is None else batch.counts
-        self._is_counted = self._is_counted or batch.counts is not None
+        """Take more records, and count their size."""
+        self.extend(batch)
         self.bytes += len(batch.keys) * entry_bytes(batch.keys, batch.values) if batch.keys else 0
+
+    def extend(self, batch: Batch) -> None:
+        """Take more records."""
+        if batch.counts is not None and self._counts is None:
+            self._counts = [1] * len(self._keys)
+        if self._counts is not None:
+            self._counts += repeat(1, len(batch.keys)) if batch.counts is None else batch.counts
+        self._keys += batch.keys
+        self._values += batch.values
 
     def sorted(self) -> Batch:
         """All of it, sorted by key."""
-        keys, values, counts = self._columns
-        is_ordered = set(map(type, keys)) <= _ORDERED
+        columns = [self._keys, self._values] + ([] if self._counts is None else [self._counts])
+        # The compiled sort takes only keys with a total order, but any single one.
+        done = native.loops.sort(*columns) if native.loops and len(self._keys) > 1 else None
+        keys, values, *counts = done or self._checked_sort(columns)
+        return Batch(keys, values, counts[0] if counts else None)
+
+    def _checked_sort(self, columns: list[list[Any]]) -> Sequence[list[Any]]:
+        is_ordered = set(map(type, self._keys)) <= _ORDERED
         try:
-            if not is_ordered and has_nan(keys):
+            if not is_ordered and has_nan(self._keys):
                 self.has_nan = True
-                order = list(map(nan_last, keys))
-                order, keys, values, counts = sorted_columns(order, keys, values, counts)
+                order, *done = sorted_columns(list(map(nan_last, self._keys)), *columns)
             else:
-                keys, values, counts = sorted_columns(keys, values, counts)
-                order = keys
+                done = list(sorted_columns(*columns))
+                order = done[0]
         except TypeError as error:
-            raise BadRecord(f"sort=True needs comparable keys: {error}") from error
-        if not is_ordered:
+            raise _not_comparable(error) from error
+        if not is_ordered and not _is_ascending(order):
             for one, other in pairwise(order):
                 _check_order(one, other)
-        return Batch(keys, values, counts if self._is_counted else None)
+        return done
 
 
-def _rows(batch: Batch) -> Iterator[Row]:
-    counts = repeat(1, len(batch.keys)) if batch.counts is None else batch.counts
-    return zip(batch.keys, batch.values, counts, strict=True)
+def _not_comparable(error: TypeError) -> BadRecord:
+    return BadRecord(f"sort=True needs comparable keys: {error}")
 
 
-def _expand_lazily(rows: Iterable[Row]) -> Iterator[tuple[Any, Any]]:
-    return chain.from_iterable(repeat((key, value), count) for key, value, count in rows)
+def _is_ascending(keys: list[Any]) -> bool:
+    try:
+        return all(map(le, keys, islice(keys, 1, None)))
+    except TypeError:
+        return False
 
 
-def _merge(runs: Iterable[Iterable[Row]], key: SortKey) -> Iterator[Row]:
-    last: Row | None = None
-    for row in heapq.merge(*runs, key=key):
-        if last is not None:
-            _check_order(key(last), key(row))
-        yield row
-        last = row
+def _merge(runs: Iterable[Iterator[Batch]], key: SortKey) -> Iterator[Batch]:
+    """Merge runs batch by batch, so that no Python code runs for each record.
+
+    No record that is still unread comes before the lowest of the last keys of the runs' batches. So
+    all up to that key can be sorted and returned.
+    """
+    heads = [(batch, 0, run) for run in runs if (batch := next(run, None)) is not None]
+    previous: Sequence[Any] = ()
+    while heads:
+        held, following = _SortBuffer(), []
+        lasts = [batch.keys[-1] if key is None else key(batch.keys[-1]) for batch, _, _ in heads]
+        try:
+            limit = min(lasts)
+            ends = [bisect_right(batch.keys, limit, start, key=key) for batch, start, _ in heads]
+        except TypeError as error:
+            raise _not_comparable(error) from error
+        lowest = next(place for place, last in enumerate(lasts) if last is limit)
+        ends[lowest] = len(heads[lowest][0].keys)  # whatever its keys say, or this might not end
+        for (batch, start, run), end in zip(heads, ends, strict=True):
+            held.extend(_slice(batch, start, end))
+            if end < len(batch.keys):
+                following.append((batch, end, run))
+            elif (more := next(run, None)) is not None:
+                following.append((more, 0, run))
+        merged, heads = held.sorted(), following
+        for before in previous:
+            _check_order(nan_last(before), nan_last(merged.keys[0]))
+        previous = merged.keys[-1:]
+        yield merged
+
+
+def _pieces(batch: Batch) -> Iterator[Batch]:
+    starts = range(0, len(batch.keys), _BATCH_ROWS)
+    return (_slice(batch, start, start + _BATCH_ROWS) for start in starts)
+
+
+def _slice(batch: Batch, start: int, end: int) -> Batch:
+    counts = None if batch.counts is None else batch.counts[start:end]
+    return Batch(batch.keys[start:end], batch.values[start:end], counts)
 
 
 def _check_order(before: Any, after: Any) -> None:
@@ -153,34 +199,24 @@ def _merge_surplus(runs: list[str], files: Files, key: SortKey) -> list[str]:
         size = min(surplus + 1, RUNS_MAX)
         part, runs = runs[:size], runs[size:]
         merged.append(f"{part[0]}+")
-        rows = _merge((_read_run(files, path) for path in part), key)
-        _write_run(_batches(rows), files, merged[-1])
+        _write_run(_merge([_read_run(files, path) for path in part], key), files, merged[-1])
     return merged + runs
-
-
-def _batches(rows: Iterator[Row]) -> Iterator[Batch]:
-    """Batch merged rows by their estimated size: 4096 large ones might not fit into memory."""
-    size = 1
-    while part := list(islice(rows, size)):
-        batch = Batch(list(map(_key, part)), list(map(_value, part)), list(map(_count, part)))
-        yield batch
-        size = max(1, min(_BATCH_ROWS, _BATCH_BYTES // entry_bytes(batch.keys, batch.values)))
 
 
 def _write_run(batches: Iterable[Batch], files: Files, path: str) -> None:
     with files.open_write(path) as file:
         writer = RecordWriter(file)
         for batch in batches:
-            writer.write(batch)
+            for piece in _pieces(batch):  # a merge holds one of each run
+                writer.write(piece)
         writer.close()
 
 
-def _read_run(files: Files, path: str) -> Iterator[Row]:
-    """The rows of a run, which is read once and removed then."""
+def _read_run(files: Files, path: str) -> Iterator[Batch]:
+    """The batches of a run, which is read once and removed then."""
     try:
         with files.open_read(path) as file:
-            for batch in read_batches(file, trusted=True):
-                yield from _rows(batch)
+            yield from read_batches(file, trusted=True)
     finally:
         files.remove(path)
 
